@@ -16,10 +16,12 @@ mod others;
 mod page;
 mod scene;
 mod servers;
+mod sidecars;
 #[cfg(test)]
 mod tests;
 mod words;
 
+pub use calls::LASTING_MS;
 pub use find::find;
 pub use manifests::{DIRECTORY, NOT_READY, REFUSED, UNREAD};
 pub use networks::Overlap;
@@ -175,6 +177,8 @@ codes! {
     ProxyCertificateExpired = "proxy-certificate-expired",
     /// A proxy is not connected to its agent, or does not apply its configuration.
     ProxyOutdated = "proxy-outdated",
+    /// The sidecar of a ready endpoint takes no connections.
+    SidecarUnreachable = "sidecar-unreachable",
     /// Nothing listens at an application's address.
     ApplicationRefuses = "application-refuses",
     /// An application accepts no connections, or does not answer.

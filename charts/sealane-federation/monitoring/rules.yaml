@@ -197,6 +197,17 @@ groups:
           description: >-
             They go on by an older configuration. `sealane status` names their pods, and the next step.
           runbook_url: docs/problems.md#proxy-outdated
+      - alert: SealaneSidecarsUnreachable
+        expr: >-
+          max(sealane_federation_problems{code="sidecar-unreachable"}) > 0
+        for: 3m
+        labels: {severity: critical, code: sidecar-unreachable}
+        annotations:
+          summary: >-
+            The sidecars before {{ $value }} services do not answer
+          description: >-
+            Their pods are ready endpoints, and calls to them fail. `sealane status` names the pods, and the next step.
+          runbook_url: docs/problems.md#sidecar-unreachable
       - alert: SealaneApplicationsRefuse
         expr: >-
           max(sealane_federation_problems{code="application-refuses"}) > 0

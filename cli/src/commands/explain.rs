@@ -126,7 +126,7 @@ fn title(e: &Explanation) -> String {
 pub(super) fn cause(cause: &Cause) -> [String; 2] {
     let Cause { cluster, code, message, next_step } = cause;
     [
-        format!("calls to {cluster} fail, or reach a wrong pod: {message}"),
+        format!("calls to {cluster} {}: {message}", cause.effect()),
         format!("next step: {next_step} (more: `sealane problem {code}`)"),
     ]
     .map(one_line)
@@ -222,7 +222,7 @@ mod tests {
         let said = text(&serde_json::from_value(explained).unwrap());
         let expected = [
             "ready, but calls fail",
-            "  calls to west fail, or reach a wrong pod: why",
+            "  calls to west fail: why",
             "  next step: do it (more: `sealane problem a-code`)",
         ];
         assert_eq!(said.lines().skip(1).take(3).collect::<Vec<_>>(), expected);

@@ -155,11 +155,13 @@ fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
         all.push(format!("its type is {} now", now.service_type.as_str()));
     }
     let affinity = |spec: &ExportSpec| (spec.session_affinity, spec.session_affinity_timeout_s);
+    // A Service that states no families has those of its endpoints. That these came or went is told of them.
+    let has_families = !then.ip_families.is_empty() && !now.ip_families.is_empty();
     let others = [
         (affinity(then) != affinity(now), "its session affinity"),
         (then.internal_traffic_policy != now.internal_traffic_policy, "its internalTrafficPolicy"),
         (then.traffic_distribution != now.traffic_distribution, "its trafficDistribution"),
-        (then.ip_families != now.ip_families, "its IP families"),
+        (has_families && then.ip_families != now.ip_families, "its IP families"),
         (then.labels != now.labels, "its exported labels"),
         (then.annotations != now.annotations, "its exported annotations"),
     ];

@@ -1,6 +1,7 @@
 use super::{Kind, Told, Withdrawn, tell};
 use crate::command::{Action, AdminAction, CatalogChange, Command};
 use crate::identity::Principal;
+use crate::service::{ExportSpec, IpFamily};
 use crate::state::LaneVerdict;
 use crate::testing::histories::{Step, steps};
 use crate::testing::{
@@ -53,6 +54,18 @@ fn an_export_and_its_endpoints_are_told_with_who_did_it() {
     let gone = CatalogChange::RemoveExport { service: "shop/cart".parse().unwrap() };
     let said = "agent of east [export-removed] service shop/cart in east: east no longer exports shop/cart";
     assert_eq!(lines(&world.told_of("east", vec![gone])), [said]);
+}
+
+#[test]
+fn ip_families_that_go_with_the_last_endpoint_are_no_change_of_the_export() {
+    let mut world = World::of(&["east"]);
+    world.put("east", vec![put("shop/cart", http())]);
+    let mut told = |ip_families| {
+        let export = crate::testing::export(ExportSpec { ip_families, ..spec(vec![port("http", 80)]) });
+        lines(&world.told_of("east", vec![put("shop/cart", export)])).concat()
+    };
+    assert_eq!([told(Vec::new()), told(vec![IpFamily::V4])], ["", ""]);
+    assert!(told(vec![IpFamily::V6]).ends_with("its IP families changed"));
 }
 
 #[test]

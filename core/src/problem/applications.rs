@@ -6,9 +6,10 @@ use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
-use crate::summary::{Reason, Side};
+use crate::summary::Reason;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
     let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName, Reason), Vec<Told<'a>>> = BTreeMap::new();
@@ -19,11 +20,15 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
             groups.entry((&call.failure.service, call.by, reason)).or_default().push(call);
         }
     }
+    // What callers see now belongs to the latest cause.
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, group)| Reverse(group.iter().map(|call| call.last).max()));
     let mut problems = Vec::new();
     for ((service, cluster, reason), mut group) in groups {
-        let hit = take(calls, service, cluster, reason);
+        let hit =
+            calls.take_caused(service, cluster, |call| call.failure.reason == reason && call.by == cluster);
         if reason != Reason::NotAllowed && !hit.is_felt() {
-            group.retain(|call| !has_ended(scene, (service, cluster), &call.failure.place));
+            group.retain(|call| !has_ended(scene, call));
         }
         if group.is_empty() {
             continue;
@@ -36,31 +41,24 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     problems
 }
 
-/// Whether the pod at an address is no endpoint of the service any more. A pod that ends refuses the connections that were on
+/// Whether the pod that was called is no endpoint of the service any more. A pod that ends refuses the connections that were on
 /// their way to it, and their callers go elsewhere.
-fn has_ended(scene: &Scene<'_>, (service, cluster): (&ServiceKey, &ClusterName), place: &str) -> bool {
-    let state = scene.facts.state;
-    let shard = state.cluster_named(cluster).and_then(|cluster| state.shard(service, cluster.id));
-    let mut endpoints = shard.into_iter().flat_map(|shard| shard.endpoints.values());
-    address_of(place).is_some_and(|address| !endpoints.any(|endpoint| endpoint.address == address))
+fn has_ended(scene: &Scene<'_>, call: &Told<'_>) -> bool {
+    let mut endpoints = scene.endpoints(&call.failure.service, call.by);
+    call.address().is_some_and(|address| !endpoints.any(|endpoint| endpoint.address == address.ip()))
 }
 
-/// The address of a place, which may name its pod too.
-fn address_of(place: &str) -> Option<IpAddr> {
-    let address = place.split(' ').next()?.parse::<SocketAddr>().ok()?;
-    Some(address.ip())
-}
-
-/// Whether the service has ready endpoints beside those of a cluster that fail at these places. A pod with an IPv4 and an IPv6
+/// Whether the service has ready endpoints beside those of a cluster at which these calls failed. A pod with an IPv4 and an IPv6
 /// address is two endpoints, and where one of them fails, the other does not help.
 fn has_others(
     scene: &Scene<'_>,
     (service, cluster): (&ServiceKey, &ClusterName),
-    places: &BTreeSet<&str>,
+    calls: &[Told<'_>],
 ) -> bool {
     let state = scene.facts.state;
     let own = state.cluster_named(cluster).map(|cluster| cluster.id);
-    let failing: Vec<IpAddr> = places.iter().filter_map(|place| address_of(place)).collect();
+    let places: BTreeSet<&str> = calls.iter().map(|call| call.failure.place.as_str()).collect();
+    let failing: Vec<IpAddr> = calls.iter().filter_map(|call| Some(call.address()?.ip())).collect();
     let is_alike = |address: IpAddr| failing.iter().any(|other| other.is_ipv4() == address.is_ipv4());
     let mut ready: BTreeSet<(ClusterId, IpAddr)> = BTreeSet::new();
     for (id, shard) in state.shards_of(service) {
@@ -76,18 +74,6 @@ fn has_others(
     ready.len() > places.len()
 }
 
-/// Takes the calls that failed there for this reason, and what their callers saw of it.
-fn take<'a>(calls: &mut Calls<'a>, service: &ServiceKey, cluster: &ClusterName, reason: Reason) -> Hit<'a> {
-    let own = calls.take_of(service, |call| call.failure.reason == reason && call.by == cluster);
-    let seen = calls.take_of(service, |call| {
-        let failure = call.failure;
-        let is_there = failure.cluster.as_ref().is_none_or(|other| other == cluster);
-        let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo);
-        failure.side == Side::Calling && is_there && is_vague
-    });
-    own.and(seen)
-}
-
 fn broken(
     scene: &Scene<'_>,
     (service, cluster, reason): (&ServiceKey, &ClusterName, Reason),
@@ -95,7 +81,7 @@ fn broken(
     hit: &Hit<'_>,
 ) -> Problem {
     let places: BTreeSet<&str> = calls.iter().map(|call| call.failure.place.as_str()).collect();
-    let is_felt = hit.is_felt() || !has_others(scene, (service, cluster), &places);
+    let is_felt = hit.is_felt() || !has_others(scene, (service, cluster), calls);
     let others = if is_felt { "" } else { "new calls go to the other endpoints of the service" };
     let at = list(places.into_iter().filter(|place| !place.is_empty()).map(told));
     let at = if at.is_empty() { at } else { format!(" at {at}") };

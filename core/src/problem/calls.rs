@@ -5,14 +5,18 @@
 use super::scene::Scene;
 use super::words::{list, some};
 use crate::name::{ClusterName, ServiceKey};
-use crate::summary::{Failure, Side, Summary};
+use crate::state::Cluster;
+use crate::summary::{Failure, Reason, Side, Summary};
 use crate::time::Millis;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// Failures that are older are over.
 const RECENT_MS: u64 = 60_000;
 /// What goes on has failed within so long: proxies tell every five seconds, and agents every ten.
-const LASTING_MS: u64 = 20_000;
+pub const LASTING_MS: u64 = 20_000;
+/// Two clusters tell the time of one failed call at most so differently.
+const SAME_MS: u64 = 5_000;
 
 /// Of so many connections one may fail: in a busy federation pods are replaced and packets are lost all the time.
 const RARE: u64 = 100;
@@ -26,11 +30,32 @@ pub(super) struct Told<'a> {
     pub(super) failure: &'a Failure,
     /// When it began.
     pub(super) began: Millis,
+    /// When the last one failed.
+    pub(super) last: Millis,
     /// Whether it goes on. What has just ended is told for a minute, because an application may be called seldom.
     pub(super) lasts: bool,
 }
 
-impl Told<'_> {
+impl<'a> Told<'a> {
+    /// The cluster that was called, where that is known.
+    pub(super) fn called(&self) -> Option<&'a ClusterName> {
+        match self.failure.side {
+            Side::Calling => self.failure.cluster.as_ref(),
+            Side::Called => Some(self.by),
+        }
+    }
+
+    /// The address that was tried.
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        self.failure.place.split(' ').next()?.parse().ok()
+    }
+
+    /// The pod at that address, where the agent of the called side named it.
+    pub(super) fn pod(&self) -> Option<&'a str> {
+        let named = self.failure.place.split_once(" (pod ")?.1.strip_suffix(')');
+        named.filter(|_| self.failure.side == Side::Called)
+    }
+
     /// Whether a caller tells that it did not get through to this cluster.
     pub(super) fn is_towards(&self, cluster: &ClusterName) -> bool {
         self.failure.side == Side::Calling && self.failure.cluster.as_ref() == Some(cluster)
@@ -66,7 +91,8 @@ impl<'a> Calls<'a> {
                 let last = age.saturating_add(failure.last_ms);
                 if failure.count > 0 && last <= RECENT_MS && !is_rare(summary, failure) {
                     let began = scene.ago(age.saturating_add(failure.first_ms));
-                    calls.add(Told { by: &cluster.name, failure, began, lasts: last <= LASTING_MS });
+                    let (last, lasts) = (scene.ago(last), last <= LASTING_MS);
+                    calls.add(Told { by: &cluster.name, failure, began, last, lasts });
                 }
             }
         }
@@ -88,9 +114,47 @@ impl<'a> Calls<'a> {
         self.all.iter().filter(|call| !call.explained).map(|call| call.told)
     }
 
+    /// What programs of each cluster asked for and did not get: by its name, or by a call that no problem explains yet.
+    pub(super) fn wanted(&self, scene: &Scene<'a>) -> Vec<(&'a Cluster, &'a ServiceKey)> {
+        let unknown = scene.summaries().flat_map(|(cluster, summary, _)| {
+            summary.unknown.iter().map(move |unknown| (cluster, &unknown.service))
+        });
+        let lost = self
+            .left()
+            .filter(|call| call.failure.side == Side::Calling && call.failure.reason == Reason::NowhereToGo);
+        let lost = lost.filter_map(|call| {
+            let cluster = scene.facts.state.cluster_named(call.by)?;
+            Some((&**cluster, &call.failure.service))
+        });
+        unknown.chain(lost).collect()
+    }
+
     /// Takes failed calls of a service.
     pub(super) fn take_of(&mut self, service: &ServiceKey, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
+    }
+
+    /// Takes the failed calls that name a cause in a cluster, and those whose callers saw only that they did not get through.
+    ///
+    /// Callers cannot tell one cause there from the one before it. So only the calls that name the cause say when it began.
+    pub(super) fn take_caused(
+        &mut self,
+        service: &ServiceKey,
+        cluster: &ClusterName,
+        names_it: impl Fn(&Told<'a>) -> bool,
+    ) -> Hit<'a> {
+        let named = self.take_of(service, names_it);
+        let mut seen = self.take_of(service, |call| {
+            let failure = call.failure;
+            let is_there = failure.cluster.as_ref().is_none_or(|other| other == cluster);
+            let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo);
+            failure.side == Side::Calling && is_there && is_vague
+        });
+        if seen.since.take().is_some_and(|since| Some(since.plus(SAME_MS)) < named.since) {
+            let most = named.count();
+            seen.callers.values_mut().for_each(|(own, _)| *own = most.min(*own));
+        }
+        named.and(seen)
     }
 
     /// Takes failed calls of which a cluster tells.
@@ -182,7 +246,10 @@ impl<'a> Hit<'a> {
 
     /// How many calls failed.
     pub(super) fn count(&self) -> u64 {
-        self.callers.values().fold(0, |sum, (own, called)| sum.saturating_add(*own.max(called)))
+        // A gateway does not know who calls. What it tells of are the calls of those who tell of them too.
+        let known = self.callers.iter().filter(|(caller, _)| caller.is_some());
+        let known = known.map(|(_, (own, called))| *own.max(called)).fold(0, u64::saturating_add);
+        known.max(self.callers.values().map(|(_, called)| *called).fold(0, u64::saturating_add))
     }
 
     /// A sentence for people; empty where nobody was hit.

@@ -2,6 +2,7 @@
 
 use super::calls::Calls;
 use super::scene::Scene;
+use super::sidecars::Pods;
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::name::ClusterName;
@@ -21,11 +22,15 @@ const ADMINISTRATOR_MS: u64 = 90 * DAY_MS / 4;
 const ISSUER_MS: u64 = 90 * DAY_MS;
 const ROOT_MS: u64 = 365 * DAY_MS;
 
-pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
+/// `unreached`: the pods of which it was said that their sidecars take no connections.
+pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, unreached: &Pods<'a>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in scene.summaries() {
         let has_ended = |proxy: &&Proxy| proxy.not_after != Millis(0) && proxy.not_after <= scene.facts.now;
-        let (ended, valid): (Vec<&Proxy>, Vec<&Proxy>) = summary.proxies.iter().partition(has_ended);
+        let (ended, mut valid): (Vec<&Proxy>, Vec<&Proxy>) = summary.proxies.iter().partition(has_ended);
+        valid.retain(|proxy| {
+            proxy.lost_ms.is_none() || !unreached.contains(&(&cluster.name, proxy.pod.as_str()))
+        });
         problems.extend(expired(scene, calls, cluster, &ended));
         problems.extend(outdated(scene, cluster, &valid));
     }
@@ -144,14 +149,22 @@ fn outdated(scene: &Scene<'_>, cluster: &Cluster, proxies: &[&Proxy]) -> Vec<Pro
                 format!("{} proxies in {name} do not follow their agent: {pods}", proxies.len())
             }
         };
+        let log = format!("look at the log of the proxy, and whether it reaches the agent of {name}");
+        let (affects, next_step) = match proxies.iter().any(|proxy| is_away(proxy)) {
+            true => (
+                "its pod: if the proxy has stopped, calls to and from the pod fail. If it runs, it learns of no change",
+                format!("start the proxy if it has stopped. Otherwise {log}"),
+            ),
+            false => ("the pods behind it: it sends calls to where services were before", log),
+        };
         Problem {
             code: Code::ProxyOutdated,
             severity: Severity::Warning,
             subject,
             since: proxies.iter().filter_map(|proxy| Some(scene.ago(proxy.lost_ms?))).min(),
-            affects: "the pods behind it: it sends calls to where services were before".to_owned(),
+            affects: affects.to_owned(),
             message,
-            next_step: format!("look at the log of the proxy, and whether it reaches the agent of {name}"),
+            next_step,
         }
     };
     subjects(name, &late).into_iter().map(problem).collect()

@@ -1,6 +1,6 @@
 //! What is wrong with exports: they name no Service, nothing is behind them, or clusters export a service differently.
 
-use super::calls::Calls;
+use super::calls::{Calls, Told};
 use super::scene::{Scene, is_served};
 use super::words::{joined, list, some};
 use super::{Code, Problem, Severity, Subject};
@@ -82,7 +82,7 @@ pub(super) fn find<'a>(
     explained: &BTreeSet<ServiceKey>,
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let asked = asked(scene);
+    let asked = asked(scene, calls);
     for ((service, id), reason) in survey.invalid {
         if let Some(cluster) = scene.cluster(id).filter(|cluster| scene.is_heard(cluster)) {
             problems.push(refused(calls, service, cluster, reason, &asked));
@@ -98,13 +98,11 @@ pub(super) fn find<'a>(
 }
 
 /// The services that programs ask for and nobody exports.
-fn asked<'a>(scene: &Scene<'a>) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
+fn asked<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
     let mut asked: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
-    for (cluster, summary, _) in scene.summaries() {
-        for unknown in &summary.unknown {
-            if scene.facts.state.shards_of(&unknown.service).next().is_none() {
-                asked.entry(&unknown.service).or_default().insert(&cluster.name);
-            }
+    for (cluster, service) in calls.wanted(scene) {
+        if scene.facts.state.shards_of(service).next().is_none() {
+            asked.entry(service).or_default().insert(&cluster.name);
         }
     }
     asked
@@ -123,9 +121,14 @@ fn refused(
             && other.namespace == service.namespace
             && is_near(other.name.as_str(), service.name.as_str())
     });
-    let is_lost = |reason: Reason| matches!(reason, Reason::NowhereToGo | Reason::FarEnd);
-    let hit =
-        calls.take_of(service, |call| call.failure.side == Side::Calling && is_lost(call.failure.reason));
+    let is_lost = |call: &Told<'_>| {
+        call.failure.side == Side::Calling
+            && matches!(call.failure.reason, Reason::NowhereToGo | Reason::FarEnd)
+    };
+    let mut hit = calls.take_of(service, is_lost);
+    if let Some((other, _)) = meant {
+        hit = hit.and(calls.take_of(other, is_lost));
+    }
     let asks = meant.map_or_else(String::new, |(other, from)| {
         format!("programs in {} ask for {other}, which nobody exports", list(from))
     });

@@ -9,6 +9,7 @@ use super::scene::Scene;
 use super::{Code, Facts, Problem, Severity, Subject};
 use super::{
     applications, certificates, clusters, exports, gateways, imports, manifests, networks, others, servers,
+    sidecars,
 };
 use crate::name::ServiceKey;
 use crate::time::Millis;
@@ -24,7 +25,9 @@ pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     problems.extend(clusters::find(&scene, &mut calls));
     problems.extend(networks::find(&scene, &mut calls));
     problems.extend(gateways::find(&scene, &mut calls));
-    problems.extend(certificates::find(&scene, &mut calls));
+    let (unreached, pods) = sidecars::find(&scene, &mut calls);
+    problems.extend(unreached);
+    problems.extend(certificates::find(&scene, &mut calls, &pods));
     problems.extend(applications::find(&scene, &mut calls));
     let explained: BTreeSet<ServiceKey> = problems.iter().filter_map(service).cloned().collect();
     let mut survey = Survey::of(&scene);

@@ -8,7 +8,7 @@ use crate::identity::ClusterId;
 use crate::name::{ClusterName, Namespace, ServiceKey};
 use crate::report::NotImported;
 use crate::state::Cluster;
-use crate::summary::{Reason, Side};
+use crate::summary::Side;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a cluster imports nothing from a namespace.
@@ -17,7 +17,7 @@ type Bar<'a> = (ClusterId, &'a Namespace, Code);
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
     let mut barred: BTreeMap<Bar<'a>, BTreeSet<&'a ServiceKey>> = BTreeMap::new();
     let mut unadmitted: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
-    for (importer, service) in wanted(scene, calls) {
+    for (importer, service) in calls.wanted(scene) {
         match scene.computation.not_imported(importer.id, service) {
             Some(NotImported::NoNamespace) => {
                 let bar = (importer.id, &service.namespace, Code::NamespaceMissing);
@@ -50,21 +50,6 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
         problems.push(not_admitted(scene, service, &importers, &hit));
     }
     problems
-}
-
-/// What programs of each cluster asked for and did not get.
-fn wanted<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> Vec<(&'a Cluster, &'a ServiceKey)> {
-    let unknown = scene.summaries().flat_map(|(cluster, summary, _)| {
-        summary.unknown.iter().map(move |unknown| (cluster, &unknown.service))
-    });
-    let lost = calls
-        .left()
-        .filter(|call| call.failure.side == Side::Calling && call.failure.reason == Reason::NowhereToGo);
-    let lost = lost.filter_map(|call| {
-        let cluster = scene.facts.state.cluster_named(call.by)?;
-        Some((&**cluster, &call.failure.service))
-    });
-    unknown.chain(lost).collect()
 }
 
 /// The clusters that export a service validly.

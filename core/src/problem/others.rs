@@ -3,7 +3,7 @@
 
 use super::calls::{Calls, Hit, Told};
 use super::scene::Scene;
-use super::words::{list, told};
+use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::name::{ClusterName, ServiceKey};
 use crate::summary::{Reason, Side};
@@ -27,11 +27,7 @@ pub(super) fn find(scene: &Scene<'_>, calls: &Calls<'_>) -> Vec<Problem> {
     }
     let mut kinds: BTreeMap<Kind<'_>, Vec<Told<'_>>> = BTreeMap::new();
     for call in calls.left() {
-        let failure = call.failure;
-        let to = match failure.side {
-            Side::Calling => failure.cluster.as_ref(),
-            Side::Called => Some(call.by),
-        };
+        let (failure, to) = (call.failure, call.called());
         // What callers see of it is what the called side tells.
         let told = to.and_then(|to| known.get(&(&failure.service, to)).copied());
         let reason = told.filter(|_| failure.side == Side::Calling && failure.reason == Reason::FarEnd);
@@ -66,11 +62,17 @@ fn problem(
         scene.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
     });
     let why = computed.unwrap_or_else(|| {
-        let said: BTreeSet<&str> = calls.iter().map(|call| call.failure.said.as_str()).collect();
+        // Callers that are refused know only the name of a TLS alert.
+        let knowing = calls.iter().filter(|call| call.failure.reason == reason);
+        let said: BTreeSet<&str> = knowing.map(|call| call.failure.said.as_str()).collect();
         let said = list(said.into_iter().filter(|said| !said.is_empty()).map(told));
         if said.is_empty() { in_words(reason).to_owned() } else { said }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
+    let expected = match to {
+        Some(to) if reason == Reason::Certificate => expected(scene, service, to),
+        _ => String::new(),
+    };
     let next_step = match from {
         Some(from) => format!(
             "run `sealane explain {service} --from {from}`: it shows every place and why it is used or not"
@@ -83,8 +85,18 @@ fn problem(
         subject: Subject::Service(service.clone(), to.cloned()),
         since: hit.since,
         affects: hit.sentence(),
-        message: format!("calls to {service}{there} fail: {why}"),
+        message: joined([format!("calls to {service}{there} fail: {why}"), expected]),
         next_step,
+    }
+}
+
+/// Whom callers expect at the sidecars of a cluster. A sidecar with the token of another ServiceAccount shows another identity.
+fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> String {
+    let sidecars = scene.endpoints(service, cluster).filter(|endpoint| endpoint.inbound_port.is_some());
+    let stated: BTreeSet<_> = sidecars.filter_map(|endpoint| endpoint.spiffe_id.as_ref()).collect();
+    match stated.is_empty() {
+        true => String::new(),
+        false => format!("callers expect {}, by the serviceAccountName of the pods", list(stated)),
     }
 }
 

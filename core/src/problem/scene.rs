@@ -2,9 +2,10 @@
 
 use super::{Facts, Seen};
 use crate::compute::Computation;
+use crate::endpoint::Endpoint;
 use crate::identity::ClusterId;
 use crate::liveness::{self, Liveness};
-use crate::name::ServiceKey;
+use crate::name::{ClusterName, ServiceKey};
 use crate::state::{Cluster, LaneVerdict, Lease, Shard};
 use crate::summary::Summary;
 use crate::time::Millis;
@@ -87,6 +88,17 @@ impl<'a> Scene<'a> {
             Some((cluster, &**summary, *age))
         });
         told.filter(|(_, _, age)| *age <= OLD_MS)
+    }
+
+    /// The endpoints that a cluster exports for a service.
+    pub(super) fn endpoints(
+        &self,
+        service: &ServiceKey,
+        cluster: &ClusterName,
+    ) -> impl Iterator<Item = &'a Endpoint> + use<'a> {
+        let state = self.facts.state;
+        let shard = state.cluster_named(cluster).and_then(|cluster| state.shard(service, cluster.id));
+        shard.into_iter().flat_map(|shard| shard.endpoints.values().map(|endpoint| &**endpoint))
     }
 
     /// The services of a cluster that no other one can serve now.

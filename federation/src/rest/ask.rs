@@ -77,7 +77,8 @@ pub(super) async fn ask(
     tracing::info!(admin = by, cluster = %name, question = about(&kind), "an administrator asks a cluster");
     let ask = pb::Ask { number: 0, by, kind: Some(kind) };
     let answers = serving.summaries.ask(id, ask.clone()).await.map_err(|error| {
-        Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, unasked(&name, lease, &error))
+        let why = unasked(&name, (lease, serving.replica.leader().is_some()), &error);
+        Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, why)
     })?;
     let (to, parts) = mpsc::channel(WAITING);
     tokio::spawn(async move {
@@ -91,9 +92,13 @@ pub(super) async fn ask(
     Ok((kind, Body::from_stream(ReceiverStream::new(parts))).into_response())
 }
 
-/// Why a cluster with this lease could not be asked.
-fn unasked(cluster: &ClusterName, lease: Lease, error: &AskError) -> String {
+/// Why a cluster with this lease could not be asked, by a server that knows a leader or not.
+fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &AskError) -> String {
     match (error, lease) {
+        (AskError::NoAgent, _) if !has_leader => format!(
+            "the servers have no leader, so they cannot ask the agent of {cluster}. Calls between clusters go on. `sealane \
+             status` names the servers that are missing"
+        ),
         (AskError::NoAgent, Lease::Lapsed { since }) => format!(
             "cluster {cluster} is gone: the servers have not heard its agent since {}; `sealane status` says what to do",
             rfc3339(since)
@@ -266,7 +271,7 @@ mod tests {
     #[test]
     fn a_cluster_that_is_gone_is_called_that() {
         let west = "west".parse().unwrap();
-        let why = |lease, error| unasked(&west, lease, &error);
+        let why = |lease, error| unasked(&west, (lease, true), &error);
         let (gone, live) = (Lease::Lapsed { since: Millis(0) }, Lease::Live { since: Millis(0) });
         let said = why(gone, AskError::NoAgent);
         assert!(
@@ -275,6 +280,7 @@ mod tests {
         );
         assert_eq!(why(live, AskError::NoAgent), AskError::NoAgent.to_string());
         assert_eq!(why(gone, AskError::Busy), AskError::Busy.to_string());
+        assert!(unasked(&west, (live, false), &AskError::NoAgent).starts_with("the servers have no leader"));
     }
 
     #[test]

@@ -42,9 +42,11 @@ pub(super) async fn explain(
     let report =
         report.ok_or_else(|| Refused::not_found(format!("there is no cluster {}", importer.name)))?;
     let now = reading.now();
-    let collected = reading.serving.summaries.collect().await;
+    let (problems, collected) = super::problems::found(&reading.serving, None).await;
     let failures = seen::failures(&reading.facts, &key, &importer, &collected.clusters);
-    let causes = seen::causes(&reading.facts, &importer, dialled(&report).into_iter(), &collected.clusters);
+    let mut causes =
+        seen::causes(&reading.facts, &importer, dialled(&report).into_iter(), &collected.clusters);
+    causes.extend(seen::broken(&key, &problems, &failures));
     let troubles = troubles(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reached(&report, &troubles);
     Ok(Json(types::Explanation {

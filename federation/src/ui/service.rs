@@ -176,7 +176,7 @@ fn explained(it: &Explanation) -> Markup {
             None => {}
         }
         @for cause in &it.causes {
-            p { "Calls to " (cluster(&cause.cluster)) " fail, or reach a wrong pod: " (prose(&cause.message)) }
+            p { "Calls to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (prose(&cause.message)) }
             p { "Next step: " (prose(&cause.next_step)) }
         }
         @let told = it.troubles.iter().chain(&it.access).map(|told| format!("{}: {}", told.cluster, told.message));
@@ -235,7 +235,7 @@ mod tests {
             [" can connect.", " may fail.", "</a> fail.", "wrong pod: a &lt;b&gt;", "Next step: do it"]
                 .map(|part| page.contains(part))
         };
-        let cause = json!({"cluster": "west", "code": "a-code", "message": "a <b>", "next_step": "do it"});
+        let cause = json!({"cluster": "west", "code": "pod-addresses-overlap", "message": "a <b>", "next_step": "do it"});
         assert_eq!(said(&[], "west"), [true, false, false, false, false]);
         assert_eq!(said(&[&cause], "north"), [false, true, false, true, true]);
         assert_eq!(said(&[&cause], "west"), [false, false, true, true, true]);

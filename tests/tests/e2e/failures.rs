@@ -87,9 +87,10 @@ async fn single_parts(world: &mut World) -> Result<()> {
     world.federation.servers[World::AHEAD].process.as_ref().context("no server")?.signal(Signal::USR1)?;
     world.north.agent.as_ref().context("no agent")?.signal(Signal::USR1)?;
 
-    let expected: [(Code, &str, &str); 13] = [
+    let expected: [(Code, &str, &str); 14] = [
         (Code::ApplicationRefuses, "service shop/dead in west", ":8080"),
         (Code::ApplicationHangs, "service shop/hang in west", "does not answer"),
+        (Code::SidecarUnreachable, "service shop/alone in west", "(pod shop/alone-1)"),
         (Code::ApplicationRefuses, "service shop/moved in west", ":8081"),
         (Code::ExportConflict, "service shop/twin", "differently"),
         (Code::ManifestInvalid, "cluster west", "bad"),
@@ -105,6 +106,11 @@ async fn single_parts(world: &mut World) -> Result<()> {
     for (code, subject, cause) in expected {
         world.shown_everywhere(code, subject, cause).await?;
     }
+    let explained = world.federation.sealane(&["explain", "shop/alone", "--from", "east"]).await?;
+    ensure!(
+        explained.contains("ready, but calls fail") && explained.contains("sidecar-unreachable"),
+        "{explained}"
+    );
     std::fs::remove_file(&world.full)?;
     world.is_over(Code::ServerDiskFull, &full).await
 }

@@ -61,13 +61,22 @@ pub(super) async fn run(
     let Some(called) = called else { bail!("{from} did not make the call, and does not say why: try again") };
     // The steps are worth telling without it.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
-    let mut causes = explained.map(|explained| explained.causes).unwrap_or_default();
-    causes.retain(|cause| args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()));
+    let (mut causes, nowhere) = match explained {
+        Ok(it) => (
+            it.causes,
+            if it.ready == Some(false) { it.reach } else { it.not_imported.into_iter().collect() },
+        ),
+        Err(_) => Default::default(),
+    };
+    let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
+    causes.retain(|cause| {
+        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.misleads())
+    });
     let tested = Tested {
-        ok: called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty(),
+        ok,
         service: service.to_string(),
         from: from.to_string(),
-        hint: advice(&called.hops, &causes),
+        hint: advice(&called.hops, &causes, &nowhere),
         proxy: called.proxy,
         hops: called.hops,
         causes,
@@ -108,9 +117,13 @@ fn text(tested: &Tested) -> String {
     text
 }
 
-/// What to do about the step that failed. Nothing is guessed if it went to an exporter for which a cause is known.
-fn advice(hops: &[Hop], causes: &[Cause]) -> Option<String> {
+/// What to do about the step that failed. Nothing is guessed if it went to an exporter for which a cause is known, or if
+/// the servers say why callers have `nowhere` to go.
+fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> {
     let broken = hops.iter().find(|hop| hop.failed.is_some())?;
+    if !nowhere.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
+        return Some(nowhere.join(" "));
+    }
     let went_to = |cause: &Cause| {
         hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
     };
@@ -212,20 +225,33 @@ mod tests {
     }
 
     #[test]
+    fn the_servers_say_why_there_is_no_place() {
+        let nowhere = ["No gateway of west is ready.".to_owned()];
+        assert_eq!(advice(&[hop("place", Some("none"))], &[], &nowhere).as_ref(), nowhere.first());
+    }
+
+    #[test]
     fn a_cause_that_the_servers_know_stands_in_the_place_of_a_guess() {
         let [cluster, code, message, next_step] = ["west", "a-code", "why", "do it"].map(str::to_owned);
         let causes = vec![Cause { cluster, code, message, next_step }];
         let to = |at: &str| {
             vec![Hop { at: at.to_owned(), ..hop("place", None) }, hop("connection", Some("refused"))]
         };
-        assert!(advice(&to("north directly"), &causes).unwrap().contains("firewall"));
+        assert!(advice(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
         let hops = to("west directly");
         let [service, from, proxy] = ["shop/pay", "east", "a proxy"].map(str::to_owned);
-        let said =
-            text(&Tested { ok: false, service, from, proxy, hint: advice(&hops, &causes), hops, causes });
+        let said = text(&Tested {
+            ok: false,
+            service,
+            from,
+            proxy,
+            hint: advice(&hops, &causes, &[]),
+            hops,
+            causes,
+        });
         let expected = [
             "      refused",
-            "  ✗ cause        calls to west fail, or reach a wrong pod: why",
+            "  ✗ cause        calls to west fail: why",
             "      next step: do it (more: `sealane problem a-code`)",
             "",
             "the call does not come through",

@@ -187,6 +187,7 @@ fn what_callers_see_is_told_by_the_called_side_alone() {
     away.said = "the application's pod is not reached at 10.0.0.1:8080: no route to host".to_owned();
     bench.summary("west").failures.push(away);
     bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 5);
+    bench.summary("east").failures[0].said = "the handshake failed: InternalError".to_owned();
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.affects, "5 calls from east failed in the last minute");
     assert!(found.message.ends_with("not reached at 10.0.0.1:8080: no route to host"), "{}", found.message);

@@ -224,6 +224,86 @@ fn a_misspelt_export_is_told_with_the_name_that_programs_ask_for() {
 }
 
 #[test]
+fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() })]);
+    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 3);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!((found.code, found.severity), (Code::ExportRefused, Error));
+    assert!(
+        found.affects.starts_with("3 calls from east failed in the last minute; programs in east ask for")
+    );
+    assert!(found.next_step.starts_with("if shop/till is meant"), "{}", found.next_step);
+}
+
+#[test]
+fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
+    let mut bench = Bench::shop();
+    // The gateway does not know who calls.
+    let mut told = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
+    told.place = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
+    bench.summary("west").failures.push(told);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 4);
+    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    bench.summary("west").proxies.push(lost);
+    let expected = problem(
+        (Code::SidecarUnreachable, Error),
+        service("shop/cart", Some("west")),
+        Some(BEGAN),
+        [
+            "4 calls from east failed in the last minute",
+            "the sidecar before shop/cart does not answer at 10.0.0.1:15008 (pod shop/cart-1) in west",
+            "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that blocks \
+             this port",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn in_one_network_callers_tell_of_a_dead_sidecar_while_its_pod_is_an_endpoint() {
+    let codes = |place: &str| {
+        let mut bench = Bench::shop();
+        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 1);
+        bench.summary("east").failures[0].place = place.to_owned();
+        bench.codes()
+    };
+    assert_eq!(codes("10.0.0.1:15008"), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
+    assert_eq!([codes("10.0.0.9:15008"), codes("10.0.0.1:8080")], [[], []]);
+}
+
+#[test]
+fn a_cause_gets_neither_the_time_nor_the_calls_of_the_one_before_it() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    bench.summary("west").failures[0].last_ms = 15_000;
+    let mut hangs = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 3);
+    (hangs.first_ms, hangs.place) = (8_000, "10.0.0.1:8080".to_owned());
+    bench.summary("west").failures.push(hangs);
+    bench.summary("east").failures[0].count = 7;
+    let told: Vec<_> =
+        bench.problems().into_iter().map(|found| (found.code, found.since, found.affects)).collect();
+    let failed = |count| format!("{count} calls from east failed in the last minute");
+    let later = Some(Millis(NOW.0 - 10_000));
+    assert_eq!(
+        told,
+        [(Code::ApplicationRefuses, Some(BEGAN), failed(4)), (Code::ApplicationHangs, later, failed(3))]
+    );
+}
+
+#[test]
+fn a_sidecar_with_another_identity_is_told_with_the_one_that_callers_expect() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 4);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(
+        found.message.contains("; callers expect spiffe://west.fed/ns/shop/sa/cart, by"),
+        "{}",
+        found.message
+    );
+}
+
+#[test]
 fn a_namespace_that_the_importer_lacks_is_named() {
     let mut bench = Bench::shop();
     bench.world.put("east", vec![interest(&["bank"])]);

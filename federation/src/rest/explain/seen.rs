@@ -4,7 +4,7 @@
 use crate::rest::types::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::problem::{Code, Overlap, Seen};
+use sealane_core::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};
 use sealane_core::state::{Cluster, Lease, State};
 use sealane_core::summary::{Failure, Reason, Side};
 use sealane_core::time::{Millis, Revision};
@@ -71,6 +71,31 @@ pub(super) fn causes<'a>(
         })
     };
     exporters.filter_map(cause).collect()
+}
+
+/// The problems of pods because of which these calls of a service fail, if they still do.
+pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFailure]) -> Vec<Cause> {
+    let fails = |cluster: &str| {
+        failures.iter().filter(|seen| seen.last_ms <= LASTING_MS).any(|seen| match seen.side {
+            CallSide::Calling => seen.other.as_deref() == Some(cluster),
+            CallSide::Called => seen.cluster == cluster,
+        })
+    };
+    let cause = |problem: &Problem| {
+        let Problem { code, severity, subject, message, next_step, .. } = problem;
+        let Subject::Service(service, Some(cluster)) = subject else { return None };
+        let is_of_pod =
+            matches!(code, Code::SidecarUnreachable | Code::ApplicationRefuses | Code::ApplicationHangs);
+        (is_of_pod && *severity == Severity::Error && service == key && fails(cluster.as_str())).then(|| {
+            Cause {
+                cluster: cluster.to_string(),
+                code: code.to_string(),
+                message: message.clone(),
+                next_step: next_step.clone(),
+            }
+        })
+    };
+    problems.iter().filter_map(cause).collect()
 }
 
 /// The calls of a service from one cluster that failed lately: as its own proxies saw it, and as those of the called clusters

@@ -1,9 +1,10 @@
 //! Since when there is a problem, where nothing but this server's memory knows. Pure: time comes in.
 
+use sealane_core::name::ServiceKey;
 use sealane_core::problem::{Code, Problem, Subject};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// A problem that comes back sooner is the same one, with a pause: what fails now and then must not always look new.
@@ -25,30 +26,57 @@ struct Seen {
     last: Instant,
     /// What readers were told.
     told: Millis,
+    /// When the problem before it was seen last: callers see no difference between the two, and tell when that one began.
+    not_before: Millis,
 }
 
 impl Since {
     /// These are the problems of now: fills in since when, where nothing else says it, and keeps to what was told before.
     pub(super) fn fill(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
         self.0.retain(|_, seen| at.saturating_duration_since(seen.last) < FORGET);
+        let over = self.over(at, now, problems);
         for problem in problems {
             let key = (problem.code, problem.subject.clone());
             if self.0.len() >= MOST && !self.0.contains_key(&key) {
                 continue;
             }
-            let told = problem.since.unwrap_or(now);
-            let seen = self.0.entry(key).or_insert(Seen { first: at, last: at, told });
+            let not_before = service(&problem.subject).and_then(|service| over.get(service)).copied();
+            let (told, not_before) = (problem.since.unwrap_or(now), not_before.unwrap_or_default());
+            let seen = self.0.entry(key).or_insert(Seen { first: at, last: at, told, not_before });
             seen.last = at;
-            let since = problem.since.unwrap_or_else(|| {
-                let ago = clock::millis(at.saturating_duration_since(seen.first));
-                Millis(now.0.saturating_sub(ago))
-            });
+            let since = problem.since.unwrap_or_else(|| time_of(seen.first, at, now)).max(seen.not_before);
             if since.0.abs_diff(seen.told.0) > SAME_MS {
                 seen.told = since;
             }
             problem.since = Some(seen.told);
         }
     }
+
+    /// When the latest problem of each service was seen that is over now. `calls-fail` is not over, but explained.
+    fn over(&self, at: Instant, now: Millis, problems: &[Problem]) -> BTreeMap<ServiceKey, Millis> {
+        let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
+        let mut over: BTreeMap<ServiceKey, Millis> = BTreeMap::new();
+        for ((code, subject), seen) in &self.0 {
+            let is_over = *code != Code::CallsFail && !present.contains(&(*code, subject));
+            if let Some(service) = service(subject).filter(|_| is_over) {
+                let last = over.entry(service.clone()).or_default();
+                *last = time_of(seen.last, at, now).max(*last);
+            }
+        }
+        over
+    }
+}
+
+fn service(subject: &Subject) -> Option<&ServiceKey> {
+    match subject {
+        Subject::Service(service, _) => Some(service),
+        _ => None,
+    }
+}
+
+/// What the clock said `then`, if it says `now` at `at`.
+fn time_of(then: Instant, at: Instant, now: Millis) -> Millis {
+    Millis(now.0.saturating_sub(clock::millis(at.saturating_duration_since(then))))
 }
 
 #[cfg(test)]
@@ -85,6 +113,24 @@ mod tests {
         assert_eq!(seen(400, &[two]), [1_400_000], "it was gone for too long");
         assert_eq!(seen(400, &[problem(1, Some(Millis(5)))]), [5], "the state knows better");
     }
+
+    #[test]
+    fn a_problem_of_a_service_began_after_the_one_that_it_follows() {
+        let after = |earlier: Code| {
+            let (start, mut since) = (Instant::now(), Since::default());
+            let subject = Subject::Service("shop/cart".parse().unwrap(), None);
+            let mut seen = |s: u64, code: Code| {
+                let mut problems =
+                    [Problem { code, subject: subject.clone(), ..problem(1, Some(Millis(900_000))) }];
+                since.fill(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+                problems[0].since.unwrap().0
+            };
+            [seen(0, earlier), seen(40, Code::ExportRefused), seen(400, Code::NoEndpoints)]
+        };
+        assert_eq!(after(Code::ManifestInvalid), [900_000, 1_000_000, 900_000]);
+        assert_eq!(after(Code::CallsFail), [900_000; 3], "these calls are explained now");
+    }
+
     #[test]
     fn a_time_that_is_computed_anew_is_told_as_before_unless_it_is_another() {
         let (start, mut since) = (Instant::now(), Since::default());

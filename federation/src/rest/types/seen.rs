@@ -1,5 +1,6 @@
 //! What clusters hold and what their proxies saw, beside what the servers computed.
 
+use sealane_core::problem::Code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -25,6 +26,20 @@ pub struct Cause {
     pub message: String,
     /// What to do next.
     pub next_step: String,
+}
+
+impl Cause {
+    /// Whether a call may also come through, to a pod that was not meant.
+    #[must_use]
+    pub fn misleads(&self) -> bool {
+        self.code == Code::PodAddressesOverlap.as_str()
+    }
+
+    /// What calls to the exporter do because of it.
+    #[must_use]
+    pub fn effect(&self) -> &'static str {
+        if self.misleads() { "fail, or reach a wrong pod" } else { "fail" }
+    }
 }
 
 /// Calls that failed for one reason at one place within a minute, as an agent tells it.

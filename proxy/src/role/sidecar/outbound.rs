@@ -304,7 +304,7 @@ impl<'a> Attempts<'a> {
             }
         }
         if choices.is_empty() {
-            reasons.push_str("no cluster has an endpoint for it");
+            reasons.push_str("this cluster has no way to any endpoint of it");
         }
         let nowhere = tried.iter().all(|tried| *tried);
         let failures = nowhere.then(|| Failure::new(Reason::NowhereToGo, &reasons)).into_iter().collect();

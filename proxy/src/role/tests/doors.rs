@@ -104,7 +104,7 @@ async fn a_door_of_one_endpoint_leads_to_no_other() {
     assert!(hear(gone).await.is_err());
     let ended = gateway.connections("outbound", 2).await;
     assert_eq!(ended[0]["sni"], format!("{ENDPOINT}.p80.cart.shop.svc.clusterset.local"));
-    assert_eq!(ended[1]["reason"], "no cluster has an endpoint for it");
+    assert_eq!(ended[1]["reason"], "this cluster has no way to any endpoint of it");
 }
 
 #[tokio::test]

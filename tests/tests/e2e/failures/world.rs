@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How long a program waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The services of the namespace `shop` that `west` exports. Each will have another fate.
-const SERVICES: [&str; 6] = ["dead", "hang", "moved", "twin", "lost", "keys"];
+const SERVICES: [&str; 7] = ["dead", "hang", "alone", "moved", "twin", "lost", "keys"];
 
 pub(super) struct World {
     pub(super) lab: Lab,
@@ -133,9 +133,10 @@ impl World {
         Ok(())
     }
 
-    /// One application is dead, one does not answer, and one listens at another port than its endpoint says.
+    /// One application is dead, one does not answer, one has lost its sidecar, and one listens at another port than its endpoint says.
     pub(super) fn break_applications(&mut self) -> Result<()> {
         self.west.pod_mut("dead-1")?.kill_app()?;
+        self.west.pod_mut("alone-1")?.sidecar.take().context("no sidecar")?.kill();
         let hanging = self.west.pod("hang-1")?.app.as_ref().context("no application")?;
         hanging.signal(Signal::STOP)?;
         let address = self.west.pod("well-1")?.spec.address;
@@ -164,7 +165,9 @@ impl World {
 async fn serve(lab: &Lab, west: &mut Site) -> Result<()> {
     let pod = |name: &str, host| PodSpec::server(name, name, lab.address(9, host), 8080, 15_008);
     let well = pod("well-1", 10).of("moved").of("twin").of("lost").of("keys");
-    for spec in [well, pod("dead-1", 11).of("dead"), pod("hang-1", 12).of("hang")] {
+    for spec in
+        [well, pod("dead-1", 11).of("dead"), pod("hang-1", 12).of("hang"), pod("alone-1", 14).of("alone")]
+    {
         west.start_pod(spec).await?;
     }
     west.start_pod(PodSpec::client("old-1", "old", lab.address(9, 13), 15_008)).await?;
@@ -183,7 +186,7 @@ async fn serve(lab: &Lab, west: &mut Site) -> Result<()> {
 /// The pod of east that calls.
 async fn call(lab: &Lab, east: &mut Site) -> Result<()> {
     let client = PodSpec::client("client", "client", lab.address(8, 10), 15_008);
-    let calls = (18_001..).zip(["dead", "hang", "moved"]);
+    let calls = (18_001..).zip(["dead", "hang", "alone", "moved"]);
     east.start_pod(calls.fold(client, |client, (port, service)| client.calling(service, 80, port))).await
 }
 
