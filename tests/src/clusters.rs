@@ -27,7 +27,7 @@ mod trial;
 mod up;
 mod volumes;
 
-use crate::kubernetes::pace;
+use crate::kubernetes::{GARBAGE, pace};
 use crate::tools;
 use anyhow::{Context, Result, ensure};
 use cgroup::Groups;
@@ -204,6 +204,8 @@ impl Environment {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.place.hub().display())).arg("--").arg(program);
         without_proxy(&mut command).env("KUBECONFIG", self.kubeconfig()).env("PATH", path()?);
+        // Other environments have API servers at the same addresses, with other kinds of objects.
+        command.env("KUBECACHEDIR", self.place.path().join("kube-cache")).env(GARBAGE.0, GARBAGE.1);
         Ok(command)
     }
 
@@ -303,6 +305,17 @@ pub async fn furnish() -> Result<()> {
         return Ok(());
     }
     needs::install(&|what| eprintln!("{what}")).await
+}
+
+/// Makes the images that every node has, where root can. Otherwise the first clusters wait for them.
+///
+/// # Errors
+/// When one can not be made.
+pub async fn make_images() -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    images::archives(&|what| eprintln!("{what}")).await.map(drop)
 }
 
 /// The lock, once the machine has what is needed.

@@ -51,8 +51,8 @@ enum Word {
     /// Load images into the nodes; there is no registry.
     #[command(subcommand)]
     Images(Images),
-    /// Install missing packages (as root), and build the tools that are not built yet. Otherwise this happens when they
-    /// are first needed.
+    /// Install missing packages (as root), and build the tools and images that are not built yet. Otherwise this happens
+    /// when they are first needed.
     Tools {
         /// Install only the packages.
         #[arg(long)]
@@ -136,6 +136,7 @@ fn work(word: Word) -> Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             tools::make(&tools::ALL)?;
+            runtime.block_on(clusters::make_images())?;
             for tool in tools::ALL {
                 println!("{}", tool.path()?.display());
             }
