@@ -7,7 +7,6 @@ use super::{Code, Problem, Severity, Subject};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
 use crate::summary::Reason;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -20,9 +19,6 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
             groups.entry((&call.failure.service, call.by, reason)).or_default().push(call);
         }
     }
-    // What callers see now belongs to the latest cause.
-    let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, group)| Reverse(group.iter().map(|call| call.last).max()));
     let mut problems = Vec::new();
     for ((service, cluster, reason), mut group) in groups {
         let hit =

@@ -15,8 +15,8 @@ use std::net::SocketAddr;
 const RECENT_MS: u64 = 60_000;
 /// What goes on has failed within so long: proxies tell every five seconds, and agents every ten.
 pub const LASTING_MS: u64 = 20_000;
-/// Two clusters tell the time of one failed call at most so differently.
-const SAME_MS: u64 = 5_000;
+/// Fewer calls that break in a minute are ordinary: pods are replaced, and clients go away.
+pub(super) const ORDINARY: u64 = 3;
 
 /// Of so many connections one may fail: in a busy federation pods are replaced and packets are lost all the time.
 const RARE: u64 = 100;
@@ -30,8 +30,6 @@ pub(super) struct Told<'a> {
     pub(super) failure: &'a Failure,
     /// When it began.
     pub(super) began: Millis,
-    /// When the last one failed.
-    pub(super) last: Millis,
     /// Whether it goes on. What has just ended is told for a minute, because an application may be called seldom.
     pub(super) lasts: bool,
 }
@@ -65,6 +63,8 @@ impl<'a> Told<'a> {
 struct Call<'a> {
     told: Told<'a>,
     explained: bool,
+    /// Whether it was taken without naming its cause. Then it may have several.
+    is_shared: bool,
 }
 
 /// All that failed in the last minute.
@@ -91,8 +91,7 @@ impl<'a> Calls<'a> {
                 let last = age.saturating_add(failure.last_ms);
                 if failure.count > 0 && last <= RECENT_MS && !is_rare(summary, failure) {
                     let began = scene.ago(age.saturating_add(failure.first_ms));
-                    let (last, lasts) = (scene.ago(last), last <= LASTING_MS);
-                    calls.add(Told { by: &cluster.name, failure, began, last, lasts });
+                    calls.add(Told { by: &cluster.name, failure, began, lasts: last <= LASTING_MS });
                 }
             }
         }
@@ -106,7 +105,7 @@ impl<'a> Calls<'a> {
         if let Some(cluster) = &told.failure.cluster {
             self.towards.entry(cluster).or_default().push(place);
         }
-        self.all.push(Call { told, explained: false });
+        self.all.push(Call { told, explained: false, is_shared: false });
     }
 
     /// Those that no problem explains yet.
@@ -136,25 +135,27 @@ impl<'a> Calls<'a> {
 
     /// Takes the failed calls that name a cause in a cluster, and those whose callers saw only that they did not get through.
     ///
-    /// Callers cannot tell one cause there from the one before it. So only the calls that name the cause say when it began.
+    /// Callers cannot tell one cause there from another, or from the one before it. So they say only who is hit, and the calls that
+    /// name the cause say how many failed, and since when.
     pub(super) fn take_caused(
         &mut self,
         service: &ServiceKey,
         cluster: &ClusterName,
         names_it: impl Fn(&Told<'a>) -> bool,
     ) -> Hit<'a> {
-        let named = self.take_of(service, names_it);
-        let mut seen = self.take_of(service, |call| {
-            let failure = call.failure;
+        let mut hit = self.take_of(service, names_it);
+        for place in self.of_service.get(service).into_iter().flatten() {
+            let Some(call) = self.all.get_mut(*place) else { continue };
+            let failure = call.told.failure;
             let is_there = failure.cluster.as_ref().is_none_or(|other| other == cluster);
             let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo);
-            failure.side == Side::Calling && is_there && is_vague
-        });
-        if seen.since.take().is_some_and(|since| Some(since.plus(SAME_MS)) < named.since) {
-            let most = named.count();
-            seen.callers.values_mut().for_each(|(own, _)| *own = most.min(*own));
+            if failure.side == Side::Calling && is_there && is_vague && (call.is_shared || !call.explained) {
+                (call.explained, call.is_shared) = (true, true);
+                let (own, _) = hit.callers.entry(Some(call.told.by)).or_default();
+                *own = (*own).max(1);
+            }
         }
-        named.and(seen)
+        hit
     }
 
     /// Takes failed calls of which a cluster tells.
@@ -174,9 +175,12 @@ impl<'a> Calls<'a> {
 
 /// Whether far more connections between the same two ends were made in the same minute.
 fn is_rare(summary: &Summary, failure: &Failure) -> bool {
+    // A gateway does not know who calls.
+    let is_of_anybody = failure.side == Side::Called && failure.cluster.is_none();
     let between = summary.traffic.iter().filter(|traffic| {
         traffic.service.as_ref() == Some(&failure.service)
-            && (traffic.side, &traffic.cluster) == (failure.side, &failure.cluster)
+            && traffic.side == failure.side
+            && (traffic.cluster == failure.cluster || is_of_anybody)
     });
     let made = between.fold(0, |sum: u64, traffic| sum.saturating_add(traffic.connections));
     failure.count.saturating_mul(RARE) < made

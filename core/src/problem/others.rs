@@ -1,7 +1,7 @@
 //! Failed calls that no other problem explains. The production computation says why a call finds no place; of all else the proxies
 //! themselves say it.
 
-use super::calls::{Calls, Hit, Told};
+use super::calls::{Calls, Hit, ORDINARY, Told};
 use super::scene::Scene;
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
@@ -9,8 +9,6 @@ use crate::name::{ClusterName, ServiceKey};
 use crate::summary::{Reason, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Fewer calls that break in a minute are ordinary: pods are replaced, and clients go away.
-const ORDINARY: u64 = 3;
 /// How long the called side may take to tell why it refused: agents tell that about every ten seconds.
 const FAR_END_MS: u64 = 15_000;
 /// How many explanations are computed at most.
@@ -69,8 +67,11 @@ fn problem(
         if said.is_empty() { in_words(reason).to_owned() } else { said }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
+    // The called side tells so of the certificates of callers.
+    let is_refused =
+        |call: &Told<'_>| (call.failure.side, call.failure.reason) == (Side::Calling, Reason::Certificate);
     let expected = match to {
-        Some(to) if reason == Reason::Certificate => expected(scene, service, to),
+        Some(to) if calls.iter().any(is_refused) => expected(scene, service, to),
         _ => String::new(),
     };
     let next_step = match from {

@@ -1,6 +1,6 @@
 //! Sidecars that take no connections, though their pods are endpoints. Gateways tell of them, and in one network the callers do.
 
-use super::calls::{Calls, Told};
+use super::calls::{Calls, ORDINARY, Told};
 use super::scene::Scene;
 use super::words::{list, told};
 use super::{Code, Problem, Severity, Subject};
@@ -13,15 +13,20 @@ pub(super) type Pods<'a> = BTreeSet<(&'a ClusterName, &'a str)>;
 
 /// The problems, and the pods that they name.
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem>, Pods<'a>) {
-    let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), BTreeSet<&'a str>> = BTreeMap::new();
-    let mut pods = Pods::new();
-    for call in calls.left().filter(|call| call.lasts && call.failure.reason == Reason::PlaceUnreachable) {
+    let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<Told<'a>>> = BTreeMap::new();
+    for call in calls.left().filter(|call| call.failure.reason == Reason::PlaceUnreachable) {
         if let Some(cluster) = call.called().filter(|cluster| is_sidecar(scene, cluster, &call)) {
-            groups.entry((&call.failure.service, cluster)).or_default().insert(&call.failure.place);
-            pods.extend(call.pod().map(|pod| (cluster, pod)));
+            groups.entry((&call.failure.service, cluster)).or_default().push(call);
         }
     }
-    let problem = |((service, cluster), places): ((&ServiceKey, &ClusterName), BTreeSet<&str>)| {
+    // A single handshake may be late at a sidecar that works.
+    groups.retain(|_, group| {
+        let failed = group.iter().filter(|call| call.lasts).map(|call| call.failure.count);
+        failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
+    });
+    let pods = groups.values().flatten().filter_map(|call| Some((call.by, call.pod()?))).collect();
+    let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<Told<'a>>)| {
+        let places: BTreeSet<&str> = group.iter().map(|call| call.failure.place.as_str()).collect();
         let hit = calls.take_caused(service, cluster, |call| {
             call.failure.reason == Reason::PlaceUnreachable && places.contains(call.failure.place.as_str())
         });
@@ -39,6 +44,13 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
         }
     };
     (groups.into_iter().map(problem).collect(), pods)
+}
+
+/// Whether the agent that names the called pod also misses its sidecar.
+fn is_missed(scene: &Scene<'_>, call: &Told<'_>) -> bool {
+    let Some(pod) = call.pod() else { return false };
+    let own = scene.summaries().filter(|(cluster, ..)| cluster.name == *call.by);
+    own.flat_map(|(_, summary, _)| &summary.proxies).any(|proxy| proxy.lost_ms.is_some() && proxy.pod == pod)
 }
 
 /// Whether a call went to the sidecar of a pod that is still a ready endpoint in that cluster.

@@ -649,14 +649,18 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Whether clients get to an exporter that none of the causes is about.
+    /// Whether clients may get to a pod that none of the causes is about.
     #[must_use]
     pub fn others_serve(&self) -> bool {
-        self.decisions.iter().any(|decision| {
-            decision.outcome == DecisionOutcome::Chosen
-                && !decision.unreached
-                && self.causes.iter().all(|cause| cause.cluster != decision.cluster)
-        })
+        let used =
+            || self.decisions.iter().filter(|it| it.outcome != DecisionOutcome::Rejected && !it.unreached);
+        let pods = |cluster: &str| {
+            used().filter(|it| it.cluster == cluster && it.kind == SubjectKind::Endpoint).count()
+        };
+        let spares = |cause: &Cause, cluster: &str| {
+            cause.cluster != cluster || (!cause.misleads() && pods(cluster) > 1)
+        };
+        used().any(|it| self.causes.iter().all(|cause| spares(cause, &it.cluster)))
     }
 }
 

@@ -261,15 +261,41 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
 }
 
 #[test]
+fn one_failed_call_counts_against_a_sidecar_only_if_its_agent_misses_it() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
+    for cluster in ["east", "west"] {
+        let failure = &mut bench.summary(cluster).failures[0];
+        (failure.count, failure.last_ms) = (1, 25_000);
+    }
+    assert!(bench.codes().is_empty(), "{:?}", bench.codes());
+    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    bench.summary("west").proxies.push(lost);
+    assert_eq!(bench.codes(), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
+}
+
+#[test]
+fn callers_feel_both_a_dead_sidecar_and_a_dead_application_beside_it() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
+    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008");
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.2:8080");
+    let told: Vec<_> = bench.problems().into_iter().map(|found| (found.code, found.severity)).collect();
+    assert_eq!(told, [(Code::SidecarUnreachable, Error), (Code::ApplicationRefuses, Error)]);
+}
+
+#[test]
 fn in_one_network_callers_tell_of_a_dead_sidecar_while_its_pod_is_an_endpoint() {
     let codes = |place: &str| {
         let mut bench = Bench::shop();
-        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 1);
+        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 3);
         bench.summary("east").failures[0].place = place.to_owned();
         bench.codes()
     };
     assert_eq!(codes("10.0.0.1:15008"), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
-    assert_eq!([codes("10.0.0.9:15008"), codes("10.0.0.1:8080")], [[], []]);
+    for place in ["10.0.0.9:15008", "10.0.0.1:8080"] {
+        assert_eq!(codes(place), [(Code::CallsFail, service("shop/cart", Some("west")))], "{place}");
+    }
 }
 
 #[test]

@@ -73,12 +73,13 @@ pub(super) fn causes<'a>(
     exporters.filter_map(cause).collect()
 }
 
-/// The problems of pods because of which these calls of a service fail, if they still do.
+/// The problems of pods because of which these calls of a service fail, if they still do. What a gateway tells may be of the
+/// calls of other importers.
 pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFailure]) -> Vec<Cause> {
     let fails = |cluster: &str| {
         failures.iter().filter(|seen| seen.last_ms <= LASTING_MS).any(|seen| match seen.side {
             CallSide::Calling => seen.other.as_deref() == Some(cluster),
-            CallSide::Called => seen.cluster == cluster,
+            CallSide::Called => seen.cluster == cluster && seen.other.is_some(),
         })
     };
     let cause = |problem: &Problem| {

@@ -1,6 +1,6 @@
 //! Since when there is a problem, where nothing but this server's memory knows. Pure: time comes in.
 
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::problem::{Code, Problem, Subject};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
@@ -40,7 +40,10 @@ impl Since {
             if self.0.len() >= MOST && !self.0.contains_key(&key) {
                 continue;
             }
-            let not_before = service(&problem.subject).and_then(|service| over.get(service)).copied();
+            let not_before = service(&problem.subject).and_then(|(service, cluster)| {
+                let is_there = |there: &Option<_>| there.is_none() || cluster.is_none() || there == cluster;
+                over.get(service)?.iter().filter(|(there, _)| is_there(there)).map(|(_, last)| *last).max()
+            });
             let (told, not_before) = (problem.since.unwrap_or(now), not_before.unwrap_or_default());
             let seen = self.0.entry(key).or_insert(Seen { first: at, last: at, told, not_before });
             seen.last = at;
@@ -52,24 +55,26 @@ impl Since {
         }
     }
 
-    /// When the latest problem of each service was seen that is over now. `calls-fail` is not over, but explained.
-    fn over(&self, at: Instant, now: Millis, problems: &[Problem]) -> BTreeMap<ServiceKey, Millis> {
+    /// When the problems of services were seen last that are over now. `calls-fail` is not over, but explained.
+    fn over(&self, at: Instant, now: Millis, problems: &[Problem]) -> Over {
         let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
-        let mut over: BTreeMap<ServiceKey, Millis> = BTreeMap::new();
+        let mut over = Over::new();
         for ((code, subject), seen) in &self.0 {
             let is_over = *code != Code::CallsFail && !present.contains(&(*code, subject));
-            if let Some(service) = service(subject).filter(|_| is_over) {
-                let last = over.entry(service.clone()).or_default();
-                *last = time_of(seen.last, at, now).max(*last);
+            if let Some((service, cluster)) = service(subject).filter(|_| is_over) {
+                over.entry(service.clone()).or_default().push((cluster.clone(), time_of(seen.last, at, now)));
             }
         }
         over
     }
 }
 
-fn service(subject: &Subject) -> Option<&ServiceKey> {
+/// For each service, in which cluster a problem was, and until when.
+type Over = BTreeMap<ServiceKey, Vec<(Option<ClusterName>, Millis)>>;
+
+fn service(subject: &Subject) -> Option<(&ServiceKey, &Option<ClusterName>)> {
     match subject {
-        Subject::Service(service, _) => Some(service),
+        Subject::Service(service, cluster) => Some((service, cluster)),
         _ => None,
     }
 }
