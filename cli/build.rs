@@ -10,7 +10,7 @@ const READ: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "tem
 
 /// The image that the built-in charts install where no value says anything of it, such as `registry.example.org/sealane:0.1.0`.
 /// `./release --registry` states it.
-const IMAGE: &str = "SEALANE_IMAGE";
+const IMAGE: &str = "SEALANE_RELEASE_IMAGE";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");

@@ -26,7 +26,7 @@ struct Mistake {
     says: &'static str,
 }
 
-const MISTAKES: [Mistake; 13] = [
+const MISTAKES: [Mistake; 14] = [
     Mistake {
         file: "examples/two-clusters/main.tf",
         change: ("var.clusters.west.name", "var.clusters.west.name\n  public = true"),
@@ -38,6 +38,22 @@ const MISTAKES: [Mistake; 13] = [
         change: ("= var.backup != null\n    schedule", "= false\n    schedule"),
         check: Check::State,
         says: "the servers have no schedule of backups",
+    },
+    Mistake {
+        file: "examples/two-clusters/main.tf",
+        change: (
+            "module \"records\" {",
+            r#"resource "kubernetes_secret_v1" "token" {
+  provider = kubernetes.west
+  metadata {
+    name = "sealane-join-token"
+  }
+  data = { token = "abc" }
+}
+module "records" {"#,
+        ),
+        check: Check::State,
+        says: "kubernetes_secret_v1.token has the secret `data` in the state",
     },
     Mistake {
         file: "aws-eks/network.tf",
