@@ -15,7 +15,7 @@ pub fn two() -> Vec<Plan> {
     plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
 }
 
-/// Held by the one test of this process that has clusters. `./test` runs two such processes: more would starve each other.
+/// Held by the one test that has clusters: two would starve each other, and some look for what is left on the machine.
 static CLUSTERS: Mutex<()> = Mutex::new(());
 
 /// Runs one test beside others that have no clusters, with a place for its own. What it brought up there is taken down
