@@ -41,8 +41,8 @@ output "metadata_credentials" {
 output "root_key" {
   description = "The commands that store the root key (`save`), to run once after the servers have started, and that print it (`read`), to rebuild a lost hub. The key passes through no state, file or argument."
   value = var.servers ? {
-    save = "kubectl -n sealane-system get secret sealane-federation -o jsonpath='{.data}' | aws secretsmanager put-secret-value --region ${aws_secretsmanager_secret.kept[0].region} --secret-id ${aws_secretsmanager_secret.kept[0].name} --secret-string file:///dev/stdin"
-    read = "aws secretsmanager get-secret-value --region ${aws_secretsmanager_secret.kept[0].region} --secret-id ${aws_secretsmanager_secret.kept[0].name} --query SecretString --output text"
+    save = "kubectl -n sealane-system get secret sealane-federation -o jsonpath='{.data}' | aws secretsmanager put-secret-value --secret-id ${aws_secretsmanager_secret.kept[0].name} --secret-string file:///dev/stdin"
+    read = "aws secretsmanager get-secret-value --secret-id ${aws_secretsmanager_secret.kept[0].name} --query SecretString --output text"
   } : null
 }
 
