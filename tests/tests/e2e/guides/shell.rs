@@ -1,0 +1,138 @@
+//! The shell commands of a page, and the words of each. Only what the documentation writes is understood: quotes, comments,
+//! redirections, here-documents, and commands that follow each other.
+
+/// What follows one prompt.
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// All its lines.
+    pub(super) text: String,
+    /// What the page says that it prints.
+    pub(super) prints: Vec<String>,
+}
+
+/// What the `console` blocks of a page have people type.
+pub(super) fn entries(page: &str) -> Vec<Entry> {
+    let mut found: Vec<Entry> = Vec::new();
+    let mut indent = None;
+    for line in page.lines() {
+        let Some(blanks) = indent else {
+            if line.trim() == "```console" {
+                indent = Some(line.len() - line.trim_start().len());
+            }
+            continue;
+        };
+        if line.trim() == "```" {
+            indent = None;
+            continue;
+        }
+        let line = line.get(blanks..).unwrap_or_default();
+        if let Some(last) = found.last_mut().filter(|last| is_open(&last.text)) {
+            last.text.extend(["\n", line]);
+        } else if let Some(text) = line.strip_prefix("$ ") {
+            found.push(Entry { text: text.to_owned(), prints: Vec::new() });
+        } else if let Some(last) = found.last_mut() {
+            last.prints.push(line.to_owned());
+        }
+    }
+    found
+}
+
+/// Whether the next line belongs to it too.
+fn is_open(text: &str) -> bool {
+    let mut lines = text.lines();
+    let first = lines.next().unwrap_or_default();
+    match first.split_once("<<") {
+        Some((_, end)) => !lines.any(|line| line == end.trim_matches('\'')),
+        None => commands(text).is_none(),
+    }
+}
+
+/// The commands of an entry, each as its words; none while a quote or a line is not at its end.
+pub(super) fn commands(text: &str) -> Option<Vec<Vec<String>>> {
+    // What follows a here-document's first line is its text.
+    let text = if text.contains("<<") { text.lines().next()? } else { text };
+    let mut reading = Reading { commands: vec![Vec::new()], ..Reading::default() };
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '\'' => loop {
+                match chars.next()? {
+                    '\'' => break reading.say(""),
+                    quoted => reading.say(quoted.encode_utf8(&mut [0; 4])),
+                }
+            },
+            '"' => loop {
+                match chars.next()? {
+                    '"' => break reading.say(""),
+                    '\\' => reading.say(chars.next()?.encode_utf8(&mut [0; 4])),
+                    quoted => reading.say(quoted.encode_utf8(&mut [0; 4])),
+                }
+            },
+            '\\' => match chars.next()? {
+                '\n' => {}
+                escaped => reading.say(escaped.encode_utf8(&mut [0; 4])),
+            },
+            '#' if reading.word.is_none() => while chars.next().is_some_and(|c| c != '\n') {},
+            ' ' | '\t' => reading.end_word(),
+            '\n' | '|' | ';' | '&' => reading.end_command(),
+            '<' | '>' => {
+                reading.end_word();
+                reading.is_file = true;
+            }
+            other => reading.say(other.encode_utf8(&mut [0; 4])),
+        }
+    }
+    reading.end_word();
+    reading.commands.retain(|words| !words.is_empty());
+    Some(reading.commands)
+}
+
+#[derive(Default)]
+struct Reading {
+    commands: Vec<Vec<String>>,
+    word: Option<String>,
+    /// Whether the next word names a file that the shell opens.
+    is_file: bool,
+}
+
+impl Reading {
+    fn say(&mut self, text: &str) {
+        self.word.get_or_insert_default().push_str(text);
+    }
+
+    fn end_word(&mut self) {
+        let Some(word) = self.word.take() else { return };
+        if !std::mem::take(&mut self.is_file)
+            && let Some(words) = self.commands.last_mut()
+        {
+            words.push(word);
+        }
+    }
+
+    fn end_command(&mut self) {
+        self.end_word();
+        self.commands.push(Vec::new());
+    }
+}
+
+#[test]
+fn a_page_is_read_as_a_shell_would_read_it() {
+    let page = "\
+text
+  ```console
+  $ cat > a.yaml <<'YAML'
+  it's: text
+  YAML
+  $ tool 'one word' --more \\
+      \"two \\\"words\\\"\" < in | next  # and so on
+  a line that it prints
+  ```
+";
+    let found = entries(page);
+    let texts: Vec<&str> = found.iter().map(|entry| entry.text.as_str()).collect();
+    assert_eq!(texts[0], "cat > a.yaml <<'YAML'\nit's: text\nYAML");
+    assert_eq!(found[1].prints, ["a line that it prints"]);
+    let expected = [vec!["tool", "one word", "--more", "two \"words\""], vec!["next"]];
+    assert_eq!(commands(texts[1]).unwrap(), expected);
+    assert_eq!(commands("tool 'open"), None);
+}
