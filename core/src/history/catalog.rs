@@ -29,6 +29,8 @@ pub struct EndpointChange {
     pub ready: u32,
     /// How many there are since.
     pub all: u32,
+    /// Whether the cluster lost its last ready endpoint of the service, or got its first.
+    pub is_turn: bool,
 }
 
 impl EndpointChange {
@@ -38,12 +40,13 @@ impl EndpointChange {
         self.removed = self.removed.saturating_add(later.removed);
         self.changed = self.changed.saturating_add(later.changed);
         (self.ready, self.all) = (later.ready, later.all);
+        self.is_turn |= later.is_turn;
     }
 
     /// The change in words.
     #[must_use]
     pub fn told(&self) -> Change {
-        let Self { service, cluster, added, removed, changed, ready, all } = self;
+        let Self { service, cluster, added, removed, changed, ready, all, .. } = self;
         let counts = [(added, "came"), (removed, "went"), (changed, "changed")];
         let counts = counts.into_iter().filter(|(n, _)| **n > 0).map(|(n, what)| format!("{n} {what}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
@@ -100,6 +103,7 @@ fn endpoints(
             DiffItem::Update { .. } => changed += 1,
         }
     }
+    let any_ready = |all: &OrdMap<EndpointId, Arc<Endpoint>>| all.values().any(|endpoint| endpoint.ready);
     (added + removed + changed > 0).then(|| EndpointChange {
         service: service.clone(),
         cluster: cluster.clone(),
@@ -108,6 +112,7 @@ fn endpoints(
         changed,
         ready: count(now.endpoints.values().filter(|endpoint| endpoint.ready).count()),
         all: count(now.endpoints.len()),
+        is_turn: any_ready(then) != any_ready(&now.endpoints),
     })
 }
 

@@ -20,6 +20,8 @@ pub(super) const CLUSTER: &str = "cluster";
 pub(super) const SERVICE: &str = "service";
 /// The longest sentence. Only ports and names without end would make a longer one.
 const LONGEST: usize = 2_000;
+/// How often in a minute it is told at once that a service lost its last ready endpoint in a cluster, or got its first.
+const TURNS: u8 = 6;
 
 /// One change, as it is written and read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,8 @@ pub(super) struct Ledger {
     withdrawn: Withdrawn,
     doubts: Doubts,
     sums: BTreeMap<(ServiceKey, ClusterName), Sum>,
+    /// How many turns were told at once since the sums were written.
+    turns: BTreeMap<(ServiceKey, ClusterName), u8>,
     ready: Vec<Entry>,
     marked: Option<Mark>,
 }
@@ -92,6 +96,12 @@ struct Sum {
     change: EndpointChange,
 }
 
+impl Sum {
+    fn entry(self) -> Entry {
+        entry(self.last, self.at, &self.by, self.change.told())
+    }
+}
+
 impl Ledger {
     /// Goes on after what was written before.
     pub(super) fn new(server: ServerId, written: Option<Mark>) -> Self {
@@ -102,6 +112,7 @@ impl Ledger {
             withdrawn: Withdrawn::default(),
             doubts: Doubts::default(),
             sums: BTreeMap::new(),
+            turns: BTreeMap::new(),
             ready: Vec::new(),
             marked: written,
         }
@@ -167,16 +178,28 @@ impl Ledger {
             self.ready.push(entry(revision, at, &told.by, change));
         }
         for change in told.endpoints {
-            let key = (change.service.clone(), change.cluster.clone());
-            match self.sums.get_mut(&key) {
-                Some(sum) => {
-                    sum.change.add(&change);
-                    (sum.last, sum.at) = (revision, at);
-                }
-                None => {
-                    let by = told.by.clone();
-                    self.sums.insert(key, Sum { first: revision, last: revision, at, by, change });
-                }
+            self.sum(Sum { first: revision, last: revision, at, by: told.by.clone(), change });
+        }
+    }
+
+    /// Adds a change of endpoints to those before it. The beginning and the end of an outage are not summed: people look for them.
+    fn sum(&mut self, new: Sum) {
+        let key = (new.change.service.clone(), new.change.cluster.clone());
+        if new.change.is_turn {
+            let turns = self.turns.entry(key.clone()).or_default();
+            if *turns < TURNS {
+                *turns += 1;
+                self.ready.extend(self.sums.remove(&key).into_iter().chain([new]).map(Sum::entry));
+                return;
+            }
+        }
+        match self.sums.get_mut(&key) {
+            Some(sum) => {
+                sum.change.add(&new.change);
+                (sum.last, sum.at) = (new.last, new.at);
+            }
+            None => {
+                self.sums.insert(key, new);
             }
         }
     }
@@ -224,15 +247,14 @@ impl Ledger {
 
     /// How many services have endpoints that changed.
     pub(super) fn sums(&self) -> usize {
-        self.sums.len()
+        self.sums.len().max(self.turns.len())
     }
 
     /// What is to be written now: entries, with the sums where it is time for them, and how far they tell everything.
     pub(super) fn lines(&mut self, is_time: bool) -> Option<(Vec<Entry>, Mark)> {
         if is_time {
-            for sum in std::mem::take(&mut self.sums).into_values() {
-                self.ready.push(entry(sum.last, sum.at, &sum.by, sum.change.told()));
-            }
+            self.ready.extend(std::mem::take(&mut self.sums).into_values().map(Sum::entry));
+            self.turns.clear();
         }
         let mark = self.mark()?;
         let is_news = is_time && self.marked != Some(mark);

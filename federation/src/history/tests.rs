@@ -1,10 +1,11 @@
 use super::ledger::{Entry, GAP, Ledger, Mark};
-use super::notes::Notes;
+use super::notes::{Note, Notes, Taken};
 use super::segments::{Segments, read};
 use super::{History, Query};
 use crate::consensus::machine::StateMachine;
 use crate::machine::Machine;
 use sealane_core::command::{Action, Command};
+use sealane_core::history::{EndpointChange, Told};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
 use sealane_core::state::{Limits, State};
@@ -124,6 +125,34 @@ fn what_finds_no_room_is_counted() {
     let (entries, written) = ledger.lines(false).unwrap();
     assert_eq!((entries.len() as u64, entries.last().unwrap().code.as_str()), (kept + 1, GAP));
     assert_eq!(written.revision, at(1, 20_000));
+}
+
+#[test]
+fn an_outage_and_its_end_are_told_at_once_unless_the_service_flaps() {
+    let (machine, mut ledger) = (founded(), Ledger::new(ServerId(1), None));
+    told(&mut ledger, &machine);
+    let (mut index, mut before) = (1, 1);
+    let mut lines = |counts: &[u32], is_time: bool| {
+        let note = |&ready: &u32| {
+            let (service, cluster) = ("shop/cart".parse().unwrap(), "west".parse().unwrap());
+            let is_turn = (before == 0) != (ready == 0);
+            let change =
+                EndpointChange { service, cluster, added: 0, removed: 0, changed: 1, ready, all: 2, is_turn };
+            (index, before) = (index + 1, ready);
+            let told = Told { endpoints: vec![change], ..Told::default() };
+            Note { revision: at(1, index), at: Millis(1_000 + index), told }
+        };
+        ledger.take(Taken { begun: None, notes: counts.iter().map(note).collect(), missed: None });
+        let entries = ledger.lines(is_time).map(|(entries, _)| entries).unwrap_or_default();
+        entries.iter().map(|entry| entry.what.rsplit_once(": ").unwrap().1.to_owned()).collect::<Vec<_>>()
+    };
+    assert!(lines(&[2, 1], false).is_empty());
+    let outage =
+        ["2 changed; 1 of 2 are ready", "1 changed; 0 of 2 are ready", "1 changed; 1 of 2 are ready"];
+    assert_eq!(lines(&[0, 1], false), outage);
+    assert_eq!(lines(&[0, 1, 0, 1, 0, 1, 0, 1], false).len(), 4);
+    assert_eq!(lines(&[], true), ["4 changed; 1 of 2 are ready"]);
+    assert_eq!(lines(&[0], false).len(), 1, "another minute");
 }
 
 fn written(directory: &Path, range: std::ops::RangeInclusive<u64>) -> Segments {
