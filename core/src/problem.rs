@@ -22,6 +22,7 @@ mod tests;
 mod words;
 
 pub use calls::LASTING_MS;
+pub use exports::misspelling;
 pub use find::find;
 pub use manifests::{DIRECTORY, NOT_READY, REFUSED, UNREAD};
 pub use networks::Overlap;

@@ -1,7 +1,7 @@
 //! Applications that take no connections, and callers that are refused: what the application's side tells of failed calls.
 
 use super::calls::{Calls, Hit, Told};
-use super::scene::Scene;
+use super::scene::{Scene, is_served};
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::identity::ClusterId;
@@ -19,10 +19,22 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
             groups.entry((&call.failure.service, call.by, reason)).or_default().push(call);
         }
     }
+    let lost = calls.left().filter(|call| call.failure.reason == Reason::NowhereToGo);
+    let lost: BTreeSet<&ServiceKey> = lost.map(|call| &call.failure.service).collect();
     let mut problems = Vec::new();
     for ((service, cluster, reason), mut group) in groups {
-        let hit =
-            calls.take_caused(service, cluster, |call| call.failure.reason == reason && call.by == cluster);
+        let names_it = |call: &Told<'_>| call.failure.reason == reason && call.by == cluster;
+        // No call gets as far as an application any more. Why the service has no endpoint is the problem now. That problem
+        // counts these calls only if none has failed since.
+        if !scene.facts.state.shards_of(service).any(|(_, shard)| is_served(shard)) {
+            if lost.contains(service) {
+                calls.take_of(service, |call| {
+                    names_it(call) || (call.is_towards(cluster) && call.failure.reason != Reason::NowhereToGo)
+                });
+            }
+            continue;
+        }
+        let hit = calls.take_caused(service, cluster, names_it);
         if reason != Reason::NotAllowed && !hit.is_felt() {
             group.retain(|call| !has_ended(scene, call));
         }
@@ -50,10 +62,10 @@ fn has_others(
     scene: &Scene<'_>,
     (service, cluster): (&ServiceKey, &ClusterName),
     calls: &[Told<'_>],
+    places: usize,
 ) -> bool {
     let state = scene.facts.state;
     let own = state.cluster_named(cluster).map(|cluster| cluster.id);
-    let places: BTreeSet<&str> = calls.iter().map(|call| call.failure.place.as_str()).collect();
     let failing: Vec<IpAddr> = calls.iter().filter_map(|call| Some(call.address()?.ip())).collect();
     let is_alike = |address: IpAddr| failing.iter().any(|other| other.is_ipv4() == address.is_ipv4());
     let mut ready: BTreeSet<(ClusterId, IpAddr)> = BTreeSet::new();
@@ -67,7 +79,7 @@ fn has_others(
             }
         }
     }
-    ready.len() > places.len()
+    ready.len() > places
 }
 
 fn broken(
@@ -77,7 +89,7 @@ fn broken(
     hit: &Hit<'_>,
 ) -> Problem {
     let places: BTreeSet<&str> = calls.iter().map(|call| call.failure.place.as_str()).collect();
-    let is_felt = hit.is_felt() || !has_others(scene, (service, cluster), calls);
+    let is_felt = hit.is_felt() || !has_others(scene, (service, cluster), calls, places.len());
     let others = if is_felt { "" } else { "new calls go to the other endpoints of the service" };
     let at = list(places.into_iter().filter(|place| !place.is_empty()).map(told));
     let at = if at.is_empty() { at } else { format!(" at {at}") };

@@ -9,7 +9,7 @@ use crate::state::Cluster;
 use crate::summary::{Failure, Reason, Side, Summary};
 use crate::time::Millis;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Failures that are older are over.
 const RECENT_MS: u64 = 60_000;
@@ -30,6 +30,8 @@ pub(super) struct Told<'a> {
     pub(super) failure: &'a Failure,
     /// When it began.
     pub(super) began: Millis,
+    /// When the last one failed.
+    ended: Millis,
     /// Whether it goes on. What has just ended is told for a minute, because an application may be called seldom.
     pub(super) lasts: bool,
 }
@@ -54,11 +56,21 @@ impl<'a> Told<'a> {
         named.filter(|_| self.failure.side == Side::Called)
     }
 
+    /// The pod whose sidecar or application failed, if these calls name one.
+    fn at_pod(&self) -> Option<Pod<'a>> {
+        let reasons = [Reason::ApplicationRefused, Reason::ApplicationHangs, Reason::PlaceUnreachable];
+        let address = self.address().filter(|_| reasons.contains(&self.failure.reason))?;
+        Some((&self.failure.service, self.called()?, address.ip()))
+    }
+
     /// Whether a caller tells that it did not get through to this cluster.
     pub(super) fn is_towards(&self, cluster: &ClusterName) -> bool {
         self.failure.side == Side::Calling && self.failure.cluster.as_ref() == Some(cluster)
     }
 }
+
+/// A pod of a service, by its cluster and its address.
+type Pod<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 
 struct Call<'a> {
     told: Told<'a>,
@@ -76,6 +88,8 @@ pub(super) struct Calls<'a> {
     towards: BTreeMap<&'a ClusterName, Vec<usize>>,
     /// The same by the cluster that tells of them.
     told_by: BTreeMap<&'a ClusterName, Vec<usize>>,
+    /// The same by the pod that failed.
+    at_pod: BTreeMap<Pod<'a>, Vec<usize>>,
 }
 
 impl<'a> Calls<'a> {
@@ -85,15 +99,23 @@ impl<'a> Calls<'a> {
             of_service: BTreeMap::new(),
             towards: BTreeMap::new(),
             told_by: BTreeMap::new(),
+            at_pod: BTreeMap::new(),
         };
         for (cluster, summary, age) in scene.summaries() {
             for failure in &summary.failures {
                 let last = age.saturating_add(failure.last_ms);
                 if failure.count > 0 && last <= RECENT_MS && !is_rare(summary, failure) {
-                    let began = scene.ago(age.saturating_add(failure.first_ms));
-                    calls.add(Told { by: &cluster.name, failure, began, lasts: last <= LASTING_MS });
+                    let (began, ended) = (scene.ago(age.saturating_add(failure.first_ms)), scene.ago(last));
+                    calls.add(Told { by: &cluster.name, failure, began, ended, lasts: last <= LASTING_MS });
                 }
             }
+        }
+        // A sidecar that tells of its application runs, and knows how the application fares now.
+        let is_of_application = |told: &Told<'_>| {
+            told.failure.side == Side::Called && told.failure.reason != Reason::PlaceUnreachable
+        };
+        for told in calls.left().filter(is_of_application).collect::<Vec<_>>() {
+            calls.replace_by(&told);
         }
         calls
     }
@@ -104,6 +126,9 @@ impl<'a> Calls<'a> {
         self.told_by.entry(told.by).or_default().push(place);
         if let Some(cluster) = &told.failure.cluster {
             self.towards.entry(cluster).or_default().push(place);
+        }
+        if let Some(pod) = told.at_pod() {
+            self.at_pod.entry(pod).or_default().push(place);
         }
         self.all.push(Call { told, explained: false, is_shared: false });
     }
@@ -128,6 +153,15 @@ impl<'a> Calls<'a> {
         unknown.chain(lost).collect()
     }
 
+    /// Takes the calls that failed at a pod for another reason before these did: that cause is over.
+    pub(super) fn replace_by(&mut self, newer: &Told<'a>) {
+        let places = newer.at_pod().and_then(|pod| self.at_pod.get(&pod));
+        take(&mut self.all, places.map(Vec::as_slice), |older| {
+            older.failure.reason != newer.failure.reason
+                && (older.ended < newer.began || (newer.lasts && !older.lasts))
+        });
+    }
+
     /// Takes failed calls of a service.
     pub(super) fn take_of(&mut self, service: &ServiceKey, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
@@ -136,7 +170,7 @@ impl<'a> Calls<'a> {
     /// Takes the failed calls that name a cause in a cluster, and those whose callers saw only that they did not get through.
     ///
     /// Callers cannot tell one cause there from another, or from the one before it. So they say only who is hit, and the calls that
-    /// name the cause say how many failed, and since when.
+    /// name the cause say how many failed, and since when. A cause that has ended does not explain calls that still fail.
     pub(super) fn take_caused(
         &mut self,
         service: &ServiceKey,
@@ -148,7 +182,8 @@ impl<'a> Calls<'a> {
             let Some(call) = self.all.get_mut(*place) else { continue };
             let failure = call.told.failure;
             let is_there = failure.cluster.as_ref().is_none_or(|other| other == cluster);
-            let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo);
+            let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo)
+                && (hit.lasts || !call.told.lasts);
             if failure.side == Side::Calling && is_there && is_vague && (call.is_shared || !call.explained) {
                 (call.explained, call.is_shared) = (true, true);
                 let (own, _) = hit.callers.entry(Some(call.told.by)).or_default();
@@ -205,6 +240,8 @@ pub(super) struct Hit<'a> {
     callers: BTreeMap<Option<&'a ClusterName>, (u64, u64)>,
     /// When the first one failed.
     pub(super) since: Option<Millis>,
+    /// Whether it goes on.
+    pub(super) lasts: bool,
 }
 
 impl<'a> Hit<'a> {
@@ -221,6 +258,7 @@ impl<'a> Hit<'a> {
             }
         }
         self.since = Some(self.since.map_or(told.began, |since| since.min(told.began)));
+        self.lasts |= told.lasts;
     }
 
     /// Both together.
@@ -230,6 +268,7 @@ impl<'a> Hit<'a> {
             *known = (known.0.saturating_add(own), known.1.saturating_add(called));
         }
         self.since = self.since.into_iter().chain(other.since).min();
+        self.lasts |= other.lasts;
         self
     }
 
@@ -263,6 +302,11 @@ impl<'a> Hit<'a> {
         }
         let callers = list(self.callers());
         let from = if callers.is_empty() { String::new() } else { format!(" from {callers}") };
-        format!("{}{from} failed in the last minute", some(self.count(), "call"))
+        let failed = format!("{}{from} failed in the last minute", some(self.count(), "call"));
+        if self.lasts {
+            failed
+        } else {
+            format!("{failed}, but none in the last {} seconds", LASTING_MS / 1_000)
+        }
     }
 }

@@ -7,7 +7,7 @@ use super::{Code, Problem, Severity, Subject};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
 use crate::service::{ExportSpec, Invalid};
-use crate::state::{Cluster, Shard};
+use crate::state::{Cluster, Shard, State};
 use crate::summary::{Reason, Side};
 use crate::text::one_line;
 use crate::view::ConflictField;
@@ -74,24 +74,16 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// `explained`: the services of which something worse was said.
-pub(super) fn find<'a>(
-    scene: &Scene<'a>,
-    calls: &mut Calls<'a>,
-    survey: Survey<'a>,
-    explained: &BTreeSet<ServiceKey>,
-) -> Vec<Problem> {
+pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: Survey<'a>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let asked = asked(scene, calls);
+    let asked = if survey.invalid.is_empty() { BTreeMap::new() } else { asked(scene, calls) };
     for ((service, id), reason) in survey.invalid {
         if let Some(cluster) = scene.cluster(id).filter(|cluster| scene.is_heard(cluster)) {
             problems.push(refused(calls, service, cluster, reason, &asked));
         }
     }
     for (service, exporters) in survey.idle {
-        if !explained.contains(service) {
-            problems.push(idle(scene, calls, service, &exporters));
-        }
+        problems.push(idle(scene, calls, service, &exporters));
     }
     problems.extend(survey.unlike.into_iter().filter_map(|service| conflict(scene, calls, service)));
     problems
@@ -116,11 +108,7 @@ fn refused(
     asked: &BTreeMap<&ServiceKey, BTreeSet<&ClusterName>>,
 ) -> Problem {
     let name = &cluster.name;
-    let meant = asked.iter().find(|(other, _)| {
-        reason == Invalid::NoService
-            && other.namespace == service.namespace
-            && is_near(other.name.as_str(), service.name.as_str())
-    });
+    let meant = asked.iter().find(|(other, _)| may_mean((service, reason), other));
     let is_lost = |call: &Told<'_>| {
         call.failure.side == Side::Calling
             && matches!(call.failure.reason, Reason::NowhereToGo | Reason::FarEnd)
@@ -159,6 +147,28 @@ fn refused(
         message,
         next_step,
     }
+}
+
+/// Whether an invalid export may be a misspelling of a service.
+fn may_mean((export, reason): (&ServiceKey, Invalid), service: &ServiceKey) -> bool {
+    reason == Invalid::NoService
+        && export.namespace == service.namespace
+        && is_near(export.name.as_str(), service.name.as_str())
+}
+
+/// A sentence about an export that may be a misspelling of this service, if nobody exports the service itself.
+#[must_use]
+pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
+    if state.shards_of(service).next().is_some() {
+        return None;
+    }
+    let ((export, id), _) = state.shards.iter().find(|((export, _), shard)| {
+        shard.export.spec.as_ref().is_err_and(|reason| may_mean((export, *reason), service))
+    })?;
+    let cluster = &state.clusters.get(id)?.name;
+    Some(format!(
+        "{cluster} exports {export}, but it has no Service of that name: if {service} is meant, correct the ServiceExport"
+    ))
 }
 
 /// Whether two names differ by no more than people mistype: one or two letters, and at most half of them.

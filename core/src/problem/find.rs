@@ -11,10 +11,8 @@ use super::{
     applications, certificates, clusters, exports, gateways, imports, manifests, networks, others, servers,
     sidecars,
 };
-use crate::name::ServiceKey;
 use crate::time::Millis;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 /// Everything that is wrong, worst first, then the oldest; one cause gives one problem.
 #[must_use]
@@ -29,25 +27,19 @@ pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     problems.extend(unreached);
     problems.extend(certificates::find(&scene, &mut calls, &pods));
     problems.extend(applications::find(&scene, &mut calls));
-    let explained: BTreeSet<ServiceKey> = problems.iter().filter_map(service).cloned().collect();
     let mut survey = Survey::of(&scene);
     problems.extend(manifests::find(&scene, &mut calls, &mut survey));
-    problems.extend(exports::find(&scene, &mut calls, survey, &explained));
+    problems.extend(exports::find(&scene, &mut calls, survey));
     problems.extend(imports::find(&scene, &mut calls));
     problems.extend(others::find(&scene, &calls));
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)));
     problems
 }
 
-fn service(problem: &Problem) -> Option<&ServiceKey> {
-    match &problem.subject {
-        Subject::Service(service, _) => Some(service),
-        _ => None,
-    }
-}
-
-/// The order of problems. Of an unknown age is what has just been found.
-fn rank(problem: &Problem) -> (Reverse<Severity>, Millis, &Subject, Code, &str) {
+/// The order of problems. Among equally bad ones, those of the whole federation come first. A problem without a time has just
+/// been found.
+fn rank(problem: &Problem) -> (Reverse<Severity>, bool, Millis, &Subject, Code, &str) {
     let since = problem.since.unwrap_or(Millis(u64::MAX));
-    (Reverse(problem.severity), since, &problem.subject, problem.code, &problem.message)
+    let is_of_a_part = problem.subject != Subject::Federation;
+    (Reverse(problem.severity), is_of_a_part, since, &problem.subject, problem.code, &problem.message)
 }

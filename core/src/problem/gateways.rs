@@ -95,7 +95,7 @@ fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &
         code: Code::GatewayUnreachable,
         severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
         subject: Subject::Cluster(one.clone()),
-        since: from.values().map(|(_, since)| *since).chain(hit.since).min(),
+        since: began(from),
         affects: joined([
             hit.sentence(),
             format!("{one} and {two}: each calls the other only if nobody else has a service"),
@@ -103,6 +103,11 @@ fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &
         message: format!("{one} and {two} do not reach each other's gateways"),
         next_step: format!("look for a firewall or a missing route between {one} and {two}"),
     }
+}
+
+/// When the first cluster was cut off. Calls that found no place do not say: they may have failed before, for another reason.
+fn began(from: &Cut<'_>) -> Option<Millis> {
+    from.values().map(|(_, since)| *since).min()
 }
 
 /// Where a cluster's gateways are dialled.
@@ -242,7 +247,7 @@ fn unreachable<'a>(
         code: Code::GatewayUnreachable,
         severity: if hit.is_empty() && only.is_empty() { Severity::Warning } else { Severity::Error },
         subject: Subject::Cluster(name.clone()),
-        since: from.values().map(|(_, since)| *since).chain(hit.since).min(),
+        since: began(from),
         affects: joined([hit.sentence(), remaining(scene, [cluster.id], &only)]),
         message,
         next_step,
@@ -260,18 +265,20 @@ fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, Str
     if others.is_empty() && from.len() == 1 {
         // It may have no way out itself, and nobody else can say.
         let check = format!(
-            "only {callers} says so. Look for a firewall or a missing route between {callers} and {name}, and check the address of \
-             the gateways"
+            "check that a gateway of {name} runs at this address. If it does, look for a firewall or a missing route between \
+             {callers} and {name}: no other cluster has tried"
         );
         return (missed, check);
     }
     if others.is_empty() {
         let check = format!(
-            "check that the gateways of {name} have this address, and that the firewall before them lets other clusters in"
+            "check that the gateways of {name} run at this address, and that the firewall before them lets other clusters in"
         );
         return (missed, check);
     }
-    let between = format!("look for a firewall or a missing route between {callers} and {name}");
+    let between = format!(
+        "look for a firewall or a missing route between {callers} and {name}, unless a gateway of {name} has just stopped"
+    );
     (format!("{missed}, though {others} can"), between)
 }
 

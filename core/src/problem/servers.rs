@@ -109,8 +109,8 @@ fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {
         )
     } else if answering <= all / 2 {
         (
-            "there is no leader; which servers answer is being found out".to_owned(),
-            "run `sealane status` again in a few seconds. If it still says this, look at the logs of the servers",
+            format!("there is no leader, and only {answering} of {all} servers answered just now"),
+            "start the servers that do not run. If all run, look at their logs",
         )
     } else {
         (

@@ -24,6 +24,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
         let failed = group.iter().filter(|call| call.lasts).map(|call| call.failure.count);
         failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
     });
+    groups.values().flatten().for_each(|call| calls.replace_by(call));
     let pods = groups.values().flatten().filter_map(|call| Some((call.by, call.pod()?))).collect();
     let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<Told<'a>>)| {
         let places: BTreeSet<&str> = group.iter().map(|call| call.failure.place.as_str()).collect();

@@ -13,6 +13,7 @@ use sealane_core::compute::explain as weigh;
 use sealane_core::identity::ClusterId;
 use sealane_core::liveness::Liveness;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::problem::misspelling;
 use sealane_core::reach::{Access, Clients, Front, Unreached};
 use sealane_core::report::{
     Decision, ExportReport, NO_NAMESPACE, NotImported, Outcome, Rejection, STRAY, ServiceReport, Subject,
@@ -54,7 +55,10 @@ pub(super) async fn explain(
         name: key.name.to_string(),
         from: importer.name.to_string(),
         imported: report.not_imported.is_none(),
-        not_imported: report.not_imported.as_ref().map(|why| not_imported(why, &key, importer.name.as_str())),
+        not_imported: report.not_imported.as_ref().map(|why| {
+            let why = not_imported(why, &key, importer.name.as_str());
+            misspelling(&reading.facts, &key).map_or_else(|| why.clone(), |hint| format!("{why}; {hint}"))
+        }),
         exports: report.exports.iter().map(|e| export(e, now)).collect(),
         conflicts: report.conflicts.iter().map(conflict).collect(),
         ready,

@@ -19,7 +19,7 @@ use sealane_trust::clock::{self, rfc3339};
 use since::Since;
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
@@ -101,7 +101,9 @@ fn look(serving: &Serving, collected: &Collected) -> Vec<Problem> {
         administrator: None,
         certificates: certificates::ends_of(&serving.pki, &state, &collected.servers),
     };
-    serving.found.dated(now, find(&facts))
+    let mut problems = find(&facts);
+    serving.found.since().look(Instant::now(), now, &mut problems);
+    problems
 }
 
 /// What is wrong with the certificate of who asks, which concerns nobody else.
@@ -117,15 +119,14 @@ fn own(serving: &Serving, collected: &Collected, administrator: Administrator) -
         administrator: Some(administrator),
         certificates: Certificates::default(),
     };
-    serving.found.dated(now, find(&facts)).pop()
+    let mut problems = find(&facts);
+    serving.found.since().fill(Instant::now(), now, &mut problems);
+    problems.pop()
 }
 
 impl Found {
-    /// The problems with since when they are there.
-    fn dated(&self, now: Millis, mut problems: Vec<Problem>) -> Vec<Problem> {
-        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
-        since.fill(Instant::now(), now, &mut problems);
-        problems
+    fn since(&self) -> MutexGuard<'_, Since> {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -98,10 +98,16 @@ fn judge(said: &Said, own_ends: Option<String>) -> Vec<Group> {
     }
     let mut clusters = clusters(said);
     clusters.extend(found("clusters"));
+    let has_failed = clusters.iter().any(|check| check.result == Outcome::Failed);
     groups.push(Group { name: "clusters", checks: clusters });
     if matches!(said.problems, Ok(Some(_))) {
         let mut services = found("services");
-        if services.is_empty() {
+        if services.is_empty() && has_failed {
+            services.push(Check::warning(
+                "no service has a problem of its own, but what fails in the clusters may affect services",
+                "`sealane status` says which ones",
+            ));
+        } else if services.is_empty() {
             services.push(Check::passed("no service has a problem"));
         }
         groups.push(Group { name: "services", checks: services });
@@ -298,6 +304,18 @@ mod tests {
             .iter()
             .find_map(|check| check.hint.as_deref().filter(|h| h.starts_with("start")));
         assert_eq!(hint, Some("start it (more: `sealane problem cluster-gone`)"));
+    }
+
+    #[test]
+    fn services_do_not_pass_while_a_cluster_fails() {
+        let services = |clusters| {
+            let said = Said { clusters, ..said(vec![Ok(status(Some(1), "1"))], Some(Vec::new())) };
+            found(&judge(&said, None), "services")[0].0
+        };
+        assert_eq!(
+            [services(Ok(Vec::new())), services(Err("busy".to_owned()))],
+            [Outcome::Passed, Outcome::Warning]
+        );
     }
 
     #[test]

@@ -215,7 +215,7 @@ fn calls_that_nothing_explains_are_told_by_the_words_of_the_proxies() {
     bench.summary("east").failures.push(limit);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.code, Code::CallsFail);
-    assert_eq!(found.message, "calls to shop/cart in west fail: no local port is left");
+    assert_eq!(found.message, "calls to shop/cart in west failed: no local port is left");
 }
 
 #[test]
@@ -245,6 +245,34 @@ fn the_worst_comes_first_and_then_the_oldest() {
 }
 
 #[test]
+fn a_lost_majority_comes_before_older_errors() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", Some("west")), "shop/cart", Reason::OwnLimit, 5);
+    bench.has_leader = false;
+    let codes: Vec<Code> = bench.problems().iter().map(|problem| problem.code).collect();
+    assert_eq!(codes, [Code::NoMajority, Code::CallsFail]);
+}
+
+#[test]
+fn calls_that_found_no_place_before_a_repair_are_told_as_such() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 5);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(found.next_step.starts_with("the servers know a place for these calls now"), "{found:?}");
+}
+
+#[test]
+fn a_gateway_is_unreachable_since_it_was_missed_whatever_failed_before() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 5);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 2);
+    let missed = &mut bench.summary("east").failures[1];
+    (missed.place, missed.first_ms) = ("192.0.2.1:15443".to_owned(), 3_000);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!((found.code, found.since), (Code::GatewayUnreachable, Some(Millis(NOW.0 - 5_000))));
+}
+
+#[test]
 fn what_one_cluster_alone_says_of_a_gateway_is_told_as_its_word() {
     let mut bench = Bench::shop();
     let advice = |bench: &Bench| {
@@ -254,8 +282,12 @@ fn what_one_cluster_alone_says_of_a_gateway_is_told_as_its_word() {
     };
     bench.world.put("east", vec![lanes(&[("west", Down)])]);
     let alone = advice(&bench);
-    assert!(alone.starts_with("only east says so. Look for a firewall"), "{alone}");
+    assert!(
+        alone.starts_with("check that a gateway of west runs")
+            && alone.ends_with("no other cluster has tried"),
+        "{alone}"
+    );
     bench.world.put("north", vec![lanes(&[("west", Down)])]);
     let both = advice(&bench);
-    assert!(both.starts_with("check that the gateways of west have this address"), "{both}");
+    assert!(both.starts_with("check that the gateways of west run at this address"), "{both}");
 }

@@ -52,7 +52,7 @@ fn a_gateway_that_one_side_can_not_reach_is_told_from_a_dead_one() {
         [
             "no other cluster has shop/cart",
             "east does not reach the gateways of west at 192.0.2.1:15443, though north can",
-            "look for a firewall or a missing route between east and west",
+            "look for a firewall or a missing route between east and west, unless a gateway of west has just stopped",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -155,10 +155,10 @@ fn servers_that_have_just_stopped_are_not_said_to_answer() {
     bench.stop(2, 900);
     assert_eq!(message(&bench), "there is no leader, though a majority of the servers answers");
     bench.stop(3, 1_200);
-    assert_eq!(message(&bench), "there is no leader; which servers answer is being found out");
+    assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
     // One of the two is known to be silent already.
     bench.stop(2, 4_000);
-    assert_eq!(message(&bench), "there is no leader; which servers answer is being found out");
+    assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
 }
 
 #[test]

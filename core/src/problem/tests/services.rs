@@ -309,12 +309,88 @@ fn a_cause_gets_neither_the_time_nor_the_calls_of_the_one_before_it() {
     bench.summary("east").failures[0].count = 7;
     let told: Vec<_> =
         bench.problems().into_iter().map(|found| (found.code, found.since, found.affects)).collect();
-    let failed = |count| format!("{count} calls from east failed in the last minute");
-    let later = Some(Millis(NOW.0 - 10_000));
-    assert_eq!(
-        told,
-        [(Code::ApplicationRefuses, Some(BEGAN), failed(4)), (Code::ApplicationHangs, later, failed(3))]
-    );
+    let failed = "3 calls from east failed in the last minute".to_owned();
+    assert_eq!(told, [(Code::ApplicationHangs, Some(Millis(NOW.0 - 10_000)), failed)]);
+}
+
+#[test]
+fn an_application_is_not_blamed_once_its_sidecar_has_died() {
+    let codes = |sidecar: &str| {
+        let mut bench = Bench::shop();
+        bench
+            .world
+            .put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
+        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        bench.summary("west").failures[0].last_ms = 9_000;
+        let mut dead = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
+        (dead.first_ms, dead.place) = (5_000, sidecar.to_owned());
+        bench.summary("west").failures.push(dead);
+        bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes("10.0.0.1:15008"), [Code::SidecarUnreachable]);
+    assert_eq!(codes("10.0.0.2:15008"), [Code::ApplicationRefuses, Code::SidecarUnreachable], "another pod");
+}
+
+#[test]
+fn only_a_sidecar_that_is_reported_replaces_its_application() {
+    let codes = |count, (began_ms, refused_ms)| {
+        let mut bench = Bench::shop();
+        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        bench.summary("west").failures[0].last_ms = refused_ms;
+        // In one network it is the caller that misses the sidecar.
+        bench.summary("east").failures.clear();
+        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, count);
+        let missed = &mut bench.summary("east").failures[0];
+        (missed.first_ms, missed.place) = (began_ms, "10.0.0.1:15008".to_owned());
+        bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes(4, (5_000, 9_000)), [Code::SidecarUnreachable]);
+    assert_eq!(codes(4, (40_000, 25_000)), [Code::SidecarUnreachable], "it died twice");
+    assert_eq!(codes(1, (5_000, 9_000)), [Code::ApplicationRefuses], "one late handshake");
+}
+
+#[test]
+fn calls_that_have_stopped_failing_are_told_as_such() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    bench.summary("west").failures[0].last_ms = 25_000;
+    let codes: Vec<Code> = bench.problems().iter().map(|found| found.code).collect();
+    assert!(codes.contains(&Code::CallsFail), "what still fails has another cause: {codes:?}");
+    bench.summary("east").failures[0].last_ms = 25_000;
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!(found.affects, "4 calls from east failed in the last minute, but none in the last 20 seconds");
+}
+
+#[test]
+fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put("shop/till", http())]);
+    let mut refused = failure("shop/till", (Side::Called, Some("east")), Reason::ApplicationRefused, 4);
+    refused.place = "10.0.0.1:8080".to_owned();
+    bench.summary("west").failures.push(refused);
+    bench.miss(("east", Some("west")), "shop/till", Reason::FarEnd, 4);
+    let told = |bench: &Bench| match &bench.problems()[..] {
+        [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
+        _ => panic!("{:?}", bench.codes()),
+    };
+    assert_eq!(told(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "nobody has called since");
+    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 2);
+    assert_eq!(told(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
+    let misspelt = put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() });
+    bench.world.put("west", vec![CatalogChange::RemoveExport { service: key("shop/till") }, misspelt]);
+    assert_eq!(told(&bench), (Code::ExportRefused, "2 calls".to_owned()));
+}
+
+#[test]
+fn whoever_asks_for_a_service_is_told_of_an_export_that_may_mean_it() {
+    let mut bench = Bench::shop();
+    for export in ["shop/tlil", "shop/crat"] {
+        bench.world.put("west", vec![put(export, Export { spec: Err(Invalid::NoService), ..http() })]);
+    }
+    let told = |service: &str| misspelling(&bench.world.state, &key(service));
+    let sentence = "west exports shop/tlil, but it has no Service of that name: if shop/till is meant, correct the ServiceExport";
+    assert_eq!(told("shop/till").as_deref(), Some(sentence));
+    assert_eq!(["shop/cart", "shop/tlil", "bank/till", "shop/web"].map(told), [None, None, None, None]);
 }
 
 #[test]

@@ -76,24 +76,28 @@ pub(super) fn causes<'a>(
 /// The problems of pods because of which these calls of a service fail, if they still do. What a gateway tells may be of the
 /// calls of other importers.
 pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFailure]) -> Vec<Cause> {
-    let fails = |cluster: &str| {
-        failures.iter().filter(|seen| seen.last_ms <= LASTING_MS).any(|seen| match seen.side {
-            CallSide::Calling => seen.other.as_deref() == Some(cluster),
-            CallSide::Called => seen.cluster == cluster && seen.other.is_some(),
-        })
+    let fails = |cluster: &str, reason: FailureReason| {
+        let there =
+            failures.iter().filter(|seen| seen.last_ms <= LASTING_MS).filter(|seen| match seen.side {
+                CallSide::Calling => seen.other.as_deref() == Some(cluster),
+                CallSide::Called => seen.cluster == cluster,
+            });
+        there.clone().any(|seen| seen.other.is_some()) && there.clone().any(|seen| seen.reason == reason)
     };
     let cause = |problem: &Problem| {
         let Problem { code, severity, subject, message, next_step, .. } = problem;
         let Subject::Service(service, Some(cluster)) = subject else { return None };
-        let is_of_pod =
-            matches!(code, Code::SidecarUnreachable | Code::ApplicationRefuses | Code::ApplicationHangs);
-        (is_of_pod && *severity == Severity::Error && service == key && fails(cluster.as_str())).then(|| {
-            Cause {
-                cluster: cluster.to_string(),
-                code: code.to_string(),
-                message: message.clone(),
-                next_step: next_step.clone(),
-            }
+        let reason = match code {
+            Code::SidecarUnreachable => FailureReason::PlaceUnreachable,
+            Code::ApplicationRefuses => FailureReason::ApplicationRefused,
+            Code::ApplicationHangs => FailureReason::ApplicationHangs,
+            _ => return None,
+        };
+        (*severity == Severity::Error && service == key && fails(cluster.as_str(), reason)).then(|| Cause {
+            cluster: cluster.to_string(),
+            code: code.to_string(),
+            message: message.clone(),
+            next_step: next_step.clone(),
         })
     };
     problems.iter().filter_map(cause).collect()

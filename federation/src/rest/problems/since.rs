@@ -7,7 +7,9 @@ use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A problem that comes back sooner is the same one, with a pause: what fails now and then must not always look new.
+/// A problem that was gone for so long, which is two looks, is a new one when it comes back.
+const PAUSE: Duration = Duration::from_secs(12);
+/// For so long a problem is remembered after its end, so that the next one does not get its time.
 const FORGET: Duration = Duration::from_secs(300);
 /// Problems that are remembered. Beyond, they are reported without a time.
 const MOST: usize = 10_000;
@@ -24,6 +26,8 @@ pub(super) struct Since(BTreeMap<(Code, Subject), Seen>);
 struct Seen {
     first: Instant,
     last: Instant,
+    /// Whether it was missing at a look since then.
+    is_gone: bool,
     /// What readers were told.
     told: Millis,
     /// When the problem before it was seen last: callers see no difference between the two, and tell when that one began.
@@ -31,23 +35,41 @@ struct Seen {
 }
 
 impl Since {
-    /// These are the problems of now: fills in since when, where nothing else says it, and keeps to what was told before.
+    /// These are all problems of now, apart from those that only one administrator has. All others are gone.
+    pub(super) fn look(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
+        let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
+        for ((code, subject), seen) in &mut self.0 {
+            seen.is_gone |=
+                !present.contains(&(*code, subject)) && !matches!(subject, Subject::Administrator(_));
+        }
+        self.fill(at, now, problems);
+    }
+
+    /// Fills in since when these problems are there, where nothing else says it, and keeps to what was told before.
     pub(super) fn fill(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
-        self.0.retain(|_, seen| at.saturating_duration_since(seen.last) < FORGET);
-        let over = self.over(at, now, problems);
+        let age = |seen: &Seen| at.saturating_duration_since(seen.last);
+        self.0.retain(|_, seen| age(seen) < FORGET);
+        let over = self.over(at, now);
         for problem in problems {
             let key = (problem.code, problem.subject.clone());
             if self.0.len() >= MOST && !self.0.contains_key(&key) {
                 continue;
             }
+            let is_back = self.0.get(&key).is_some_and(|seen| seen.is_gone && age(seen) >= PAUSE);
+            let earlier = if is_back { self.0.remove(&key) } else { None };
+            let earlier =
+                earlier.filter(|_| is_dated_by_calls(problem)).map(|seen| time_of(seen.last, at, now));
             let not_before = service(&problem.subject).and_then(|(service, cluster)| {
                 let is_there = |there: &Option<_>| there.is_none() || cluster.is_none() || there == cluster;
                 over.get(service)?.iter().filter(|(there, _)| is_there(there)).map(|(_, last)| *last).max()
             });
-            let (told, not_before) = (problem.since.unwrap_or(now), not_before.unwrap_or_default());
-            let seen = self.0.entry(key).or_insert(Seen { first: at, last: at, told, not_before });
-            seen.last = at;
-            let since = problem.since.unwrap_or_else(|| time_of(seen.first, at, now)).max(seen.not_before);
+            let (told, not_before) =
+                (problem.since.unwrap_or(now), not_before.max(earlier).unwrap_or_default());
+            let seen =
+                self.0.entry(key).or_insert(Seen { first: at, last: at, is_gone: false, told, not_before });
+            (seen.last, seen.is_gone) = (at, false);
+            let since = problem.since.filter(|since| *since >= seen.not_before);
+            let since = since.unwrap_or_else(|| time_of(seen.first, at, now));
             if since.0.abs_diff(seen.told.0) > SAME_MS {
                 seen.told = since;
             }
@@ -56,17 +78,25 @@ impl Since {
     }
 
     /// When the problems of services were seen last that are over now. `calls-fail` is not over, but explained.
-    fn over(&self, at: Instant, now: Millis, problems: &[Problem]) -> Over {
-        let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
+    fn over(&self, at: Instant, now: Millis) -> Over {
         let mut over = Over::new();
         for ((code, subject), seen) in &self.0 {
-            let is_over = *code != Code::CallsFail && !present.contains(&(*code, subject));
+            let is_over = *code != Code::CallsFail && seen.is_gone;
             if let Some((service, cluster)) = service(subject).filter(|_| is_over) {
                 over.entry(service.clone()).or_default().push((cluster.clone(), time_of(seen.last, at, now)));
             }
         }
         over
     }
+}
+
+/// Whether its time comes from failed calls. Agents tell of calls that fail less than a minute apart as of one failure.
+fn is_dated_by_calls(problem: &Problem) -> bool {
+    service(&problem.subject).is_some()
+        || matches!(
+            problem.code,
+            Code::GatewayUnreachable | Code::NamespaceMissing | Code::ImporterNotAllowed
+        )
 }
 
 /// For each service, in which cluster a problem was, and until when.
@@ -107,16 +137,16 @@ mod tests {
         let (start, mut since) = (Instant::now(), Since::default());
         let mut seen = |s: u64, problems: &[Problem]| {
             let mut problems = problems.to_vec();
-            since.fill(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+            since.look(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
             problems.iter().map(|problem| problem.since.unwrap().0).collect::<Vec<_>>()
         };
         let (one, two) = (problem(1, None), problem(2, None));
         assert_eq!(seen(0, std::slice::from_ref(&one)), [1_000_000]);
-        assert_eq!(seen(60, &[two.clone(), one.clone()]), [1_060_000, 1_000_000]);
-        assert_eq!(seen(61, &[]), Vec::<u64>::new());
-        assert_eq!(seen(300, std::slice::from_ref(&one)), [1_000_000], "it came back");
-        assert_eq!(seen(400, &[two]), [1_400_000], "it was gone for too long");
-        assert_eq!(seen(400, &[problem(1, Some(Millis(5)))]), [5], "the state knows better");
+        assert_eq!(seen(5, &[two.clone(), one.clone()]), [1_005_000, 1_000_000]);
+        assert_eq!(seen(10, &[]), Vec::<u64>::new());
+        assert_eq!(seen(15, std::slice::from_ref(&one)), [1_000_000], "it came back at once");
+        assert_eq!(seen(20, &[two]), [1_020_000], "it was gone for too long");
+        assert_eq!(seen(40, &[problem(1, Some(Millis(5)))]), [5], "the state knows better");
     }
 
     #[test]
@@ -127,13 +157,34 @@ mod tests {
             let mut seen = |s: u64, code: Code| {
                 let mut problems =
                     [Problem { code, subject: subject.clone(), ..problem(1, Some(Millis(900_000))) }];
-                since.fill(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+                since.look(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
                 problems[0].since.unwrap().0
             };
             [seen(0, earlier), seen(40, Code::ExportRefused), seen(400, Code::NoEndpoints)]
         };
-        assert_eq!(after(Code::ManifestInvalid), [900_000, 1_000_000, 900_000]);
+        assert_eq!(after(Code::ManifestInvalid), [900_000, 1_040_000, 900_000]);
+        assert_eq!(after(Code::ExportRefused), [900_000; 3], "this server was too busy to look in between");
         assert_eq!(after(Code::CallsFail), [900_000; 3], "these calls are explained now");
+    }
+
+    #[test]
+    fn a_problem_that_comes_back_does_not_get_the_time_of_its_first_calls() {
+        let (start, mut since) = (Instant::now(), Since::default());
+        let subject = Subject::Service("shop/cart".parse().unwrap(), None);
+        let mut seen = |s: u64, count: usize| {
+            let one = Problem {
+                code: Code::NoEndpoints,
+                subject: subject.clone(),
+                ..problem(1, Some(Millis(900_000)))
+            };
+            let mut problems = vec![one; count];
+            since.look(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+            problems.first().map(|problem| problem.since.unwrap().0)
+        };
+        assert_eq!(
+            [seen(0, 1), seen(5, 0), seen(30, 1), seen(35, 1)],
+            [Some(900_000), None, Some(1_030_000), Some(1_030_000)]
+        );
     }
 
     #[test]
@@ -141,7 +192,7 @@ mod tests {
         let (start, mut since) = (Instant::now(), Since::default());
         let mut seen = |ms: u64, now: u64, said: Option<u64>| {
             let mut problems = [problem(1, said.map(Millis))];
-            since.fill(start + Duration::from_millis(ms), Millis(now), &mut problems);
+            since.look(start + Duration::from_millis(ms), Millis(now), &mut problems);
             problems[0].since.unwrap().0
         };
         assert_eq!(seen(0, 1_000_000, None), 1_000_000);

@@ -1,11 +1,11 @@
-use super::{causes, failures, held};
+use super::{broken, causes, failures, held};
 use crate::consensus::machine::StateMachine;
 use crate::machine::Machine;
 use crate::rest::types::{CallSide, Cause, FailureReason};
 use sealane_core::command::{Action, AdminAction, Command, admin_key};
 use sealane_core::identity::{ClusterId, FederationId, Principal};
 use sealane_core::name::TrustDomain;
-use sealane_core::problem::Seen;
+use sealane_core::problem::{Code, Problem, Seen, Severity, Subject};
 use sealane_core::state::{Cluster, Grant, Lease, Limits, State, TokenScope};
 use sealane_core::summary::{Failure, Reason, Side, Summary};
 use sealane_core::time::{Millis, Revision};
@@ -103,6 +103,31 @@ fn failures_are_told_from_both_ends_and_of_this_caller_alone() {
         shown,
         [("east", CallSide::Calling, refused, 1_500), ("west", CallSide::Called, refused, 1_200)]
     );
+}
+
+#[test]
+fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
+    let (state, key) = (members(&["east", "west"]), "shop/cart".parse().unwrap());
+    let is_named = |refused_ms| {
+        let seen = |failure| Seen {
+            summary: Some((Arc::new(Summary { failures: vec![failure], ..Summary::default() }), 0)),
+            ..Seen::default()
+        };
+        let vague = Failure { reason: Reason::FarEnd, ..failure(Side::Calling, "west", 500) };
+        let refused = failure(Side::Called, "east", refused_ms);
+        let clusters = BTreeMap::from([(ClusterId(1), seen(vague)), (ClusterId(2), seen(refused))]);
+        let problem = Problem {
+            code: Code::ApplicationRefuses,
+            severity: Severity::Error,
+            subject: Subject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap())),
+            since: None,
+            affects: String::new(),
+            message: String::new(),
+            next_step: String::new(),
+        };
+        !broken(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters)).is_empty()
+    };
+    assert_eq!([is_named(15_000), is_named(25_000)], [true, false]);
 }
 
 #[test]
