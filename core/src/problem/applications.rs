@@ -29,7 +29,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
         if !scene.facts.state.shards_of(service).any(|(_, shard)| is_served(shard)) {
             if lost.contains(service) {
                 calls.take_of(service, |call| {
-                    names_it(call) || (call.is_towards(cluster) && call.failure.reason != Reason::NowhereToGo)
+                    names_it(call) || (call.is_before(cluster) && call.failure.reason != Reason::NowhereToGo)
                 });
             }
             continue;

@@ -31,7 +31,7 @@ pub(super) struct Told<'a> {
     /// When it began.
     pub(super) began: Millis,
     /// When the last one failed.
-    ended: Millis,
+    pub(super) ended: Millis,
     /// Whether it goes on. What has just ended is told for a minute, because an application may be called seldom.
     pub(super) lasts: bool,
 }
@@ -61,6 +61,14 @@ impl<'a> Told<'a> {
         let reasons = [Reason::ApplicationRefused, Reason::ApplicationHangs, Reason::PlaceUnreachable];
         let address = self.address().filter(|_| reasons.contains(&self.failure.reason))?;
         Some((&self.failure.service, self.called()?, address.ip()))
+    }
+
+    /// Whether it is told by a proxy before the pods of a cluster: a caller, or a gateway that a sidecar there turned away.
+    pub(super) fn is_before(&self, cluster: &ClusterName) -> bool {
+        match self.failure.side {
+            Side::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
+            Side::Called => self.by == cluster && self.failure.reason == Reason::FarEnd,
+        }
     }
 
     /// Whether a caller tells that it did not get through to this cluster.
@@ -181,11 +189,13 @@ impl<'a> Calls<'a> {
         for place in self.of_service.get(service).into_iter().flatten() {
             let Some(call) = self.all.get_mut(*place) else { continue };
             let failure = call.told.failure;
-            let is_there = failure.cluster.as_ref().is_none_or(|other| other == cluster);
             let is_vague = matches!(failure.reason, Reason::FarEnd | Reason::Broken | Reason::NowhereToGo)
                 && (hit.lasts || !call.told.lasts);
-            if failure.side == Side::Calling && is_there && is_vague && (call.is_shared || !call.explained) {
-                (call.explained, call.is_shared) = (true, true);
+            if !is_vague || !call.told.is_before(cluster) || (call.explained && !call.is_shared) {
+                continue;
+            }
+            (call.explained, call.is_shared) = (true, true);
+            if failure.side == Side::Calling {
                 let (own, _) = hit.callers.entry(Some(call.told.by)).or_default();
                 *own = (*own).max(1);
             }

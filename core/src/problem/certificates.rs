@@ -1,15 +1,15 @@
 //! Certificates and tokens that have ended, or end soon; and proxies that do not follow their agent.
 
-use super::calls::Calls;
+use super::calls::{Calls, Told};
 use super::scene::Scene;
 use super::sidecars::Pods;
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::name::ClusterName;
 use crate::state::{Cluster, Lease, Token, TokenScope};
-use crate::summary::{Proxy, ProxyRole, Reason};
+use crate::summary::{Proxy, ProxyRole, Reason, Side};
 use crate::time::{Millis, spoken};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a proxy may be away from its agent without an error: either may have been replaced.
 const AWAY_MS: u64 = 30_000;
@@ -89,6 +89,14 @@ fn expired<'a>(
     let name = &cluster.name;
     // Both ends tell of a handshake that fails, and who calls tells more.
     let mut hit = calls.take_towards(name, |told| told.failure.reason == Reason::Certificate);
+    // A sidecar without a valid certificate turns callers away, and cannot tell them why.
+    let turns_away = |told: &Told<'_>| {
+        told.by == name && (told.failure.side, told.failure.reason) == (Side::Called, Reason::Certificate)
+    };
+    let services: BTreeSet<_> = calls.left().filter(turns_away).map(|told| &told.failure.service).collect();
+    for service in services {
+        hit = hit.and(calls.take_caused(service, name, turns_away));
+    }
     hit = hit.and(calls.take_by(name, |told| told.failure.reason == Reason::Certificate));
     let problem = |(subject, proxies): (Subject, Vec<&Proxy>)| {
         let since = proxies.iter().map(|proxy| proxy.not_after).min();

@@ -63,7 +63,9 @@ fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>
         let to = call.failure.cluster.as_ref().and_then(|to| state.cluster_named(to));
         let (Some(to), Some(from)) = (to, state.cluster_named(call.by)) else { continue };
         let is_gateway = || addresses(to).contains(&call.failure.place);
-        if to.id != from.id && heard(&to.id) && is_gateway() {
+        let is_repaired =
+            is_up(from, &to.id) && from.lanes.get(&to.id).is_some_and(|lane| lane.since > call.ended);
+        if to.id != from.id && heard(&to.id) && !is_repaired && is_gateway() {
             let cut = cuts.entry(to.id).or_default().entry(&from.name).or_insert((&**from, call.began));
             cut.1 = cut.1.min(call.began);
         }
@@ -231,7 +233,8 @@ fn unreachable<'a>(
     let only: Vec<&ServiceKey> = scene.only_of(cluster.id).into_iter().filter(|s| is_missed(s)).collect();
     let mut hit = calls.take_towards(name, |told| told.is_towards(name) && is_unreached(told.failure.reason));
     for service in &only {
-        hit = hit.and(calls.take_of(service, |told| told.failure.reason == Reason::NowhereToGo));
+        hit =
+            hit.and(calls.take_of(service, |told| told.lasts && told.failure.reason == Reason::NowhereToGo));
     }
     let (message, next_step) = if gateways.are_down() {
         (

@@ -1,7 +1,7 @@
 //! Failed calls that no other problem explains. The production computation says why a call finds no place; of all else the proxies
 //! themselves say it.
 
-use super::calls::{Calls, Hit, LASTING_MS, ORDINARY, Told};
+use super::calls::{Calls, Hit, ORDINARY, Told};
 use super::scene::Scene;
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
@@ -53,20 +53,12 @@ fn problem(
     explanations: &mut usize,
 ) -> Problem {
     let from = hit.callers().next();
-    let reach = from.filter(|_| reason == Reason::NowhereToGo && *explanations > 0).and_then(|from| {
+    let computed = from.filter(|_| reason == Reason::NowhereToGo && *explanations > 0).and_then(|from| {
         *explanations -= 1;
         let from = scene.facts.state.cluster_named(from)?;
-        scene.computation.explain(from.id, service)?.reach
+        scene.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
     });
-    let repaired = match reach {
-        Some(Ok(_)) => format!(
-            "the servers know a place for these calls now. If you have just repaired the service, this problem ends within {} \
-             seconds. Otherwise ",
-            LASTING_MS / 1_000
-        ),
-        _ => String::new(),
-    };
-    let why = reach.and_then(Result::err).map(|nowhere| nowhere.message).unwrap_or_else(|| {
+    let why = computed.unwrap_or_else(|| {
         // Callers that are refused know only the name of a TLS alert.
         let knowing = calls.iter().filter(|call| call.failure.reason == reason);
         let said: BTreeSet<&str> = knowing.map(|call| call.failure.said.as_str()).collect();
@@ -83,7 +75,7 @@ fn problem(
     };
     let next_step = match from {
         Some(from) => format!(
-            "{repaired}run `sealane explain {service} --from {from}`: it shows every place and why it is used or not"
+            "run `sealane explain {service} --from {from}`: it shows every place and why it is used or not"
         ),
         None => format!("look at the log of the proxies before {service}{there}"),
     };

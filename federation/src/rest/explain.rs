@@ -50,6 +50,9 @@ pub(super) async fn explain(
     causes.extend(seen::broken(&key, &problems, &failures));
     let troubles = troubles(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reached(&report, &troubles);
+    if ready == Some(false) {
+        causes.extend(seen::missing(&key, &problems, report.exports.iter().map(|export| &export.cluster)));
+    }
     Ok(Json(types::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),

@@ -628,8 +628,8 @@ pub struct Explanation {
     pub headless: bool,
     /// Every endpoint and gateway of every exporter, chosen or not, and why.
     pub decisions: Vec<Decision>,
-    /// Why calls to an exporter fail, although the view leads there: its pods have the same addresses as the importer's, or
-    /// their sidecars or applications do not answer.
+    /// Why calls to an exporter fail: its pods have the same addresses as the importer's, their sidecars or applications do not
+    /// answer, it has no endpoint, or its gateways are not reached.
     #[serde(default)]
     pub causes: Vec<Cause>,
     /// What agents say is wrong with the service in their clusters: a refused export, somebody else's object in the way.

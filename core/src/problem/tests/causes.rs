@@ -208,6 +208,38 @@ fn a_gateway_that_is_reached_again_is_no_problem_any_more() {
 }
 
 #[test]
+fn a_gateway_is_not_blamed_for_calls_that_failed_before_its_lane_came_up() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 9);
+    bench.summary("east").failures[0].place = "192.0.2.1:15443".to_owned();
+    bench.world.at = NOW.0 - 1_000;
+    bench.world.put("east", vec![lanes(&[("west", Up)])]);
+    assert_eq!(bench.codes(), [(Code::CallsFail, service("shop/cart", Some("west")))]);
+    bench.summary("east").failures[0].last_ms = 0;
+    bench.seen("east").summary.as_mut().unwrap().1 = 0;
+    assert_eq!(bench.codes(), [(Code::GatewayUnreachable, cluster("west"))]);
+}
+
+#[test]
+fn a_gateway_that_a_sidecar_turns_away_adds_no_problem_to_the_cause() {
+    let codes = |reason| {
+        let mut bench = Bench::shop();
+        let mut own = failure("shop/cart", (Side::Called, None), reason, 9);
+        own.place = "10.0.0.1:8080".to_owned();
+        bench.summary("west").failures =
+            vec![own, failure("shop/cart", (Side::Called, None), Reason::FarEnd, 9)];
+        bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 9);
+        if reason == Reason::Certificate {
+            let ended = Proxy { not_after: Millis(1), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+            bench.summary("west").proxies.push(ended);
+        }
+        bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes(Reason::ApplicationRefused), [Code::ApplicationRefuses]);
+    assert_eq!(codes(Reason::Certificate), [Code::ProxyCertificateExpired]);
+}
+
+#[test]
 fn calls_that_nothing_explains_are_told_by_the_words_of_the_proxies() {
     let mut bench = Bench::shop();
     let mut limit = failure("shop/cart", (Side::Calling, Some("west")), Reason::OwnLimit, 5);
@@ -251,14 +283,6 @@ fn a_lost_majority_comes_before_older_errors() {
     bench.has_leader = false;
     let codes: Vec<Code> = bench.problems().iter().map(|problem| problem.code).collect();
     assert_eq!(codes, [Code::NoMajority, Code::CallsFail]);
-}
-
-#[test]
-fn calls_that_found_no_place_before_a_repair_are_told_as_such() {
-    let mut bench = Bench::shop();
-    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 5);
-    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
-    assert!(found.next_step.starts_with("the servers know a place for these calls now"), "{found:?}");
 }
 
 #[test]

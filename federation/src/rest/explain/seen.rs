@@ -85,7 +85,7 @@ pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFai
         there.clone().any(|seen| seen.other.is_some()) && there.clone().any(|seen| seen.reason == reason)
     };
     let cause = |problem: &Problem| {
-        let Problem { code, severity, subject, message, next_step, .. } = problem;
+        let Problem { code, severity, subject, .. } = problem;
         let Subject::Service(service, Some(cluster)) = subject else { return None };
         let reason = match code {
             Code::SidecarUnreachable => FailureReason::PlaceUnreachable,
@@ -93,14 +93,36 @@ pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFai
             Code::ApplicationHangs => FailureReason::ApplicationHangs,
             _ => return None,
         };
-        (*severity == Severity::Error && service == key && fails(cluster.as_str(), reason)).then(|| Cause {
-            cluster: cluster.to_string(),
-            code: code.to_string(),
-            message: message.clone(),
-            next_step: next_step.clone(),
-        })
+        (*severity == Severity::Error && service == key && fails(cluster.as_str(), reason))
+            .then(|| cause_in(cluster, problem))
     };
     problems.iter().filter_map(cause).collect()
+}
+
+/// The problems because of which callers have no way to these exporters of a service: it has no endpoint, or their gateways are
+/// not reached.
+pub(super) fn missing<'a>(
+    key: &ServiceKey,
+    problems: &[Problem],
+    exporters: impl Iterator<Item = &'a ClusterName>,
+) -> Vec<Cause> {
+    let exporters: Vec<&ClusterName> = exporters.collect();
+    let cause = |problem: &Problem| {
+        let cluster = match (problem.code, &problem.subject) {
+            (Code::NoEndpoints, Subject::Service(service, _)) if service == key => exporters.first(),
+            (Code::GatewayUnreachable, Subject::Cluster(cluster)) => {
+                exporters.iter().find(|it| **it == cluster)
+            }
+            _ => None,
+        };
+        Some(cause_in(cluster?, problem))
+    };
+    problems.iter().filter_map(cause).collect()
+}
+
+fn cause_in(cluster: &ClusterName, problem: &Problem) -> Cause {
+    let Problem { code, message, next_step, .. } = problem.clone();
+    Cause { cluster: cluster.to_string(), code: code.to_string(), message, next_step }
 }
 
 /// The calls of a service from one cluster that failed lately: as its own proxies saw it, and as those of the called clusters

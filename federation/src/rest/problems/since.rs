@@ -1,9 +1,10 @@
-//! Since when there is a problem, where nothing but this server's memory knows. Pure: time comes in.
+//! What only this server's memory knows of a problem: since when it is there, and which one it follows. Pure: time comes in.
 
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::problem::{Code, Problem, Subject};
+use sealane_core::problem::{Code, Problem, Severity, Subject};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,8 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_secs(12);
 /// For so long a problem is remembered after its end, so that the next one does not get its time.
 const FORGET: Duration = Duration::from_secs(300);
+/// For so long after a problem was seen last, agents may still report the calls that failed because of it.
+const ECHO: Duration = Duration::from_secs(30);
 /// Problems that are remembered. Beyond, they are reported without a time.
 const MOST: usize = 10_000;
 
@@ -42,11 +45,34 @@ impl Since {
             seen.is_gone |=
                 !present.contains(&(*code, subject)) && !matches!(subject, Subject::Administrator(_));
         }
-        self.fill(at, now, problems);
+        let is_recent = |(code, _): &(Code, Subject), seen: &Seen| {
+            seen.is_gone && *code != Code::CallsFail && at.saturating_duration_since(seen.last) < ECHO
+        };
+        let ended = self.0.iter().filter(|(key, seen)| is_recent(key, seen));
+        let ended: Vec<_> =
+            ended.map(|(key, seen)| (key.clone(), seen.told, time_of(seen.last, at, now))).collect();
+        let news = problems.iter_mut().filter_map(|problem| {
+            let cause = ended.iter().filter(|(key, _, last)| is_echo(problem, key, *last)).max_by_key(|(.., last)| *last);
+            let Some(((code, _), since, _)) = cause else { return Some(problem) };
+            (problem.severity, problem.since) = (Severity::Notice, Some(*since));
+            problem.next_step = format!(
+                "nothing: these calls probably failed because of the problem `{code}`, which is over. If calls still fail, this \
+                 becomes an error within {} seconds",
+                ECHO.as_secs()
+            );
+            None
+        });
+        self.fill(at, now, news);
+        problems.sort_by_key(|problem| Reverse(problem.severity));
     }
 
     /// Fills in since when these problems are there, where nothing else says it, and keeps to what was told before.
-    pub(super) fn fill(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
+    pub(super) fn fill<'a>(
+        &mut self,
+        at: Instant,
+        now: Millis,
+        problems: impl IntoIterator<Item = &'a mut Problem>,
+    ) {
         let age = |seen: &Seen| at.saturating_duration_since(seen.last);
         self.0.retain(|_, seen| age(seen) < FORGET);
         let over = self.over(at, now);
@@ -90,6 +116,22 @@ impl Since {
     }
 }
 
+/// Whether these are unexplained calls that an earlier problem explained until it was seen `last`.
+fn is_echo(problem: &Problem, (code, earlier): &(Code, Subject), last: Millis) -> bool {
+    let Some((called, there)) = service(&problem.subject).filter(|_| problem.code == Code::CallsFail) else {
+        return false;
+    };
+    let is_on_the_way = match earlier {
+        Subject::Service(service, _) => service == called,
+        Subject::Cluster(cluster) => {
+            matches!(code, Code::GatewayUnreachable | Code::ClusterGone)
+                && there.as_ref().is_none_or(|there| there == cluster)
+        }
+        _ => false,
+    };
+    is_on_the_way && problem.since.is_some_and(|began| began <= last)
+}
+
 /// Whether its time comes from failed calls. Agents tell of calls that fail less than a minute apart as of one failure.
 fn is_dated_by_calls(problem: &Problem) -> bool {
     service(&problem.subject).is_some()
@@ -118,7 +160,6 @@ fn time_of(then: Instant, at: Instant, now: Millis) -> Millis {
 mod tests {
     use super::*;
     use sealane_core::identity::ServerId;
-    use sealane_core::problem::Severity;
 
     fn problem(server: u64, since: Option<Millis>) -> Problem {
         Problem {
@@ -185,6 +226,32 @@ mod tests {
             [seen(0, 1), seen(5, 0), seen(30, 1), seen(35, 1)],
             [Some(900_000), None, Some(1_030_000), Some(1_030_000)]
         );
+    }
+
+    #[test]
+    fn calls_that_failed_before_a_repair_are_no_new_error_unless_they_go_on() {
+        let after = |(code, subject): (Code, Subject), began: u64| {
+            let (start, mut since) = (Instant::now(), Since::default());
+            let mut seen = |s: u64, problem: Problem| {
+                let mut problems = [problem];
+                since.look(start + Duration::from_secs(s), Millis(1_000_000 + s * 1_000), &mut problems);
+                (problems[0].severity, problems[0].since.unwrap().0)
+            };
+            seen(0, Problem { code, subject, ..problem(1, Some(Millis(990_000))) });
+            let subject = Subject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap()));
+            let calls = Problem { code: Code::CallsFail, subject, ..problem(1, Some(Millis(began))) };
+            [5, 30].map(|s| seen(s, Problem { severity: Severity::Error, ..calls.clone() }))
+        };
+        let idle = |service: &str| (Code::NoEndpoints, Subject::Service(service.parse().unwrap(), None));
+        let cut = |cluster: &str| (Code::GatewayUnreachable, Subject::Cluster(cluster.parse().unwrap()));
+        let echo = (Severity::Notice, 990_000);
+        assert_eq!(after(idle("shop/cart"), 991_000), [echo, (Severity::Error, 1_030_000)]);
+        assert_eq!(after(cut("west"), 991_000)[0], echo);
+        for (earlier, began) in
+            [(idle("shop/pay"), 991_000), (cut("north"), 991_000), (idle("shop/cart"), 1_002_000)]
+        {
+            assert_eq!(after(earlier, began), [(Severity::Error, began); 2]);
+        }
     }
 
     #[test]

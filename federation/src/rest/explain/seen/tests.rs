@@ -1,4 +1,4 @@
-use super::{broken, causes, failures, held};
+use super::{broken, causes, failures, held, missing};
 use crate::consensus::machine::StateMachine;
 use crate::machine::Machine;
 use crate::rest::types::{CallSide, Cause, FailureReason};
@@ -128,6 +128,20 @@ fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
         !broken(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters)).is_empty()
     };
     assert_eq!([is_named(15_000), is_named(25_000)], [true, false]);
+}
+
+#[test]
+fn a_service_without_a_way_to_it_is_told_with_the_problems_of_its_own_exporters() {
+    let problem = |code, subject| {
+        let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
+        Problem { code, severity: Severity::Error, subject, since: None, affects, message, next_step }
+    };
+    let idle = |service: &str| problem(Code::NoEndpoints, Subject::Service(service.parse().unwrap(), None));
+    let cut = |cluster: &str| problem(Code::GatewayUnreachable, Subject::Cluster(cluster.parse().unwrap()));
+    let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
+    let told = missing(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
+    let told: Vec<_> = told.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
+    assert_eq!(told, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
 }
 
 #[test]
