@@ -22,6 +22,7 @@ pub mod oci;
 pub mod power;
 pub mod prometheus;
 pub mod released;
+pub mod shell;
 pub mod shim;
 pub mod sim;
 pub mod terraform;

@@ -1,15 +1,12 @@
 //! The commands in the documentation. The program must understand those of `sealane`; and what needs nothing but this machine
 //! is run, as people run it, in one shell and from page to page.
 
-#[path = "guides/shell.rs"]
-mod shell;
-
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
 use sealane_tests::charts::root;
+use sealane_tests::shell::{Entry, commands, entries};
 use sealane_tests::{beside_others, binary, skip, tools};
-use shell::{Entry, commands, entries};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -144,7 +141,7 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     let is_left_out = |entry: &Entry| {
         entry.text.starts_with("sealane ") && run.iter().all(|other| other.text != entry.text)
     };
-    // Those of `docs/kubernetes` are about clusters.
+    // Those of `docs/kubernetes` run in the lab: see tests/kind/pages.sh.
     let is_guide = |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(BY_PROXY);
     for path in pages()?.into_iter().filter(is_guide) {
         let left: Vec<Entry> = here(&page(&path)?).into_iter().filter(is_left_out).collect();

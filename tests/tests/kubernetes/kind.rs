@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::root;
 use sealane_tests::clusters::{Product, in_clusters};
-use sealane_tests::{binary, skip, tools};
+use sealane_tests::{binary, shell, skip, tools};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -151,6 +151,7 @@ fn the_lab_shows_what_it_claims_and_leaves_nothing() {
         let said = lab.run("demo").await?;
         println!("{said}");
         ensure!(said.ends_with("Everything above was checked in the running clusters.\n"), "{said}");
+        lab.pages().await?;
         lab.run("down").await?;
         ensure!(!lab.state.exists() && !lab.clusters.exists(), "something is left");
         Ok(())
@@ -167,9 +168,32 @@ struct Lab {
 impl Lab {
     /// What a command of the lab prints.
     async fn run(&self, word: &str) -> Result<String> {
-        let mut command = Command::new(script());
+        self.output(Command::new(script()).arg(word), &format!("lab {word}")).await
+    }
+
+    /// Runs the commands of the pages about Kubernetes. `pages.sh` gets each in a file, and removes those that it has run or has a
+    /// reason not to run.
+    async fn pages(&self) -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let pages = tools::files(&root().join("docs/kubernetes"), &["md"])?;
+        for page in pages.into_iter().chain([root().join("docs/moving.md")]) {
+            let name = page.file_stem().context("a page has a name")?.to_string_lossy();
+            for (at, entry) in shell::entries(&std::fs::read_to_string(&page)?).iter().enumerate() {
+                std::fs::write(folder.path().join(format!("{name}.{at:03}.sh")), &entry.text)?;
+            }
+        }
+        let mut command = Command::new(env!("CARGO_BIN_EXE_clusters"));
+        command.args(["exec", "--"]).arg(root().join("tests/kind/pages.sh")).arg(folder.path());
+        self.output(&mut command, "pages.sh").await?;
+        let left = tools::files(folder.path(), &["sh"])?;
+        let left = left.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
+        ensure!(left.is_empty(), "tests/kind/pages.sh does not know these commands:\n{}", left.join("\n"));
+        Ok(())
+    }
+
+    /// What a command prints that uses the lab.
+    async fn output(&self, command: &mut Command, what: &str) -> Result<String> {
         command
-            .arg(word)
             .env("SEALANE_LAB", &self.state)
             .env("SEALANE_LAB_CLUSTERS", root().join("tests/kind/clusters.sh"))
             .env("SEALANE_CLUSTERS", &self.clusters)
@@ -179,10 +203,10 @@ impl Lab {
             .stdin(Stdio::null())
             .kill_on_drop(true);
         let output = timeout(COMMAND, command.output()).await;
-        let output = output.with_context(|| format!("lab {word} does not end"))??;
+        let output = output.with_context(|| format!("{what} does not end"))??;
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         let why = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "lab {word}: {said}\n{why}");
+        ensure!(output.status.success(), "{what}: {said}\n{why}");
         Ok(said)
     }
 }

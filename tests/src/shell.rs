@@ -3,15 +3,16 @@
 
 /// What follows one prompt.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub struct Entry {
     /// All its lines.
-    pub(super) text: String,
+    pub text: String,
     /// What the page says that it prints.
-    pub(super) prints: Vec<String>,
+    pub prints: Vec<String>,
 }
 
 /// What the `console` blocks of a page have people type.
-pub(super) fn entries(page: &str) -> Vec<Entry> {
+#[must_use]
+pub fn entries(page: &str) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
     let mut indent = None;
     for line in page.lines() {
@@ -48,7 +49,8 @@ fn is_open(text: &str) -> bool {
 }
 
 /// The commands of an entry, each as its words; none while a quote or a line is not at its end.
-pub(super) fn commands(text: &str) -> Option<Vec<Vec<String>>> {
+#[must_use]
+pub fn commands(text: &str) -> Option<Vec<Vec<String>>> {
     // What follows a here-document's first line is its text.
     let text = if text.contains("<<") { text.lines().next()? } else { text };
     let mut reading = Reading { commands: vec![Vec::new()], ..Reading::default() };

@@ -1,0 +1,118 @@
+#!/usr/bin/env bash
+# Runs the commands of docs/kubernetes and docs/moving.md as the pages have them, in the lab after its demo. It ends with no
+# Sealane in east.
+#
+# The argument is a folder with one file for each command, PAGE.NUMBER.sh. The script deletes the file of each command that it
+# runs, or leaves out for a reason. The test fails if a file remains.
+set -euo pipefail
+
+commands="$1"
+root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
+work="$(mktemp -d)"
+trap 'end_forwards; rm -rf "$work"' EXIT
+# What the reader writes in the place of the pages' examples, as commands of sed.
+names=(-e 's|--values …|--reuse-values|' -e 's|pod/cart-0|deployment/cart|' -e 's|~/.kube/config|"$KUBECONFIG"|')
+
+end_forwards() {
+  local job
+  for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done
+  wait
+}
+
+# of PAGE [PATTERN]: the files of the page's commands that match, in the order of the page.
+of() {
+  grep -lE -e "${2:-.}" "$commands/$1".*.sh || {
+    echo "$1.md has no command left that matches ${2:-.}" >&2
+    return 1
+  }
+}
+
+# run PAGE [PATTERN]: runs them. Like a person, it tries again what came too early.
+run() {
+  local files file text end
+  files="$(of "$@")"
+  for file in $files; do
+    text="$(sed "${names[@]}" "$file")" end=$((SECONDS + 120))
+    echo "[$SECONDS s] $1.md: $text"
+    until eval "$text"; do
+      ((SECONDS < end)) || {
+        echo "this command of $1.md does not succeed: $text" >&2
+        exit 1
+      }
+      sleep 2
+    done
+    rm "$file"
+  done
+  end_forwards
+}
+
+# leave PAGE PATTERN REASON: does not run them.
+leave() {
+  local files
+  files="$(of "$1" "$2")"
+  # shellcheck disable=SC2086 # a word for each file
+  rm $files
+}
+
+# What the reader has: a checkout with the program, and a context `hub`.
+cd "$work"
+mkdir -p target/release
+ln -s "$SEALANE_BIN" target/release/sealane
+cp -r "$root/charts" .
+sed -i 's/^  tag: ""/  tag: lab/' charts/*/values.yaml
+cp "$KUBECONFIG" kubeconfig
+export KUBECONFIG="$work/kubeconfig" PATH="$work/target/release:$PATH"
+user="$(kubectl config view --output 'jsonpath={.contexts[?(@.name=="east")].context.user}')"
+kubectl config set-context hub --cluster east --user "$user"
+kubectl config use-context east
+# first_yaml PAGE: the first object that the page shows.
+first_yaml() { awk '/^```yaml/ {inside = 1; next} inside && /^```/ {exit} inside' "$root/docs/kubernetes/$1.md"; }
+first_yaml install >export.yaml
+kubectl --context west -n shop create deployment frontend --image nicolaka/netshoot:v0.15 -- sleep infinity
+
+leave clouds 'terraform|use-context' "they need a cloud"
+leave kind 'kind create|KUBECONFIG=' "they need Docker"
+leave kind 'kind-configs/lab' "the test runs them around this script"
+leave moving 'subctl' "it needs Submariner"
+leave dns 'getent' "the images of the tests do not have it"
+leave install 'cargo ' "the lab has built its image from the program of the tests"
+leave install 'helm (install|template)|create (namespace|secret)|delete (secret|pod)' "installed.rs and rendered.rs take these steps"
+leave install 'cluster add east --(jwks|oidc-issuer)|token create' "values.rs and joining.rs take these steps"
+leave servers 'server remove|pvc|delete pod |helm upgrade|scale|recover|--for=delete' "see lost_volume.rs, and the end-to-end tests"
+leave upgrade 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
+leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
+
+# A federation that works.
+run install '^sealane (federation install|cluster add)|export.yaml|^target/release'
+run moving 'export.yaml|explain'
+run upgrade 'upgrade --check'
+run kind
+run clouds
+shopt -s expand_aliases
+run install '^alias'
+run install '^sealane |wait admission|get admission|rollout|exec|get (secret|services)'
+run servers
+run export-import
+run objects
+run observe
+first_yaml access | kubectl apply -f -
+run access
+names+=(-e "s|web-0|$(kubectl -n shop get pods --selector app=cart --output 'jsonpath={.items[0].metadata.name}')|")
+names+=(-e "s|10.96.0.53|$(kubectl -n sealane-system get service sealane-dns --output 'jsonpath={.spec.clusterIP}')|")
+run dns 'dns plan|dns apply|helm|7451'
+run upgrade
+run sidecars 'get '
+run sidecars
+run networks
+
+# East leaves. Then it joins again as a cluster does that had Submariner.
+run moving 'jq '
+run install 'delete admission'
+run uninstall 'cluster remove|uninstall sealane-cluster|sealane uninstall'
+run dns
+run uninstall 'uninstall sealane-crds'
+unalias sealane
+names+=(-e "s|cluster add .*|& --values $root/kind-configs/image.yaml|")
+run moving
+kubectl -n shop wait serviceexport/cart --for=condition=Ready --timeout=120s
+run uninstall
