@@ -20,11 +20,14 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
         }
     }
     // A single handshake may be late at a sidecar that works.
-    groups.retain(|_, group| {
-        let failed = group.iter().filter(|call| call.lasts).map(|call| call.failure.count);
+    let is_dead = |group: &[Told<'_>], counts: fn(&Told<'_>) -> bool| {
+        let failed = group.iter().filter(|call| counts(call)).map(|call| call.failure.count);
         failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
-    });
+    };
+    // What failed before a sidecar died does not count again when that sidecar is back.
+    groups.retain(|_, group| is_dead(group, |_| true));
     groups.values().flatten().for_each(|call| calls.replace_by(call));
+    groups.retain(|_, group| is_dead(group, |call| call.lasts));
     let pods = groups.values().flatten().filter_map(|call| Some((call.by, call.pod()?))).collect();
     let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<Told<'a>>)| {
         let places: BTreeSet<&str> = group.iter().map(|call| call.failure.place.as_str()).collect();

@@ -332,6 +332,22 @@ fn an_application_is_not_blamed_once_its_sidecar_has_died() {
 }
 
 #[test]
+fn an_application_is_not_blamed_again_when_its_sidecar_is_back() {
+    let mut bench = Bench::shop();
+    let told = |reason, place: &str, (first_ms, last_ms)| Failure {
+        place: place.to_owned(),
+        first_ms,
+        last_ms,
+        ..failure("shop/cart", (Side::Called, None), reason, 4)
+    };
+    bench.summary("west").failures = vec![
+        told(Reason::ApplicationRefused, "10.0.0.1:8080", (50_000, 45_000)),
+        told(Reason::PlaceUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
+    ];
+    assert!(bench.codes().is_empty(), "{:?}", bench.codes());
+}
+
+#[test]
 fn only_a_sidecar_that_is_reported_replaces_its_application() {
     let codes = |count, (began_ms, refused_ms)| {
         let mut bench = Bench::shop();

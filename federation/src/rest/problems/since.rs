@@ -122,6 +122,8 @@ fn is_echo(problem: &Problem, (code, earlier): &(Code, Subject), last: Millis) -
         return false;
     };
     let is_on_the_way = match earlier {
+        // It may have been a misspelling of the name that is called.
+        Subject::Service(service, _) if *code == Code::ExportRefused => service.namespace == called.namespace,
         Subject::Service(service, _) => service == called,
         Subject::Cluster(cluster) => {
             matches!(code, Code::GatewayUnreachable | Code::ClusterGone)
@@ -247,6 +249,7 @@ mod tests {
         let echo = (Severity::Notice, 990_000);
         assert_eq!(after(idle("shop/cart"), 991_000), [echo, (Severity::Error, 1_030_000)]);
         assert_eq!(after(cut("west"), 991_000)[0], echo);
+        assert_eq!(after((Code::ExportRefused, idle("shop/crat").1), 991_000)[0], echo);
         for (earlier, began) in
             [(idle("shop/pay"), 991_000), (cut("north"), 991_000), (idle("shop/cart"), 1_002_000)]
         {
