@@ -38,7 +38,7 @@ use sealane_trust::clock;
 use sealane_trust::svid::Svid;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
@@ -168,7 +168,8 @@ async fn drive(
                     let is_late = is_used && session.leaves.is_cancelled();
                     (is_used, is_busy) = (true, true);
                     let stream = Stream { request, respond, first: first.take(), is_late, counted };
-                    context.drain.serve(stream.live(Arc::clone(context), Arc::clone(session), pass.gate()));
+                    let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), pass.gate()));
+                    context.drain.serve(live(begin, Arc::clone(session)));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(from = %session.opened.from, %error, "a session of another proxy broke");
@@ -346,27 +347,55 @@ struct Stream {
     counted: Option<OwnedSemaphorePermit>,
 }
 
+/// A stream that an application has taken.
+struct Taken {
+    stream: Movable<ServerStream>,
+    connection: Connection,
+    dialled: Dialled,
+    /// Its places among the streams of its caller, and at the gate.
+    _places: (Option<OwnedSemaphorePermit>, Option<Pass>),
+}
+
+/// The life of a stream: rights, application, bytes. What it needs to begin is allocated apart, so that it is small at rest.
+async fn live(begin: Pin<Box<impl Future<Output = Option<Box<Taken>>>>>, session: Arc<Session>) {
+    let Some(mut taken) = begin.await else { return };
+    taken.dialled.carry(&mut taken.stream, &session.opened.peer, taken.connection).await;
+}
+
 impl Stream {
-    /// The life of a stream: rights, application, bytes.
-    async fn live(self, context: Arc<Context>, session: Arc<Session>, gate: Arc<Gate>) {
-        let Stream { request, mut respond, first, is_late, counted: _counted } = self;
+    /// Checks the caller's rights, and dials the application; `None` when the caller was told why not.
+    async fn begin(
+        self,
+        context: Arc<Context>,
+        session: Arc<Session>,
+        gate: Arc<Gate>,
+    ) -> Option<Box<Taken>> {
+        let taken = self.take(&context, &session, &gate).await;
+        if taken.is_none() {
+            session.goes_too_far(&context);
+        }
+        taken
+    }
+
+    async fn take(self, context: &Context, session: &Session, gate: &Arc<Gate>) -> Option<Box<Taken>> {
+        let Stream { request, mut respond, first, is_late, counted } = self;
         let open = context.metrics.sessions.stream(Direction::Inbound);
         if !is_tunnel(&request) {
             if let Some(first) = first {
                 first.unused(Verdict::Refused, "the session began with a request that is not known here");
             }
             refuse(&mut respond, Refusal::Request);
-            return session.goes_too_far(&context);
+            return None;
         }
         let mut came = (request.into_body(), Stock::default());
         // Only the first stream's caller may not know it yet.
         let drain = first.as_ref().and_then(|_| context.current.load().gateway_drain);
-        let (First { connection, dialled }, _pass) = match first {
+        let (First { connection, dialled }, pass) = match first {
             // It has the session's own place at the gate.
             Some(first) => (first, None),
             None if is_late => {
                 respond.send_reset(Reason::REFUSED_STREAM);
-                return session.goes_too_far(&context);
+                return None;
             }
             None => {
                 let pass = match gate.enter(session.opened.from.ip()) {
@@ -374,28 +403,23 @@ impl Stream {
                     Err(closed) => {
                         context.metrics.turned_away(closed.reason());
                         refuse(&mut respond, Refusal::Full);
-                        return session.goes_too_far(&context);
+                        return None;
                     }
                 };
                 pass.settle();
-                let Some(first) = next(&context, &session, &mut respond, &mut came).await else {
-                    return session.goes_too_far(&context);
-                };
-                (first, Some(pass))
+                (next(context, session, &mut respond, &mut came).await?, Some(pass))
             }
         };
         let offered = offer(life::taken(drain), &context.expected, &session.whom, &dialled.place.endpoint);
         let (answer, own) = offered;
         let Ok(send) = respond.send_response(answer, false) else {
             dialled.visit.was_harmless();
-            session.goes_too_far(&context);
-            return connection.end(Verdict::Closed, TAKEN_BACK);
+            connection.end(Verdict::Closed, TAKEN_BACK);
+            return None;
         };
-        // It would keep the session's memory, also when the stream goes on elsewhere and the session ends.
-        drop(respond);
-        let holder = session.holder(&context, &connection);
-        let tunnel = Tunnel::taken(came, send, Arc::clone(&session.told), holder);
-        dialled.carry(&mut Movable::called(tunnel, open, own), &session.opened.peer, connection).await;
+        let holder = session.holder(context, &connection);
+        let stream = Movable::called(Tunnel::taken(came, send, Arc::clone(&session.told), holder), open, own);
+        Some(Box::new(Taken { stream, connection, dialled, _places: (counted, pass) }))
     }
 }
 

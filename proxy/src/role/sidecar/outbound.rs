@@ -158,17 +158,19 @@ pub(crate) async fn opaque(
     let mut attempts = Attempts::new(call);
     let mut opening = Opening::default();
     loop {
-        let Some((opened, choice, dial)) = attempts.next(context, &connection).await else {
+        // The connection keeps only the address of what it reached.
+        let next = attempts.next(context, &connection).await;
+        let next = next.map(|(opened, choice, dial)| (opened.line, opened.reached.address, choice, dial));
+        let Some((line, address, choice, dial)) = next else {
             reset_on_drop(&client);
             return connection.fail(Verdict::Refused, attempts.reasons, &attempts.failures);
         };
-        let Opened { line, reached, .. } = opened;
         let carried =
             carry(context, call, &mut client, (line, choice, dial), &connection, &mut opening).await;
         let Err(Ended { then, verdict, why, reason }) = carried else {
             return connection.end(Verdict::Closed, "");
         };
-        let failure = reason.map(|reason| Failure::new(reason, &why).at(reached.address));
+        let failure = reason.map(|reason| Failure::new(reason, &why).at(address));
         if let (Some(failure), Then::Elsewhere | Then::Blamed) = (&failure, then) {
             attempts.failed(context, choice, &why, failure.clone());
         }

@@ -478,5 +478,5 @@ async fn a_connection_at_rest_is_small() {
     let inbound = sidecar::connection(context, Gate::new(Limits::default()), other, from);
     let sizes = (size_of_val(&outbound), size_of_val(&inbound));
     println!("{sizes:?}");
-    assert!(sizes.0 < 12 * 1024 && sizes.1 < 12 * 1024, "{sizes:?}");
+    assert!(sizes.0 <= 2 * 1024 && sizes.1 <= 2 * 1024, "{sizes:?}");
 }

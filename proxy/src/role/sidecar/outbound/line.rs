@@ -8,7 +8,7 @@ use crate::connections::Connection;
 use crate::role::Context;
 use crate::session::held::Holder;
 use crate::session::moving::{Movable, Wish};
-use crate::session::shelf::{self, Reached, Session};
+use crate::session::shelf::{self, Reached, Session, Whose};
 use crate::session::windows::Windows;
 use crate::session::{LIFE, Rules, SLOTS, slots};
 use crate::snapshot::{Choice, Dial, Via, tls_name};
@@ -95,12 +95,6 @@ pub(super) async fn open(
 ) -> Result<Opened, DialError> {
     let whose = call.whose(context);
     let sharing = Sharing::of(choice, dial, call.choices);
-    let holder = |session: &Session| Holder {
-        held: Arc::clone(&context.held),
-        peer: session.peer(),
-        is_ours: true,
-        end: connection.revoked(),
-    };
     let opening = loop {
         if is_new || sharing == Sharing::Never || context.held.is_much_of_ours() {
             break None;
@@ -108,7 +102,8 @@ pub(super) async fn open(
         match dial.shelf.take(&whose, sharing.rules(choice, dial)).await {
             Err(opening) => break Some(opening),
             Ok(seat) => {
-                let (reached, holder) = (seat.session().reached.clone(), holder(seat.session()));
+                let (reached, holder) =
+                    (seat.session().reached.clone(), holder(context, connection, seat.session()));
                 // One that has just ended is taken off the shelf, and the next is tried.
                 if let Ok(tunnel) = seat.open(holder) {
                     let line = Line::Shared(Box::new(Movable::new(tunnel)));
@@ -117,8 +112,25 @@ pub(super) async fn open(
             }
         }
     };
+    // Apart: a connection must not keep room for its handshake.
+    Box::pin(connect(context, call, connection, (choice, dial), (sharing, whose, opening))).await
+}
+
+/// Counts what a stream of ours holds, and ends its connection when that is too much.
+fn holder(context: &Context, connection: &Connection, session: &Session) -> Holder {
+    Holder { held: Arc::clone(&context.held), peer: session.peer(), is_ours: true, end: connection.revoked() }
+}
+
+/// Opens a new connection to a place. Where that becomes a session, it is kept if others may share it.
+async fn connect(
+    context: &Context,
+    call: &Call<'_>,
+    connection: &Connection,
+    (choice, dial): (&Choice, &Dial),
+    (sharing, whose, opening): (Sharing, Whose, Option<shelf::Opening>),
+) -> Result<Opened, DialError> {
     let began = Instant::now();
-    let (stream, reached, connected) = Box::pin(reach(context, call, sharing, dial)).await?;
+    let (stream, reached, connected) = reach(context, call, sharing, dial).await?;
     let carries = if client::is_session(&stream) { Carries::Sessions } else { Carries::Single };
     dial.shelf.carries(carries);
     if carries == Carries::Single {
@@ -126,11 +138,11 @@ pub(super) async fn open(
     }
     let address = reached.address;
     let broken = |source| DialError::Handshake { address, source };
-    let begun = timeout(HANDSHAKE, Box::pin(shelf::begin(stream, reached.clone(), began))).await;
+    let begun = timeout(HANDSHAKE, shelf::begin(stream, reached.clone(), began)).await;
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
     // Before the session is driven: its far end may say at once that it takes no others.
-    let tunnel = session.seat(opening).open(holder(&session));
+    let tunnel = session.seat(opening).open(holder(context, connection, &session));
     let tunnel = tunnel.map_err(|error| broken(io::Error::other(error)))?;
     let driving = shelf::drive(
         driven,
