@@ -30,7 +30,8 @@ use sealane_trust::statement::{Signed, StatementError};
 use sealane_trust::tls::Identity;
 use std::io::{self, Read, Write};
 
-const MAGIC: &[u8; 8] = b"SLBKUP1\n";
+/// What every backup of this version begins with.
+pub const MAGIC: &[u8; 8] = b"SLBKUP1\n";
 const FORMAT: u32 = 1;
 
 /// A backup, whole and proven.

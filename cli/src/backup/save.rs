@@ -6,11 +6,12 @@ use super::place::Place;
 use crate::destination;
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
+use sealane_federation::backup::MAGIC;
 use sealane_trust::clock;
 use sealane_trust::file::parent;
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// A backup on its way.
@@ -36,6 +37,23 @@ pub(crate) fn spare_terminal() -> Result<()> {
     Ok(())
 }
 
+/// Refuses to replace a file that is no backup: it may be the root key, which people keep beside their backups.
+fn spare_other(path: &Path) -> Result<()> {
+    let mut head = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut head)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        read => {
+            read.with_context(|| format!("cannot see whether {} is a backup", path.display()))?;
+        }
+    }
+    ensure!(
+        MAGIC.starts_with(&head),
+        "{} exists and is no backup, so it is not replaced: name another file, or delete this one",
+        path.display()
+    );
+    Ok(())
+}
+
 impl Saving {
     /// Begins.
     ///
@@ -49,6 +67,7 @@ impl Saving {
             }
             Place::File(path) => {
                 let path = destination::file(path)?;
+                spare_other(&path)?;
                 let folder = parent(&path);
                 let file = NamedTempFile::new_in(folder);
                 let file = file.with_context(|| format!("cannot write into {}", folder.display()))?;
@@ -121,7 +140,6 @@ impl Saving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[tokio::test]
     async fn a_file_is_there_once_it_is_whole_and_nothing_else_is_replaced() {
@@ -139,5 +157,11 @@ mod tests {
         assert_eq!(whole.finish("07", None).await.unwrap(), (path.display().to_string(), Vec::new()));
         assert_eq!((std::fs::read(&path).unwrap(), files()), (b"whole".to_vec(), 1));
         assert!(begin(directory.path()).is_err());
+        let refused = begin(&path).unwrap_err().to_string();
+        assert!(refused.contains("exists and is no backup"), "{refused}");
+        for replaced in [&b""[..], &[&MAGIC[..], b"an older one"].concat()] {
+            std::fs::write(&path, replaced).unwrap();
+            assert!(begin(&path).is_ok());
+        }
     }
 }
