@@ -48,21 +48,21 @@ pub enum Command {
 
 const INIT: &str = "\
 Example:
-  sealane-federation init --dir s1 --address s1.example.org:7443 --status-address s1.example.org:7444 --admin-out admin";
+  sealane federation init --dir s1 --address s1.example.org:7443 --status-address s1.example.org:7444 --admin-out admin";
 
 const JOIN: &str = "\
 Example:
   sealane token create --server --out s2.token
-  sealane-federation join --dir s2 --token-file s2.token --address s2.example.org:7443 --status-address s2.example.org:7444";
+  sealane federation join --dir s2 --token-file s2.token --address s2.example.org:7443 --status-address s2.example.org:7444";
 
 const RUN: &str = "\
 Examples:
-  sealane-federation run --dir s1
-  sealane-federation run --dir s1 --listen 0.0.0.0:7443 --status-listen 0.0.0.0:7444 --metrics-listen 127.0.0.1:7445";
+  sealane federation run --dir s1
+  sealane federation run --dir s1 --listen 0.0.0.0:7443 --status-listen 0.0.0.0:7444 --metrics-listen 127.0.0.1:7445";
 
 const RECOVER: &str = "\
 Example:
-  sealane-federation recover --dir s1 --force-new-cluster
+  sealane federation recover --dir s1 --force-new-cluster
 
 On Kubernetes, use the Pod in charts/sealane-federation/recover.yaml, as docs/kubernetes/servers.md describes.";
 

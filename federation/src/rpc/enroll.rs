@@ -206,7 +206,7 @@ fn issue(error: sealane_trust::issue::IssueError) -> Status {
 fn no_root() -> Status {
     Status::failed_precondition(
         "this server cannot admit servers, because it does not have the federation's root key (pki/root.key). Join \
-         through the server where `sealane-federation init` was run. If that one is gone, copy its root.key into the \
+         through the server where `sealane federation init` was run. If that one is gone, copy its root.key into the \
          pki/ directory of a running server, and restart that server",
     )
 }
