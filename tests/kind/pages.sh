@@ -13,6 +13,9 @@ trap 'end_forwards; rm -rf "$work"' EXIT
 # What the reader writes in the place of the pages' examples, as commands of sed.
 names=(-e 's|--values …|--reuse-values|' -e 's|pod/cart-0|deployment/cart|' -e 's|~/.kube/config|"$KUBECONFIG"|')
 
+# An answer that is an error, or empty, is a failure.
+names+=(-e 's|curl -s |curl -sf |' -e 's|jq \.dns|jq -e .dns|' -e "s|inject-status}'|& \| grep injected|")
+
 end_forwards() {
   local job
   for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done
@@ -71,14 +74,17 @@ first_yaml install >export.yaml
 kubectl --context west -n shop create deployment frontend --image nicolaka/netshoot:v0.15 -- sleep infinity
 
 leave clouds 'terraform|use-context' "they need a cloud"
-leave kind 'kind create|KUBECONFIG=' "they need Docker"
+leave kind 'kind create' "they need Docker"
+leave kind 'KUBECONFIG=' "the lab of the tests is in another folder"
 leave kind 'kind-configs/lab' "the test runs them around this script"
 leave moving 'subctl' "it needs Submariner"
 leave dns 'getent' "the images of the tests do not have it"
 leave install 'cargo ' "the lab has built its image from the program of the tests"
-leave install 'helm (install|template)|create (namespace|secret)|delete (secret|pod)' "installed.rs and rendered.rs take these steps"
-leave install 'cluster add east --(jwks|oidc-issuer)|token create' "values.rs and joining.rs take these steps"
-leave servers 'server remove|pvc|delete pod |helm upgrade|scale|recover|--for=delete' "see lost_volume.rs, and the end-to-end tests"
+leave install 'east.token|delete (secret|pod)' "the lab's clusters have no join token. Only agents outside of pods join again in tests"
+leave install 'helm (install|template)|create (namespace|secret)|token create' "installed.rs and rendered.rs take these steps"
+leave install 'cluster add east --(jwks|oidc-issuer)' "values.rs and joining.rs take these steps"
+leave servers 'server remove|helm upgrade' "they need five servers, or new addresses. Only servers outside of pods are removed in tests"
+leave servers 'pvc|delete pod |scale|recover|--for=delete' "they need a lost volume: see lost_volume.rs"
 leave upgrade 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
 leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 

@@ -132,6 +132,20 @@ fn script() -> PathBuf {
 }
 
 #[test]
+fn the_lab_does_not_move_into_a_folder_with_other_files() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    std::fs::create_dir(folder.path().join("bin"))?;
+    let output = std::process::Command::new(script())
+        .arg("up")
+        .env("SEALANE_LAB", folder.path())
+        .env("SEALANE_LAB_CLUSTERS", root().join("tests/kind/clusters.sh"))
+        .output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(1) && said.contains("is not empty"), "{said}");
+    Ok(())
+}
+
+#[test]
 fn the_lab_shows_what_it_claims_and_leaves_nothing() {
     in_clusters("the_lab_shows_what_it_claims_and_leaves_nothing", async |place| {
         tools::HELM.ready().await?;
