@@ -152,6 +152,8 @@ impl Load {
 pub(crate) struct Memory {
     /// After the first request.
     fresh: Vec<u64>,
+    /// The part of that which no other process can share.
+    own: Vec<u64>,
     /// With idle connections.
     idle: Vec<u64>,
 }
@@ -237,9 +239,9 @@ fn measure(args: &Args, targets: &BTreeMap<Who, Target>, number: usize) -> Resul
     let mut found = Repetition::default();
     if args.idle > 0 {
         for (&who, target) in targets.iter().filter(|(who, _)| **who != Who::Direct) {
-            let fresh = target.hops.resident()?;
+            let (fresh, own) = (target.hops.resident()?, target.hops.own_memory()?);
             let idle = target.idle(args.idle, REST).with_context(|| format!("idle, {who:?}"))?;
-            found.memory.insert(who, Memory { fresh, idle });
+            found.memory.insert(who, Memory { fresh, own, idle });
         }
     }
     let wanted = |load: &Load| args.only.is_empty() || args.only.contains(load);

@@ -1,4 +1,4 @@
-//! How much processor time processes have used, as the kernel counts it.
+//! How much processor time and memory processes use, as the kernel counts it.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
@@ -14,6 +14,18 @@ pub(crate) fn cpu(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
     ticks(&text).map(|ticks| TICK * ticks).with_context(|| format!("{path} is not what it should be"))
+}
+
+/// The resident memory of a process that is not a copy of a file, in bytes. Other processes of the same program share the rest.
+///
+/// # Errors
+/// When it is gone.
+pub(crate) fn own_memory(process: u32) -> Result<u64> {
+    let path = format!("/proc/{process}/status");
+    let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
+    Ok(1024 * kibibytes.with_context(|| format!("{path} has no RssAnon"))?)
 }
 
 /// Fields 14 and 15, counted after the name, which may itself hold spaces and parentheses.
@@ -38,5 +50,6 @@ mod tests {
     #[test]
     fn this_process_is_measured() {
         cpu(std::process::id()).unwrap();
+        assert!(own_memory(std::process::id()).unwrap() > 100_000);
     }
 }

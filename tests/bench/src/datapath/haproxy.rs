@@ -8,7 +8,7 @@ use sealane_tests::debian::{self, Program};
 use std::path::Path;
 use std::process::Command;
 
-/// One thread, and TLS as that of the other products.
+/// One thread, and TLS as that of the other products. Idle connections stay, as theirs do.
 const COMMON: &str = "\
 global
   nbthread 1
@@ -21,6 +21,7 @@ defaults
   timeout connect 5s
   timeout client 10m
   timeout server 10m
+  default-server pool-purge-delay 10m
 ";
 
 /// The program of this machine, or else that of Debian's package.

@@ -3,6 +3,7 @@
 use crate::usage;
 use anyhow::Result;
 use sealane::local::process::resident;
+use std::iter::Sum;
 use std::time::Duration;
 
 /// The hops of a chain of sidecars, in the order in which a request meets them.
@@ -36,14 +37,22 @@ impl Hops {
 
     /// The processor time of each so far, of all its threads, in user space and in the kernel.
     pub(crate) fn used(&self) -> Result<Vec<Duration>> {
-        let used = |hop: &Vec<u32>| hop.iter().map(|pid| usage::cpu(*pid)).sum::<Result<Duration>>();
-        self.0.iter().map(used).collect()
+        self.each(usage::cpu)
     }
 
     /// The resident memory of each, in bytes.
     pub(crate) fn resident(&self) -> Result<Vec<u64>> {
-        let held = |hop: &Vec<u32>| hop.iter().map(|pid| resident(*pid)).sum::<Result<u64>>();
-        self.0.iter().map(held).collect()
+        self.each(resident)
+    }
+
+    /// The part of it that no other process can share.
+    pub(crate) fn own_memory(&self) -> Result<Vec<u64>> {
+        self.each(usage::own_memory)
+    }
+
+    /// What the processes of each hop have together.
+    fn each<T: Sum>(&self, of: fn(u32) -> Result<T>) -> Result<Vec<T>> {
+        self.0.iter().map(|hop| hop.iter().copied().map(of).sum()).collect()
     }
 }
 

@@ -192,9 +192,7 @@ impl Target {
             stream.set_read_timeout(Some(PATIENCE))?;
             streams.push(stream);
         }
-        for stream in &mut streams {
-            exchange(stream, &mut room())?;
-        }
+        warm(&mut streams)?;
         let watch = Watch::start(&self.hops)?;
         let start = Instant::now() + Duration::from_millis(20);
         let latency = std::thread::scope(|scope| {
@@ -308,8 +306,22 @@ impl Target {
     }
 }
 
-fn exchange(stream: &mut std::net::TcpStream, answer: &mut [u8]) -> Result<()> {
-    stream.write_all(REQUEST).context("the connection broke")?;
+/// Asks on all connections at once, again and again. A proxy that reads HTTP opens as many connections as it has requests at a time,
+/// and would else make its handshakes while answers are counted.
+fn warm(streams: &mut [std::net::TcpStream]) -> Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < WARM {
+        streams.iter_mut().try_for_each(send)?;
+        streams.iter_mut().try_for_each(|stream| receive(stream, &mut room()))?;
+    }
+    Ok(())
+}
+
+fn send(stream: &mut std::net::TcpStream) -> Result<()> {
+    stream.write_all(REQUEST).context("the connection broke")
+}
+
+fn receive(stream: &mut std::net::TcpStream, answer: &mut [u8]) -> Result<()> {
     let mut have = 0;
     while !is_whole(&answer[..have])? {
         have += some(stream.read(&mut answer[have..]))?;
@@ -335,7 +347,8 @@ fn keep_pace(
             break;
         }
         std::thread::sleep((start + due).saturating_duration_since(Instant::now()));
-        exchange(stream, &mut answer)?;
+        send(stream)?;
+        receive(stream, &mut answer)?;
         latency.push((start + due).elapsed());
     }
     Ok(latency)

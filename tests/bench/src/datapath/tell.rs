@@ -178,7 +178,9 @@ fn sizes(found: &[Repetition]) -> Vec<String> {
     let fresh = |r: &Repetition| r.memory.get(&Who::Sealane)?.fresh.first().copied();
     let one = mib(&mut found.iter().filter_map(fresh));
     let one = one.map(|x| format!("{x} MiB in one of `sealane proxy`, the program that is every component"));
-    small.into_iter().chain(one).collect()
+    let own = mib(&mut found.iter().filter_map(|r| r.memory.get(&Who::Sealane)?.own.first().copied()));
+    let own = own.map(|x| format!("{x} MiB of that are its own; the sidecars of a machine share the rest"));
+    small.into_iter().chain(one).chain(own).collect()
 }
 
 /// The processor time of all hops, for one.
