@@ -3,7 +3,7 @@
 //! The HTTP/2 library keeps each frame by itself, which takes much more memory than a message of a few bytes, and ends a session in
 //! which too many such frames wait. So whoever waits takes them out, and joins them.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -48,7 +48,16 @@ impl Stock {
     }
 
     fn rest(&mut self) -> Option<Bytes> {
-        (!self.joined.is_empty()).then(|| self.joined.split().freeze())
+        // With its buffer, which would else stay for as long as the stream.
+        (!self.joined.is_empty()).then(|| std::mem::take(&mut self.joined).freeze())
+    }
+}
+
+/// Takes bytes from the front of a piece. An empty piece is replaced: it would keep the whole buffer that the session read it into.
+pub(super) fn consume(piece: &mut Bytes, n: usize) {
+    piece.advance(n);
+    if piece.is_empty() {
+        *piece = Bytes::new();
     }
 }
 
@@ -56,6 +65,17 @@ impl Stock {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_piece_that_was_read_keeps_no_buffer() {
+        let buffer: Arc<[u8]> = Arc::from(*b"an answer, and those of other streams");
+        let mut piece = Bytes::from_owner(Arc::clone(&buffer)).slice(..9);
+        consume(&mut piece, 3);
+        assert_eq!(piece, "answer");
+        consume(&mut piece, 6);
+        assert_eq!(Arc::strong_count(&buffer), 1);
+    }
 
     proptest! {
         #[test]
@@ -75,6 +95,7 @@ mod tests {
                 pieces += 1;
             }
             prop_assert_eq!(got, all);
+            prop_assert_eq!(stock.joined.capacity(), 0, "an empty stock keeps no buffer");
             let large = lengths.iter().filter(|length| **length >= LARGE).count();
             prop_assert!(pieces <= 2 * large + 1, "{pieces} for {large} large ones");
         }

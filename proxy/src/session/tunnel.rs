@@ -11,10 +11,10 @@ use super::moving::CONTINUED;
 use super::moving::ticket::Ticket;
 use super::refusal::{Ending, Refusal};
 use super::shelf::{Reached, Seat};
-use super::stock::Stock;
+use super::stock::{self, Stock};
 use crate::tls::HANDSHAKE;
 use crate::wire::{Far, poll_read_filled};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -319,6 +319,8 @@ impl AsyncBufRead for Tunnel {
                 break;
             }
             match ready!(receive.poll_data(cx)) {
+                // The frame that ends a direction.
+                Some(Ok(chunk)) if chunk.is_empty() => {}
                 Some(Ok(chunk)) => this.chunk = chunk,
                 Some(Err(error)) => return Poll::Ready(Err(this.broke(error))),
                 None => match ready!(receive.poll_trailers(cx)) {
@@ -336,7 +338,7 @@ impl AsyncBufRead for Tunnel {
     fn consume(self: Pin<&mut Self>, n: usize) {
         let this = self.get_mut();
         this.moves(0, n);
-        this.chunk.advance(n);
+        stock::consume(&mut this.chunk, n);
         if let Answer::Taken(receive) = &mut this.answer {
             // It fails for a stream that is gone, and then there is no window to open.
             let _ = receive.flow_control().release_capacity(n);
