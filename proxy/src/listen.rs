@@ -10,7 +10,7 @@ pub(crate) mod proxied;
 
 use crate::role::Context;
 use crate::tcp::reset_on_drop;
-use crate::way;
+use crate::{way, wire};
 use sealane_trust::cause::system;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -58,6 +58,8 @@ pub(crate) async fn accept(
     end: impl Future<Output = ()>,
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
+    // Where this fails, each connection is tuned by itself.
+    let _ = wire::tune(&listener);
     let mut end = pin!(end);
     let mut pause = Duration::from_millis(5);
     loop {
@@ -69,7 +71,7 @@ pub(crate) async fn accept(
         match accepted {
             Ok((stream, from)) => {
                 pause = Duration::from_millis(5);
-                if crate::wire::tune(&stream).is_ok() {
+                if wire::inherit(&stream).is_ok() {
                     serve(stream, from);
                 }
             }
@@ -87,6 +89,23 @@ pub(crate) async fn accept(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn connections_are_tuned_whether_they_came_before_the_first_accept_or_after_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let _early = TcpStream::connect(address).await.unwrap();
+        let (give, mut accepted) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(accept(listener, std::future::pending(), move |stream, _| give.send(stream).unwrap()));
+        let early = accepted.recv().await.unwrap();
+        let _late = TcpStream::connect(address).await.unwrap();
+        for stream in [early, accepted.recv().await.unwrap()] {
+            let socket = socket2::SockRef::from(&stream);
+            assert!(stream.nodelay().unwrap() && socket.keepalive().unwrap());
+            assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
+            assert_eq!(socket.tcp_keepalive_retries().unwrap(), 4);
+        }
+    }
 
     #[test]
     fn a_connection_is_from_here_if_its_address_is_ours() {

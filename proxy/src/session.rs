@@ -28,8 +28,8 @@ use std::time::Duration;
 
 /// The name of our tunnels in an extended CONNECT. No application's own request has one.
 pub(crate) const TUNNEL: &str = "sealane-tunnel";
-/// The most streams of a session at a time.
-pub(crate) const STREAMS: u32 = 32;
+/// The most streams of a session at a time. A caller opens fewer if the called proxy says that it takes fewer.
+pub(crate) const STREAMS: u32 = 64;
 /// How long a session is kept that has no stream.
 pub(crate) const IDLE: Duration = Duration::from_secs(10);
 /// How long a session takes new streams that goes straight to a proxy, which can say when it ends.

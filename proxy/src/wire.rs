@@ -16,9 +16,10 @@ use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// What four full TLS records carry.
-pub(crate) const PLAIN: usize = 4 * 16 * 1024;
-/// The size of a lent buffer: four full TLS records as they are on the wire.
+/// The most plain bytes that are moved at once. The kernel's largest segment has a little less than 64 KiB, and this fits into one,
+/// also as TLS records. With 64 KiB, a second segment of a few bytes would follow each write.
+pub(crate) const PLAIN: usize = 60 * 1024;
+/// The size of a lent buffer: the four TLS records of so many plain bytes, as they are on the wire.
 pub(crate) const LENT: usize = PLAIN + 4 * 22;
 /// The most buffers that a worker keeps for the next one who asks.
 const KEPT: usize = 32;
@@ -124,11 +125,21 @@ pub(crate) fn poll_read_lent(
 ///
 /// # Errors
 /// When the socket is gone already.
-pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+pub(crate) fn tune(socket: &impl AsFd) -> io::Result<()> {
+    let socket = SockRef::from(socket);
     let keepalive =
         TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL).with_retries(4);
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+    socket.set_tcp_keepalive(&keepalive)?;
+    // Last, because `inherit` takes it as the sign of all.
+    socket.set_tcp_nodelay(true)
+}
+
+/// The same for an accepted connection. It has everything already, unless it came before its listener was tuned.
+///
+/// # Errors
+/// When the socket is gone already.
+pub(crate) fn inherit(stream: &TcpStream) -> io::Result<()> {
+    if stream.nodelay()? { Ok(()) } else { tune(stream) }
 }
 
 /// A TCP stream under TLS.

@@ -15,6 +15,8 @@ const BULK: u64 = 1024 * 1024;
 pub(crate) struct Seen {
     /// Its open streams.
     pub(crate) streams: u32,
+    /// How many its far end takes at a time. One more would wait until another ends.
+    pub(crate) most: u32,
     /// How long ago it began.
     pub(crate) age: Duration,
     /// How long its far end takes to answer a new stream, in microseconds.
@@ -46,7 +48,8 @@ pub(crate) enum Choice {
 /// Chooses for a new stream: of the sessions that have room the one that answers soonest, by what it has to do now. Where all lead
 /// to the same place, the fullest: its streams share their packets, and sessions that are not needed end.
 pub(crate) fn choose(seen: &[Seen], rules: Rules, is_opening: bool) -> Choice {
-    let usable = |s: &Seen| s.is_proven && !s.has_bulk && s.streams < STREAMS && !is_over(s.age, rules.life);
+    let has_room = |s: &Seen| s.streams < s.most.min(STREAMS);
+    let usable = |s: &Seen| s.is_proven && !s.has_bulk && has_room(s) && !is_over(s.age, rules.life);
     // In the last fifth of its life it has a successor.
     let lasts = |s: &Seen| usable(s) && s.age < rules.life / 5 * 4;
     let enough = seen.iter().filter(|s| lasts(s)).count() >= rules.wanted;
@@ -84,7 +87,8 @@ mod tests {
     const LIFE: Duration = Duration::from_secs(15);
 
     fn session(streams: u32, age: u64, answers: u32) -> Seen {
-        Seen { streams, age: Duration::from_secs(age), answers, is_proven: true, has_bulk: false }
+        let age = Duration::from_secs(age);
+        Seen { streams, most: u32::MAX, age, answers, is_proven: true, has_bulk: false }
     }
 
     #[test]
@@ -98,6 +102,7 @@ mod tests {
             ("none, and one is opened", vec![], 1, true, Choice::Open),
             ("one", vec![fresh], 1, false, Choice::Take(0)),
             ("full", vec![full], 1, true, Choice::Open),
+            ("full for its far end", vec![Seen { most: 3, ..session(3, 1, 100) }], 1, true, Choice::Open),
             ("unproven", vec![unproven], 1, true, Choice::Open),
             ("a bulk transfer", vec![busy], 1, true, Choice::Open),
             ("one without a bulk transfer", vec![busy, session(9, 1, 900)], 1, false, Choice::Take(1)),
@@ -132,7 +137,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_stream_goes_where_it_may_not(
-            seen in proptest::collection::vec((0u32..40, 0u64..20, 0u32..9_999, any::<bool>(), any::<bool>()), 0..9),
+            seen in proptest::collection::vec((0..STREAMS + 8, 0u64..20, 0u32..9_999, any::<bool>(), any::<bool>()), 0..9),
             wanted in 1usize..5,
             is_opening: bool,
         ) {

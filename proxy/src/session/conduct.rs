@@ -7,6 +7,8 @@
 const WINDOW_MS: u64 = 10_000;
 /// The most of them in that time. A caller whose applications go away at once has some, too.
 const MOST: u32 = 100;
+// A caller that means well may still take back all streams that were open when it was told to leave.
+const _: () = assert!(super::STREAMS <= MOST);
 
 /// What follows for a session in which too many were taken back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

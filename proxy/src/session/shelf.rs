@@ -97,6 +97,8 @@ pub(crate) struct Session {
     streams: AtomicU32,
     /// Those of them that are bulk transfers.
     bulk: AtomicU32,
+    /// How many its far end takes at a time, as of its last answer.
+    most: AtomicU32,
     answers: AtomicU32,
     is_proven: AtomicBool,
     is_lost: AtomicBool,
@@ -139,6 +141,7 @@ pub(crate) async fn begin(
         began,
         streams: AtomicU32::new(0),
         bulk: AtomicU32::new(0),
+        most: AtomicU32::new(1),
         answers: AtomicU32::new(0),
         is_proven: AtomicBool::new(false),
         is_lost: AtomicBool::new(false),
@@ -162,6 +165,7 @@ impl Session {
     fn seen(&self) -> Seen {
         Seen {
             streams: self.streams.load(Ordering::Relaxed),
+            most: self.most.load(Ordering::Relaxed),
             age: self.began.elapsed(),
             answers: self.answers.load(Ordering::Relaxed),
             is_proven: self.is_proven.load(Ordering::Relaxed),
@@ -206,6 +210,8 @@ impl Seat {
         let (session, took) = (&self.session, u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
         let believed = session.answers.load(Ordering::Relaxed);
         session.answers.store(learn(believed, took), Ordering::Relaxed);
+        let most = u32::try_from(session.requests.current_max_send_streams()).unwrap_or(u32::MAX);
+        session.most.store(most, Ordering::Relaxed);
         session.is_proven.store(true, Ordering::Relaxed);
         if let Some(opening) = self.opening.take() {
             opening.0.life.hear(answer);

@@ -169,7 +169,7 @@ async fn drive(
                     (is_used, is_busy) = (true, true);
                     let stream = Stream { request, respond, first: first.take(), is_late, counted };
                     let begin = Box::pin(stream.begin(Arc::clone(context), Arc::clone(session), pass.gate()));
-                    context.drain.serve(live(begin, Arc::clone(session)));
+                    context.drain.serve(live(begin, Arc::clone(&session.opened.peer)));
                 }
                 Some(Err(error)) => {
                     tracing::debug!(from = %session.opened.from, %error, "a session of another proxy broke");
@@ -357,9 +357,9 @@ struct Taken {
 }
 
 /// The life of a stream: rights, application, bytes. What it needs to begin is allocated apart, so that it is small at rest.
-async fn live(begin: Pin<Box<impl Future<Output = Option<Box<Taken>>>>>, session: Arc<Session>) {
+async fn live(begin: Pin<Box<impl Future<Output = Option<Box<Taken>>>>>, peer: Arc<Peer>) {
     let Some(mut taken) = begin.await else { return };
-    taken.dialled.carry(&mut taken.stream, &session.opened.peer, taken.connection).await;
+    taken.dialled.carry(&mut taken.stream, &peer, taken.connection).await;
 }
 
 impl Stream {

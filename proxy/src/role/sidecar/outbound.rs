@@ -279,7 +279,7 @@ struct Attempts<'a> {
     reasons: String,
     failures: Vec<Failure>,
     /// The first that was not reached, for whoever asks how far a call comes.
-    first: Option<Missed<'a>>,
+    first: Option<Box<Missed<'a>>>,
     /// How long the TCP connection took of the one that was.
     connected: Duration,
     /// A kept session sent the connection away. Others may be as old, so it opens a new one.
@@ -357,7 +357,7 @@ impl<'a> Attempts<'a> {
                         false => self.failed(context, choice, &why, failure),
                     }
                     let took = Duration::from_millis(now_ms().saturating_sub(self.began));
-                    self.first.get_or_insert(Missed { choice, dial, error, took });
+                    self.first.get_or_insert_with(|| Box::new(Missed { choice, dial, error, took }));
                 }
                 Err(_) => {
                     let why = "there was no time left for it";

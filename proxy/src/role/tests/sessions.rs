@@ -209,7 +209,7 @@ async fn whoever_does_not_read_keeps_nobody_waiting() {
     let chain = chain(talks_without_end().await).await;
     there_and_back(chain.entry).await;
     let mut slow = Vec::new();
-    for _ in 0..STREAMS / 2 {
+    for _ in 0..STREAMS / 4 {
         let mut stream = TcpStream::connect(chain.entry).await.unwrap();
         stream.write_all(b"!").await.unwrap();
         stream.read_exact(&mut [0u8; 1]).await.unwrap();
