@@ -2,7 +2,8 @@
 //! transfer or a client that does not read, and the same with a connection for each.
 //!
 //! Law: each turn has a session of its own, which its first connection opens, and ends before the proxies would open the
-//! next one. So everything in a turn shares a session, if sessions are kept.
+//! next one. So everything in a turn begins in one session, if sessions are kept. A transfer without end leaves it before
+//! counting begins. The downloads of a MiB stay in it.
 
 mod device;
 mod exchange;
@@ -48,22 +49,29 @@ pub(crate) struct Args {
     /// The congestion control of every socket. With so long round trips and so much loss, cubic acts as reno does.
     #[arg(long, value_name = "NAME", default_value = "reno")]
     congestion_control: String,
+    /// Only these beside the small exchanges; all of them by default. Nothing beside them is always measured.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    beside: Vec<Beside>,
 }
 
 impl Args {
     fn round_trip(&self) -> Duration {
         Duration::from_millis(self.round_trip)
     }
+
+    fn wants(&self, beside: Beside) -> bool {
+        beside == Beside::Nothing || self.beside.is_empty() || self.beside.contains(&beside)
+    }
 }
 
 /// What is in the session beside the small exchanges.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Beside {
     /// A connection at rest.
     Nothing,
     /// A download without end.
     Download,
-    /// Downloads of a MiB, with pauses.
+    /// Downloads of a MiB, each on a new connection, with pauses.
     Pieces,
     /// An upload without end.
     Upload,
@@ -118,7 +126,7 @@ async fn repeat(args: &Args, road: &Road, sessions: Sessions, found: &mut Found)
     let mut began = Instant::now();
     let span = Duration::from_secs(args.seconds);
     for loss in [0, args.loss] {
-        for beside in BESIDE {
+        for beside in BESIDE.into_iter().filter(|beside| args.wants(*beside)) {
             sleep_until(began + LIFE).await;
             road.lose(loss);
             began = Instant::now();

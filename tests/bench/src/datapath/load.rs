@@ -18,6 +18,8 @@ use tokio::task::{JoinSet, LocalSet};
 
 /// How long a load runs before it counts.
 const WARM: Duration = Duration::from_millis(500);
+/// How often each connection of the paced load asks before that counts.
+const WARM_ROUNDS: usize = 100;
 /// The connections of the paced load.
 const PACED: u32 = 32;
 /// Those who open connections at a time.
@@ -309,8 +311,7 @@ impl Target {
 /// Asks on all connections at once, again and again. A proxy that reads HTTP opens as many connections as it has requests at a time,
 /// and would else make its handshakes while answers are counted.
 fn warm(streams: &mut [std::net::TcpStream]) -> Result<()> {
-    let began = Instant::now();
-    while began.elapsed() < WARM {
+    for _ in 0..WARM_ROUNDS {
         streams.iter_mut().try_for_each(send)?;
         streams.iter_mut().try_for_each(|stream| receive(stream, &mut room()))?;
     }

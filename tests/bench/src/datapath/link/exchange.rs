@@ -75,7 +75,7 @@ pub(super) fn turn(entry: SocketAddr, backend: &Backend, beside: Beside, span: D
         let mut large = JoinSet::new();
         // First of all, so that all others find its session.
         let first = answered(entry).await?;
-        large.spawn_local(transfer(first, beside, Rc::clone(&received)));
+        large.spawn_local(transfer(entry, first, beside, Rc::clone(&received)));
         let streams = try_join_all((0..KEPT).map(|_| answered(entry))).await?;
         sleep(WARM).await;
         let (before, start) = (moved(), Instant::now());
@@ -101,7 +101,12 @@ async fn answered(entry: SocketAddr) -> Result<TcpStream> {
 }
 
 /// What is beside the exchanges, until it is ended.
-async fn transfer(mut stream: TcpStream, beside: Beside, received: Rc<Cell<u64>>) -> Result<()> {
+async fn transfer(
+    entry: SocketAddr,
+    mut stream: TcpStream,
+    beside: Beside,
+    received: Rc<Cell<u64>>,
+) -> Result<()> {
     match beside {
         Beside::Nothing => {}
         Beside::Unread => stream.write_all(SOURCE).await?,
@@ -117,8 +122,11 @@ async fn transfer(mut stream: TcpStream, beside: Beside, received: Rc<Cell<u64>>
         Beside::Pieces => {
             let mut piece = vec![0u8; PIECE_BYTES];
             loop {
+                // A connection that carried several would have left the session.
+                let mut stream = open(entry).await?;
                 stream.write_all(PIECE).await?;
                 stream.read_exact(&mut piece).await?;
+                drop(stream);
                 received.set(received.get() + PIECE_BYTES as u64);
                 sleep(PAUSE).await;
             }
