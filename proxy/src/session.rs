@@ -2,7 +2,7 @@
 //!
 //! Law: a session serves one caller under one certificate, one service port and one place; the server name of its handshake says
 //! which. The called proxy decides for each stream anew. A stream that is slow delays no other: each has a window of its own,
-//! and the session's window has room for all of them.
+//! and the session's window has room for all of them. On a slow link, one that has much to send keeps a [`pace`].
 //!
 //! What decides is pure: [`choice`], [`slots`], [`refusal`], [`conduct`], [`frames`], the ways of [`moving`] and the bounds of [`held`].
 
@@ -14,6 +14,7 @@ pub(crate) mod frames;
 pub(crate) mod held;
 pub(crate) mod life;
 pub(crate) mod moving;
+mod pace;
 pub(crate) mod refusal;
 pub(crate) mod shelf;
 pub(crate) mod slots;

@@ -4,6 +4,7 @@
 //! orderly: who closes first waits a moment for the other, so that nothing between them sees a broken connection.
 
 use super::frames::Frames;
+use super::pace::Pace;
 use crate::alive::{self, Watch};
 use crate::balance::now_ms;
 use crate::on_call::on_call;
@@ -22,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-/// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment of up to 64 KiB, which is a frame of ours.
+/// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment, which holds a frame of ours.
 /// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
 const UNSENT: u32 = 16 * 1024;
 /// So much is read at a time, and then the streams' tasks have their turn.
@@ -41,6 +42,8 @@ pub(crate) struct Told {
     alert: OnceLock<AlertDescription>,
     /// When something came last, in milliseconds.
     heard: AtomicU64,
+    /// How quickly it carries.
+    pub(crate) pace: Pace,
 }
 
 impl Told {
@@ -232,8 +235,9 @@ mod tests {
     async fn whoever_sends_much_at_once_leaves_the_streams_their_turn() {
         let (near, mut far) = duplex(8 * TURN);
         far.write_all(&vec![7u8; 7 * TURN]).await.unwrap();
-        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
         let mut piece = vec![0u8; TURN / 4];
+        let near = BufReader::with_capacity(piece.len(), near);
+        let mut carrier = Carrier::new(near, Frames::default(), Arc::default());
         for _ in 0..3 {
             let turn = poll_fn(|cx| {
                 let mut read = 0;

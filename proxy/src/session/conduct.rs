@@ -6,9 +6,9 @@
 /// The time in which such streams are counted, in milliseconds.
 const WINDOW_MS: u64 = 10_000;
 /// The most of them in that time. A caller whose applications go away at once has some, too.
-const MOST: u32 = 100;
-// A caller that means well may still take back all streams that were open when it was told to leave.
-const _: () = assert!(super::STREAMS <= MOST);
+const MOST: u32 = 128;
+// Before a caller that means well hears that it must leave, it may take back all open streams, and be refused as many new ones.
+const _: () = assert!(2 * super::STREAMS <= MOST);
 
 /// What follows for a session in which too many were taken back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ mod tests {
     fn a_flood_is_told_from_callers_that_go_away_now_and_then() {
         let mut conduct = Conduct::default();
         let follows = (0..500u64).filter_map(|n| Some((n, conduct.takes_back(50_000 + n)?)));
-        assert_eq!(follows.collect::<Vec<_>>(), [(100, Consequence::Leaves), (200, Consequence::Ends)]);
+        assert_eq!(follows.collect::<Vec<_>>(), [(128, Consequence::Leaves), (256, Consequence::Ends)]);
         let mut conduct = Conduct::default();
         assert!((0..5_000u64).all(|n| conduct.takes_back(50_000 + n * 150).is_none()));
     }

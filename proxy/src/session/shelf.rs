@@ -409,11 +409,14 @@ pub(crate) async fn drive(
     let active = metrics.sessions.session(Direction::Outbound);
     let mut rest = pin!(on_call(rests(&session, &shelf, &drain)));
     let mut is_kept = true;
+    let told = session.upgrade().map(|session| Arc::clone(&session.told)).unwrap_or_default();
+    let mut pace = pin!(on_call(told.pace.keep(connection.ping_pong())));
     let mut due = pin!(on_call(windows.due()));
     let ended = loop {
         tokio::select! {
             ended = &mut connection => break ended,
             () = &mut rest, if is_kept => is_kept = false,
+            never = &mut pace => match never {},
             (windows, size) = &mut due => {
                 let told = connection.set_initial_window_size(size);
                 due.set(on_call(windows.tried(size, told).due()));

@@ -8,7 +8,7 @@ use h2::RecvStream;
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
-/// Pieces from here on are worth to be kept as they are.
+/// Pieces from here on are kept by themselves.
 const LARGE: usize = 4 * 1024;
 
 /// Pieces in their order.
@@ -38,7 +38,8 @@ impl Stock {
         } else {
             let rest = self.rest();
             self.pieces.extend(rest);
-            self.pieces.push_back(piece);
+            // A copy: the piece would keep the whole buffer that the session read it into, and only its own bytes are counted.
+            self.pieces.push_back(Bytes::copy_from_slice(&piece));
         }
     }
 
@@ -75,6 +76,15 @@ mod tests {
         assert_eq!(piece, "answer");
         consume(&mut piece, 6);
         assert_eq!(Arc::strong_count(&buffer), 1);
+    }
+
+    #[test]
+    fn a_piece_that_waits_keeps_no_more_than_its_own_bytes() {
+        let buffer: Arc<[u8]> = vec![7; 15 * LARGE].into();
+        let mut stock = Stock::default();
+        stock.push(Bytes::from_owner(Arc::clone(&buffer)).slice(..LARGE));
+        assert_eq!(Arc::strong_count(&buffer), 1);
+        assert_eq!(stock.pop().unwrap().len(), LARGE);
     }
 
     proptest! {

@@ -9,6 +9,7 @@ use super::choice::is_bulk;
 use super::held::{Counted, Holder};
 use super::moving::CONTINUED;
 use super::moving::ticket::Ticket;
+use super::pace::Spent;
 use super::refusal::{Ending, Refusal};
 use super::shelf::{Reached, Seat};
 use super::stock::{self, Stock};
@@ -47,6 +48,7 @@ pub(crate) struct Tunnel {
     seat: Option<Seat>,
     /// Sent and received so far.
     moved: (u64, u64),
+    spent: Spent,
     /// By which it can go on elsewhere.
     ticket: Option<Box<Ticket>>,
     /// The far end goes on elsewhere with what it says.
@@ -112,6 +114,7 @@ impl Tunnel {
             holder,
             seat,
             moved: (0, 0),
+            spent: Spent::default(),
             ticket: None,
             is_continued: false,
         }
@@ -230,6 +233,12 @@ impl Tunnel {
         }
     }
 
+    /// Ready when the stream was reset, or its session has ended.
+    fn poll_broken(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let reset = ready!(self.send.poll_reset(cx)).map_or_else(|error| error, h2::Error::from);
+        Poll::Ready(self.broke(reset))
+    }
+
     /// What is said of a stream that broke.
     fn broke(&self, error: h2::Error) -> io::Error {
         match (&self.answer, error.is_io()) {
@@ -276,8 +285,7 @@ impl Far for Tunnel {
             return Poll::Pending;
         }
         // The caller that went away may open another stream at once, and what this one holds would take its room.
-        let reset = ready!(self.send.poll_reset(cx)).map_or_else(|error| error, h2::Error::from);
-        Poll::Ready(self.broke(reset))
+        self.poll_broken(cx)
     }
 
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -352,21 +360,23 @@ impl AsyncWrite for Tunnel {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
+        let Poll::Ready(share) = this.spent.poll_room(&this.told.pace, cx) else {
+            return this.poll_broken(cx).map(Err);
+        };
+        let bytes = &bytes[..bytes.len().min(share)];
         this.send.reserve_capacity(bytes.len());
         let mut room = this.send.capacity();
         while room == 0 {
             room = match ready!(this.send.poll_capacity(cx)) {
                 Some(Ok(room)) => room,
                 Some(Err(error)) => return Poll::Ready(Err(this.broke(error))),
-                None => {
-                    let error = ready!(this.send.poll_reset(cx)).map_or_else(|error| error, h2::Error::from);
-                    return Poll::Ready(Err(this.broke(error)));
-                }
+                None => return this.poll_broken(cx).map(Err),
             };
         }
         let n = room.min(bytes.len());
         match this.send.send_data(Bytes::copy_from_slice(&bytes[..n]), false) {
             Ok(()) => {
+                this.spent.sent(n);
                 this.moves(n, 0);
                 Poll::Ready(Ok(n))
             }

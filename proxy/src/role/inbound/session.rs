@@ -136,6 +136,7 @@ async fn drive(
     let mut ends = pin!(on_call(session.over(Duration::ZERO)));
     let (mut is_leaving, mut is_ending, mut is_used, mut is_busy) = (false, false, false, false);
     let mut due = pin!(on_call(Windows::of(&context.held, Arc::clone(&session.whom)).due()));
+    let mut pace = pin!(on_call(session.told.pace.keep(streams.ping_pong())));
     let began = Instant::now();
     let mut looks = interval_at(began + LOOK, LOOK);
     loop {
@@ -158,6 +159,7 @@ async fn drive(
                 let told = streams.set_initial_window_size(size);
                 due.set(on_call(windows.tried(size, told).due()));
             }
+            never = &mut pace => match never {},
             came = streams.accept() => match came {
                 Some(Ok((request, respond))) => {
                     let counted = guest.as_ref().and_then(Guest::stream);

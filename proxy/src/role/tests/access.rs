@@ -70,17 +70,34 @@ async fn a_gateway_that_answers_for_pods_leads_a_caller_to_those_that_take_it() 
 
 #[tokio::test]
 async fn an_open_connection_ends_at_once_when_a_policy_refuses_its_caller() {
+    ends_when_refused(|item| item, 0).await;
+}
+
+#[tokio::test]
+async fn so_does_a_later_stream_of_a_session() {
+    ends_when_refused(with_sessions, 1).await;
+}
+
+/// Refuses the caller while a connection is open, which has so many others before it.
+async fn ends_when_refused(carried: fn(Item) -> Item, before: usize) {
     let (listener, app) = listener().await;
     let mut chain = Chain::to(app).await;
+    chain.server.tell(vec![carried(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
+    for _ in 0..before {
+        let answer = async { listener.accept().await.unwrap().0.write_all(b"hello").await.unwrap() };
+        assert_eq!(tokio::join!(hear(chain.entry), answer).0.as_deref(), Ok("hello"));
+    }
+    chain.server.connections("inbound", before).await;
     // An export that goes would have ended it after an hour.
     tokio::spawn(rights::follow(Arc::clone(&chain.server.context), Duration::from_secs(3600)));
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     client.write_all(b"x").await.unwrap();
     server.read_exact(&mut [0u8; 1]).await.unwrap();
+    assert_eq!(chain.gateway.context.metrics.active(Direction::Gateway).get(), 1);
     for (namespace, ends) in [("shop", false), ("pay", true)] {
         let target = guarded(target(ENDPOINT, None, app), Mode::Enforce, namespace);
-        chain.server.tell(vec![inbound(vec![target], &["east"])]);
+        chain.server.tell(vec![carried(inbound(vec![target], &["east"]))]);
         if !ends {
             server.write_all(b"still").await.unwrap();
             client.read_exact(&mut [0u8; 5]).await.unwrap();
@@ -88,6 +105,6 @@ async fn an_open_connection_ends_at_once_when_a_policy_refuses_its_caller() {
     }
     let end = tokio::time::timeout(Duration::from_secs(5), client.read_u8()).await.unwrap();
     assert_ne!(end.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof, "nobody takes it for the whole");
-    assert_eq!(chain.server.connections("inbound", 1).await[0]["reason"], BARRED.why);
+    assert_eq!(chain.server.connections("inbound", before + 1).await[before]["reason"], BARRED.why);
     assert_eq!(judged(&chain.server), [(WEB.to_owned(), "shop/only-pay".to_owned(), false, 1)]);
 }

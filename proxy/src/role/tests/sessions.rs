@@ -15,6 +15,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Method, Request, StatusCode};
 use sealane_core::sni::ServerName;
+use sealane_trust::tls::ClientAuth;
 use std::io::ErrorKind;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -209,7 +210,7 @@ async fn whoever_does_not_read_keeps_nobody_waiting() {
     let chain = chain(talks_without_end().await).await;
     there_and_back(chain.entry).await;
     let mut slow = Vec::new();
-    for _ in 0..STREAMS / 4 {
+    for _ in 0..16 {
         let mut stream = TcpStream::connect(chain.entry).await.unwrap();
         stream.write_all(b"!").await.unwrap();
         stream.read_exact(&mut [0u8; 1]).await.unwrap();
@@ -290,6 +291,39 @@ async fn connections_beyond_the_sessions_that_are_kept_are_by_themselves() {
         open.push((client, server));
     }
     assert_eq!(calling(&chain.client).0, i64::try_from(MOST).unwrap());
+}
+
+#[tokio::test]
+async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_streams() {
+    let mut chain = chain(nobody().await).await;
+    let (listener, at) = listener().await;
+    let own = &chain.server.context.identity;
+    let config = sealane_trust::tls::server_config(own, ClientAuth::None, &[tls::ALPN_SESSION]);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let stream = tokio_rustls::TlsAcceptor::from(Arc::clone(&config)).accept(stream).await.unwrap();
+            let mut session =
+                crate::session::server().max_concurrent_streams(2).handshake(stream).await.unwrap();
+            tokio::spawn(async move {
+                let mut open = Vec::new();
+                while let Some(Ok((request, mut respond))) = session.accept().await {
+                    let mut send = respond.send_response(http::Response::new(()), false).unwrap();
+                    send.send_data(Bytes::from_static(b"!"), false).unwrap();
+                    open.push((request, send));
+                }
+            });
+        }
+    });
+    let identities = [chain.west.id("ns/shop/sa/cart")];
+    chain.client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, at, &identities)])]);
+    let mut open = Vec::new();
+    for sessions in [1, 1, 2, 2, 3] {
+        let mut client = TcpStream::connect(chain.entry).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), b'!');
+        assert_eq!(calling(&chain.client).0, sessions);
+        open.push(client);
+    }
+    assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
 #[tokio::test]
