@@ -18,8 +18,9 @@ const VARIABLE: &str = "SEALANE_LOG";
 /// What is logged where nobody says it.
 const DEFAULT: &str = "info";
 
-/// What fails at an API server is told by whoever asked it, once and in our words.
-const QUIET: &str = "kube_client=off";
+/// What fails at an API server is told by whoever asked it, once and in our words. And a peer could flood the log with answers
+/// to pings that nobody sent.
+const QUIET: &str = "kube_client=off,h2::proto::ping_pong=off";
 
 /// The options of a program that logs.
 #[derive(Debug, Clone, Args)]

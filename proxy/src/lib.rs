@@ -21,6 +21,7 @@ mod experience;
 mod gate;
 mod identity;
 mod listen;
+mod low_water;
 mod on_call;
 mod origins;
 mod pick;

@@ -14,16 +14,15 @@
 //! Urgent data (RFC 6093) is passed on among the rest, and not as urgent: splicing stops at its mark, and a copy passes it.
 
 mod ends;
-mod low_water;
 
 use crate::alive::{self, Watch};
 use crate::balance::now_ms;
 use crate::connections::Traffic;
+use crate::low_water::LowWater;
 use crate::on_call::on_call;
 use crate::tcp::{end_on_drop, reset_on_drop};
 use crate::wire::PLAIN;
 use ends::{Sink, Source};
-use low_water::LowWater;
 use rustix::io::ioctl_fionread;
 use rustix::net::sockopt::set_socket_oobinline;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice};

@@ -14,7 +14,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// A piece of TLS from here on is part of a stream rather than a message: it waits for what else is there already.
@@ -156,18 +156,28 @@ where
     match relayed {
         Ok(()) => end_on_drop(plain),
         // Apart: few connections need the room for it.
-        Err(broken) if broken.side == Side::Plain => return Err(Box::pin(last_words(tls, broken)).await),
+        Err(broken) if broken.side == Side::Plain => {
+            return Err(Box::pin(last_words(tls, up, traffic, broken)).await);
+        }
         Err(broken) => return Err(broken),
     }
     Ok(())
 }
 
 /// Passes on what an application said before its connection broke. That is often why: it refused a request without reading it.
-async fn last_words(tls: &mut impl Far, broken: Broken) -> Broken {
-    // A session's own task writes, also the word that the connection was taken.
-    tokio::task::yield_now().await;
+async fn last_words(tls: &mut impl Far, up: Up, traffic: &Traffic, broken: Broken) -> Broken {
+    let saying = async {
+        if let Up::Writing(filled) = up
+            && tls.write_all(filled.rest()).await.is_ok()
+        {
+            traffic.sent(filled.rest().len());
+        }
+        // A session's own task writes, also the word that the connection was taken.
+        tokio::task::yield_now().await;
+        poll_fn(|cx| tls.poll_said(cx)).await;
+    };
     // A peer that takes nothing loses them, as it would in TCP.
-    let _ = tokio::time::timeout(LAST_WORDS, poll_fn(|cx| tls.poll_said(cx))).await;
+    let _ = tokio::time::timeout(LAST_WORDS, saying).await;
     broken
 }
 

@@ -7,6 +7,7 @@ use super::frames::Frames;
 use super::pace::Pace;
 use crate::alive::{self, Watch};
 use crate::balance::now_ms;
+use crate::low_water::make_room;
 use crate::on_call::on_call;
 use crate::tls::alert_of;
 use crate::wire::{Far, PLAIN};
@@ -26,6 +27,10 @@ use tokio::time::{Sleep, sleep};
 /// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment, which holds a frame of ours.
 /// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
 const UNSENT: u32 = 16 * 1024;
+/// What the socket takes although nobody reads it, in bytes. While a ping or its answer is due, the HTTP/2 library reads nothing until it
+/// has written its last frame. If both ends did so with full sockets, they would wait for ever. This is more than can stand before
+/// the end of that frame: in the kernel, in the TLS library, and the frame itself.
+const UNREAD: i32 = 512 * 1024;
 /// So much is read at a time, and then the streams' tasks have their turn.
 const TURN: usize = PLAIN;
 /// The same in frames: until the tasks take them, the HTTP/2 library keeps each by itself. After a lost packet, many come at once.
@@ -94,6 +99,8 @@ impl<S: Far> Carrier<S> {
         if let Some(socket) = stream.descriptor() {
             // Without it streams wait longer for each other, and that is all.
             let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT);
+            // Without it the session may stall, and then ends because a ping gets no answer.
+            let _ = make_room(&socket, UNREAD);
         }
         told.came();
         let watch = Box::pin(Watch::new());
@@ -220,7 +227,9 @@ impl<S: Far> AsyncWrite for Carrier<S> {
 mod tests {
     use super::*;
     use std::future::poll_fn;
+    use std::os::fd::AsFd;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+    use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
     impl Far for BufReader<DuplexStream> {
@@ -229,6 +238,27 @@ mod tests {
         }
 
         fn cut(&mut self) {}
+    }
+
+    impl Far for BufReader<TcpStream> {
+        fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+            Some(self.get_ref().as_fd())
+        }
+
+        fn cut(&mut self) {}
+    }
+
+    #[tokio::test]
+    async fn several_frames_can_be_written_to_a_far_end_that_reads_nothing() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let far = listener.accept().await.unwrap().0;
+        let [mut near, _far] =
+            [near, far].map(|end| Carrier::new(BufReader::new(end), Frames::default(), Arc::default()));
+        timeout(Duration::from_secs(20), near.write_all(&vec![7; 6 * PLAIN]))
+            .await
+            .expect("there is room")
+            .unwrap();
     }
 
     #[tokio::test]

@@ -6,9 +6,9 @@
 
 mod rounds;
 
+use futures::FutureExt;
 use h2::{Ping, PingPong};
-use rounds::Rounds;
-use std::convert::Infallible;
+use rounds::{FIRST, Rounds};
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,14 +18,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::task::yield_now;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+
+/// How long the far end may take to answer the ping of a round.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The rounds of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// So that streams on a quick link take no lock.
-    is_slow: AtomicBool,
-    /// What is known, and since when; nothing before the first ping was answered.
+    /// Nobody waits for rounds. It is apart so that streams on a quick link take no lock.
+    is_quick: AtomicBool,
+    /// What is known, and when the link was last used; nothing before the first ping was answered.
     known: Mutex<Option<(Rounds, Instant)>>,
     /// A stream waits for a round.
     wanted: Notify,
@@ -34,23 +37,21 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Measures the link, and makes the rounds that streams ask for. The task of the session polls it.
-    pub(crate) async fn keep(&self, pings: Option<PingPong>) -> Infallible {
-        self.make_rounds(pings).await;
-        // The session has ended, and its task hears that itself.
-        pending().await
-    }
-
-    async fn make_rounds(&self, pings: Option<PingPong>) -> Option<()> {
-        let mut pings = pings?;
-        self.note(Rounds::new(ping(&mut pings).await?));
+    /// Measures the link, and makes the rounds that streams ask for. It returns when a round does not end: then the session must.
+    pub(crate) async fn keep(&self, pings: Option<PingPong>) {
+        let Some(mut pings) = pings else { return };
+        self.end(Rounds::new(ping(&mut pings).await));
         loop {
             self.wanted.notified().await;
-            let (before, _) = self.now()?;
+            let Some(before) = self.used(Instant::now()) else { return };
             // The HTTP/2 library would send the ping before the bytes that it has not written yet.
             yield_now().await;
-            self.note(before.after(ping(&mut pings).await?));
-            self.ended.notify_waiters();
+            let Ok(took) = timeout(PATIENCE, ping(&mut pings)).await else {
+                return tracing::info!(
+                    "ending a session with another proxy, which has not answered a ping for a minute"
+                );
+            };
+            self.end(before.after(took));
         }
     }
 
@@ -59,29 +60,47 @@ impl Pace {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, rounds: Rounds) {
+    /// Ends a round, also for the streams that began to wait during it.
+    fn end(&self, rounds: Rounds) {
         *self.known() = Some((rounds, Instant::now()));
-        self.is_slow.store(rounds.is_slow(), Ordering::Relaxed);
+        self.is_quick.store(!rounds.is_slow(), Ordering::Relaxed);
+        let _ = self.wanted.notified().now_or_never();
+        self.ended.notify_waiters();
     }
 
-    fn now(&self) -> Option<(Rounds, Instant)> {
-        let ((rounds, since), now) = ((*self.known())?, Instant::now());
-        Some((rounds.rested(now - since), now))
+    /// What holds for a stream that sends now.
+    fn used(&self, now: Instant) -> Option<Rounds> {
+        let mut known = self.known();
+        let (rounds, since) = known.as_mut()?;
+        (*rounds, *since) = (rounds.rested(now.saturating_duration_since(*since)), now);
+        Some(*rounds)
     }
 }
 
-/// How long the far end takes to answer; `None` when the session has ended.
-async fn ping(pings: &mut PingPong) -> Option<Duration> {
+/// How long the far end takes to answer.
+async fn ping(pings: &mut PingPong) -> Duration {
     let began = Instant::now();
-    pings.ping(Ping::opaque()).await.ok().map(|_| began.elapsed())
+    match pings.ping(Ping::opaque()).await {
+        Ok(_) => began.elapsed(),
+        // The session has ended, and its task hears that itself.
+        Err(_) => pending().await,
+    }
 }
 
 /// What one stream has sent in its round.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Spent {
     bytes: usize,
     since: Option<Instant>,
+    /// The most that it may send in a round. Each stream begins slowly: many may begin at once.
+    most: usize,
     waits: Option<Pin<Box<OwnedNotified>>>,
+}
+
+impl Default for Spent {
+    fn default() -> Self {
+        Spent { bytes: 0, since: None, most: FIRST, waits: None }
+    }
 }
 
 impl Spent {
@@ -90,15 +109,20 @@ impl Spent {
         loop {
             if let Some(round) = &mut self.waits {
                 ready!(round.as_mut().poll(cx));
-                *self = Spent::default();
+                *self = Spent { most: self.most.max(self.bytes.saturating_mul(2)), ..Spent::default() };
             }
-            let known = pace.is_slow.load(Ordering::Relaxed).then(|| pace.now()).flatten();
-            let Some((rounds, now)) = known else { return Poll::Ready(usize::MAX) };
-            if self.since.is_none_or(|since| now - since > rounds.trip) {
+            if pace.is_quick.load(Ordering::Relaxed) {
+                return Poll::Ready(usize::MAX);
+            }
+            let now = Instant::now();
+            let rounds = pace.used(now);
+            let has_paused = |since: Instant| rounds.is_some_and(|rounds| now - since > rounds.trip);
+            if self.since.is_none_or(has_paused) {
                 (self.bytes, self.since) = (0, Some(now));
             }
-            if self.bytes < rounds.share() {
-                return Poll::Ready(rounds.share() - self.bytes);
+            let share = rounds.map_or(FIRST, Rounds::share).min(self.most);
+            if self.bytes < share {
+                return Poll::Ready(share - self.bytes);
             }
             self.waits = Some(Box::pin(Arc::clone(&pace.ended).notified_owned()));
             pace.wanted.notify_one();

@@ -416,7 +416,7 @@ pub(crate) async fn drive(
         tokio::select! {
             ended = &mut connection => break ended,
             () = &mut rest, if is_kept => is_kept = false,
-            never = &mut pace => match never {},
+            () = &mut pace => break Ok(()),
             (windows, size) = &mut due => {
                 let told = connection.set_initial_window_size(size);
                 due.set(on_call(windows.tried(size, told).due()));

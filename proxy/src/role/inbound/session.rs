@@ -159,7 +159,7 @@ async fn drive(
                 let told = streams.set_initial_window_size(size);
                 due.set(on_call(windows.tried(size, told).due()));
             }
-            never = &mut pace => match never {},
+            () = &mut pace => break,
             came = streams.accept() => match came {
                 Some(Ok((request, respond))) => {
                     let counted = guest.as_ref().and_then(Guest::stream);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// From this round trip on, a link is slow. On a quicker one, streams that wait for each other lose too little to pay for rounds.
 const SLOW: Duration = Duration::from_millis(10);
+/// Waits are judged against a round trip, but at least against this: busy machines delay some answers by half of it.
+const JITTER: Duration = Duration::from_millis(20);
 /// The first and smallest share, in bytes: about what TCP sends at once after a pause.
 pub(super) const FIRST: usize = 16 * 1024;
 /// The largest share.
@@ -33,7 +35,7 @@ impl Rounds {
         self.trip >= SLOW
     }
 
-    /// What holds so long after the last round.
+    /// What holds after nothing was sent for so long.
     pub(super) fn rested(self, pause: Duration) -> Self {
         if pause > PAUSE * self.trip { Rounds { share: FIRST, ..self } } else { self }
     }
@@ -46,14 +48,17 @@ impl Rounds {
     /// After a round whose ping took so long. What it took beyond a round trip, it waited behind the streams' bytes.
     pub(super) fn after(self, took: Duration) -> Self {
         let Rounds { trip, share, safe } = self;
-        if took < trip * 3 / 2 {
+        let (waited, unit) = (took.saturating_sub(trip), trip.max(JITTER));
+        if waited < unit / 2 {
             let share = (2 * share).min(safe).max(share + share / 8).min(MOST);
             return Rounds { trip: trip.min(took), share, safe: safe.max(share) };
         }
-        // If even the smallest share waits, others fill the link, or the way has become longer.
-        let trip = if share == FIRST { trip + (took - trip) / 8 } else { trip };
-        if took < self.trip * 7 / 4 {
-            return Rounds { trip, ..self };
+        if share == FIRST {
+            // Even the smallest share waits: others fill the link, or the way has become longer.
+            return Rounds { trip: trip + waited / 8, ..self };
+        }
+        if waited < unit * 3 / 4 {
+            return self;
         }
         let share = (share / 2).max(FIRST);
         Rounds { trip, share, safe: share }
@@ -93,6 +98,13 @@ mod tests {
             assert!((FIRST..=MOST).contains(&rounds.share()), "{rounds:?}");
         }
         assert_eq!(rounds.share(), MOST);
+    }
+
+    #[test]
+    fn neither_jitter_nor_a_late_first_answer_keeps_the_share_small() {
+        let rounds =
+            [40, 19, 10, 19].into_iter().fold(Rounds::new(ms(10)), |rounds, took| rounds.after(ms(took)));
+        assert_eq!(rounds.share(), 8 * FIRST);
     }
 
     #[test]

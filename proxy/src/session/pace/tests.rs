@@ -1,6 +1,7 @@
 //! Tunnels of a real HTTP/2 session over a link that delays, in simulated time.
 
-use super::rounds::FIRST;
+use super::rounds::{FIRST, Rounds};
+use super::{PATIENCE, Pace, Spent};
 use crate::session::carrier::Told;
 use crate::session::held::Holder;
 use crate::session::stock::Stock;
@@ -9,6 +10,8 @@ use crate::session::{self, STREAMS, WINDOW};
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
@@ -17,7 +20,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const TRIP: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One direction of a link that carries a kilobyte in a millisecond. Like a gateway, it takes whatever it is given.
 fn carry(
@@ -52,7 +54,7 @@ fn link(trip: Duration) -> (DuplexStream, DuplexStream) {
 /// The called side of a stream, and the two halves of its caller.
 type Stream = (Tunnel, RecvStream, SendStream<Bytes>);
 
-/// A session that has measured its link: so many streams, and the task of its called side.
+/// A new session: so many streams, and the task of its called side.
 async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
     let (near, far) = link(trip);
     let (mut requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
@@ -72,7 +74,7 @@ async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
         };
         tokio::select! {
             () = accepting => {}
-            never = told.pace.keep(pings) => match never {},
+            () = told.pace.keep(pings) => {}
         }
     });
     let mut streams = Vec::new();
@@ -82,7 +84,6 @@ async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
         let receive = answer.await.unwrap().into_body();
         streams.push((tunnels.recv().await.unwrap(), receive, send));
     }
-    sleep(2 * trip).await;
     (streams, driving)
 }
 
@@ -123,6 +124,7 @@ async fn nobody_waits_on_a_quick_link_or_with_less_than_a_share_in_a_round_trip(
     for (trip, bytes) in [(Duration::from_millis(2), 3 * FIRST), (TRIP, FIRST)] {
         let (mut streams, _driving) = opened(trip, 1).await;
         let (mut tunnel, mut receive, _open) = streams.remove(0);
+        sleep(2 * trip).await;
         for _ in 0..5 {
             let began = Instant::now();
             tunnel.write_all(&vec![7; bytes]).await.unwrap();
@@ -134,10 +136,56 @@ async fn nobody_waits_on_a_quick_link_or_with_less_than_a_share_in_a_round_trip(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_steady_flow_stops_waiting_once_its_share_is_large_enough() {
+    let (mut streams, _driving) = opened(TRIP, 1).await;
+    let (mut tunnel, mut receive, _open) = streams.remove(0);
+    tokio::spawn(async move { hear(&mut receive, 1_000_000).await });
+    for message in 0..1_000 {
+        let began = Instant::now();
+        tunnel.write_all(&[7; 1_000]).await.unwrap();
+        assert!(message < 100 || began.elapsed().is_zero(), "message {message} waited");
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn before_the_first_answer_a_stream_sends_one_share() {
+    let (pace, mut spent) = (Pace::default(), Spent::default());
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, FIRST);
+    spent.sent(FIRST);
+    sleep(PATIENCE).await;
+    assert!(timeout(PATIENCE, poll_fn(|cx| spent.poll_room(&pace, cx))).await.is_err());
+    pace.end(Rounds::new(Duration::ZERO));
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, usize::MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_that_gets_no_answer_ends_the_session() {
+    let (near, far) = link(TRIP);
+    let (_requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
+    let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
+    let (pace, pings) = (Pace::default(), called.ping_pong());
+    tokio::spawn(async move { called.accept().await.map(drop) });
+    let caller = async {
+        let mut connection = pin!(connection);
+        timeout(4 * TRIP, &mut connection).await.unwrap_err();
+        // From here on it reads nothing.
+        pace.wanted.notify_one();
+        sleep(2 * PATIENCE).await;
+    };
+    let began = Instant::now();
+    tokio::select! {
+        () = caller => panic!("the session goes on"),
+        () = pace.keep(pings) => assert!(began.elapsed() > PATIENCE),
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_waits_for_a_round_hears_of_its_end() {
     for whole_session in [false, true] {
         let (mut streams, driving) = opened(TRIP, 1).await;
         let (mut tunnel, _receive, mut send) = streams.remove(0);
+        sleep(2 * TRIP).await;
         let writing = tokio::spawn(async move { tunnel.write_all(&[7; FIRST + 1]).await });
         sleep(Duration::from_millis(1)).await;
         assert!(!writing.is_finished());
