@@ -6,6 +6,7 @@
 //!
 //! What decides is pure: [`choice`], [`slots`], [`refusal`], [`conduct`], [`frames`], the ways of [`moving`] and the bounds of [`held`].
 
+mod batch;
 pub(crate) mod carrier;
 mod choice;
 pub(crate) mod conduct;

@@ -98,11 +98,11 @@ fn broke(side: Side) -> impl FnOnce(io::Error) -> Broken {
     move |source| Broken { side, source, touched: true }
 }
 
-/// Relays until both directions ended or one side broke. `traffic.sent` counts what goes into TLS. What the opening has kept of
+/// Relays until both directions ended or one side broke; then the caller drops both. `traffic.sent` counts what goes into TLS. What the opening has kept of
 /// an earlier relay is said first. `taken` is called once somebody at the other end has taken the connection.
 ///
 /// # Errors
-/// When one side broke; the caller drops both.
+/// When one side broke.
 pub(crate) async fn relay<T>(
     plain: &mut TcpStream,
     tls: &mut T,
@@ -122,7 +122,7 @@ where
         // Down first: its last bytes may be what lets the application close, and a refusal must be seen before
         // anything is taken from it.
         let untouched = matches!(up, Up::Reading) && traffic.so_far() == (0, 0);
-        let moved = down.poll(plain, tls, traffic, cx);
+        let moved = down.poll(plain, tls, traffic, matches!(up, Up::Done), cx);
         let moved = moved.map_err(|e| Broken { touched: !untouched || traffic.so_far() != (0, 0), ..e })?;
         if tls.is_taken()
             && let Some(taken) = taken.take()
@@ -135,7 +135,7 @@ where
         let sent = match up.poll(plain, tls, traffic, opening, cx) {
             Poll::Ready(Err(broken)) if broken.side == Side::Tls => {
                 // Why the peer closed may have come meanwhile, and says more than that it did.
-                let why = down.poll(plain, tls, traffic, cx);
+                let why = down.poll(plain, tls, traffic, false, cx);
                 return Poll::Ready(Err(if let Poll::Ready(Err(why)) = why { why } else { broken }));
             }
             sent => sent?,
@@ -266,6 +266,7 @@ impl Down {
         plain: &mut TcpStream,
         tls: &mut T,
         traffic: &Traffic,
+        is_last: bool,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Broken>> {
         loop {
@@ -292,6 +293,8 @@ impl Down {
                         after.map_or(Ok(()), |error| Err(broke(Side::Tls)(error)))?;
                     }
                 }
+                // The other direction has ended, so the relay does too. Its caller closes the socket, which says the same.
+                Down::Closing if is_last => *self = Down::Done,
                 Down::Closing => {
                     match ready!(Pin::new(&mut *plain).poll_shutdown(cx)) {
                         // It is gone already: that is closed enough.

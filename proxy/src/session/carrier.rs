@@ -3,6 +3,7 @@
 //! It keeps what that library forgets: by which alert the far end refused us, and whether anybody is still there. Its end is
 //! orderly: who closes first waits a moment for the other, so that nothing between them sees a broken connection.
 
+use super::batch::Batch;
 use super::frames::Frames;
 use super::pace::Pace;
 use crate::alive::{self, Watch};
@@ -79,6 +80,7 @@ impl Told {
 /// A TLS stream under HTTP/2.
 pub(crate) struct Carrier<S> {
     stream: S,
+    batch: Batch,
     told: Arc<Told>,
     watch: Pin<Box<Watch>>,
     /// Written and read so far.
@@ -106,6 +108,7 @@ impl<S: Far> Carrier<S> {
         let watch = Box::pin(Watch::new());
         Carrier {
             stream,
+            batch: Batch::default(),
             told,
             watch,
             moved: (0, 0),
@@ -130,14 +133,11 @@ impl<S: Far> Carrier<S> {
         self.watch.as_mut().poll_gone(self.moved, sockets, cx).map(|_| alive::gone())
     }
 
-    /// Counts what was written. Where that failed, the far end may have said why.
-    fn wrote(&mut self, wrote: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    /// What became of a write. Where it failed, the far end may have said why.
+    fn wrote<T>(&mut self, wrote: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         match wrote {
             Poll::Pending => self.poll_gone(cx).map(Err),
-            Poll::Ready(Ok(n)) => {
-                self.moved.0 += n as u64;
-                Poll::Ready(Ok(n))
-            }
+            Poll::Ready(Ok(done)) => Poll::Ready(Ok(done)),
             Poll::Ready(Err(error)) => {
                 let mut rest = [0u8; 512];
                 let read = Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut rest));
@@ -153,6 +153,10 @@ impl<S: Far> Carrier<S> {
 impl<S: Far> AsyncRead for Carrier<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        let passed = this.batch.poll_pass(&mut this.stream, cx);
+        if let Poll::Ready(Err(error)) = this.wrote(passed, cx) {
+            return Poll::Ready(Err(error));
+        }
         if this.in_turn >= TURN || this.allowed == 0 {
             ready!(this.poll_pause(cx));
         }
@@ -180,9 +184,7 @@ impl<S: Far> AsyncRead for Carrier<S> {
 
 impl<S: Far> AsyncWrite for Carrier<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let wrote = Pin::new(&mut this.stream).poll_write(cx, bytes);
-        this.wrote(wrote, cx)
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -191,8 +193,10 @@ impl<S: Far> AsyncWrite for Carrier<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let wrote = Pin::new(&mut this.stream).poll_write_vectored(cx, bytes);
-        this.wrote(wrote, cx)
+        let wrote = this.batch.poll_write(&mut this.stream, bytes, cx);
+        let length = ready!(this.wrote(wrote, cx))?;
+        this.moved.0 += length as u64;
+        Poll::Ready(Ok(length))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -200,12 +204,16 @@ impl<S: Far> AsyncWrite for Carrier<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
+        let this = self.get_mut();
+        let flushed = this.batch.poll_flush(&mut this.stream, cx);
+        this.wrote(flushed, cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.parting.is_none() {
+            let passed = this.batch.poll_pass(&mut this.stream, cx);
+            ready!(this.wrote(passed, cx))?;
             ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
         }
         let parting = this.parting.get_or_insert_with(|| Box::pin(sleep(FAREWELL)));

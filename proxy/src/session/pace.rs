@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The rounds of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// Nobody waits for rounds. It is apart so that streams on a quick link take no lock.
+    /// Apart from what is known, so that streams on a quick link take no lock.
     is_quick: AtomicBool,
     /// What is known, and when the link was last used; nothing before the first ping was answered.
     known: Mutex<Option<(Rounds, Instant)>>,
@@ -53,6 +53,11 @@ impl Pace {
             };
             self.end(before.after(took));
         }
+    }
+
+    /// Whether the link is known to be so quick that streams send as they like.
+    pub(super) fn is_quick(&self) -> bool {
+        self.is_quick.load(Ordering::Relaxed)
     }
 
     fn known(&self) -> MutexGuard<'_, Option<(Rounds, Instant)>> {
@@ -111,7 +116,7 @@ impl Spent {
                 ready!(round.as_mut().poll(cx));
                 *self = Spent { most: self.most.max(self.bytes.saturating_mul(2)), ..Spent::default() };
             }
-            if pace.is_quick.load(Ordering::Relaxed) {
+            if pace.is_quick() {
                 return Poll::Ready(usize::MAX);
             }
             let now = Instant::now();

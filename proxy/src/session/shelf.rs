@@ -169,7 +169,8 @@ impl Session {
             age: self.began.elapsed(),
             answers: self.answers.load(Ordering::Relaxed),
             is_proven: self.is_proven.load(Ordering::Relaxed),
-            has_bulk: self.bulk.load(Ordering::Relaxed) > 0,
+            // On a slow link it keeps a pace, and another session would cost a new stream more round trips.
+            has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.told.pace.is_quick(),
         }
     }
 
@@ -218,7 +219,7 @@ impl Seat {
         }
     }
 
-    /// Its stream is a bulk transfer: the session takes no new ones as long as it carries this one.
+    /// Its stream is a bulk transfer: on a quick link, the session takes no new ones as long as it carries this one.
     pub(crate) fn becomes_bulk(&mut self) {
         if !std::mem::replace(&mut self.is_bulk, true) {
             self.session.bulk.fetch_add(1, Ordering::Relaxed);

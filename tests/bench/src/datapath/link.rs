@@ -2,8 +2,8 @@
 //! transfer or a client that does not read, and the same with a connection for each.
 //!
 //! Law: each turn has a session of its own, which its first connection opens, and ends before the proxies would open the
-//! next one. So everything in a turn begins in one session, if sessions are kept. A transfer without end leaves it before
-//! counting begins. The downloads of a MiB stay in it.
+//! next one. So everything in a turn begins in one session, if sessions are kept. A transfer without end leaves it, without
+//! loss before counting begins. The downloads of a MiB stay in it.
 
 mod device;
 mod exchange;
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
     /// How long each turn is counted.
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..=10))]
     seconds: u64,
     /// The round trip of the link.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=200))]

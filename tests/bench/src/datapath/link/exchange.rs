@@ -19,8 +19,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long the large one runs before exchanges count.
-const WARM: Duration = Duration::from_secs(1);
+/// How long the large one runs before exchanges count. Its slow start overflows the link's queue, with sessions and without.
+const WARM: Duration = Duration::from_millis(2_500);
 /// Connections that are kept, and how often each asks.
 const KEPT: u32 = 8;
 const KEPT_EACH: Duration = Duration::from_millis(100);
