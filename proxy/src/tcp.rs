@@ -172,6 +172,7 @@ async fn last_words(tls: &mut impl Far, up: Up, traffic: &Traffic, broken: Broke
         {
             traffic.sent(filled.rest().len());
         }
+        let _ = tls.flush().await;
         // A session's own task writes, also the word that the connection was taken.
         tokio::task::yield_now().await;
         poll_fn(|cx| tls.poll_said(cx)).await;

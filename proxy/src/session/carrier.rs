@@ -29,8 +29,8 @@ use tokio::time::{Sleep, sleep};
 /// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
 const UNSENT: u32 = 16 * 1024;
 /// What the socket takes although nobody reads it, in bytes. While a ping or its answer is due, the HTTP/2 library reads nothing until it
-/// has written its last frame. If both ends did so with full sockets, they would wait for ever. This is more than can stand before
-/// the end of that frame: in the kernel, in the TLS library, and the frame itself.
+/// has written its last frame. If both ends did so with full sockets, they would wait for each other. This is more than the sender
+/// can have before the end of that frame. It is not enough if both ends had fallen far behind with reading already.
 const UNREAD: i32 = 512 * 1024;
 /// So much is read at a time, and then the streams' tasks have their turn.
 const TURN: usize = PLAIN;
@@ -153,10 +153,8 @@ impl<S: Far> Carrier<S> {
 impl<S: Far> AsyncRead for Carrier<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let passed = this.batch.poll_pass(&mut this.stream, cx);
-        if let Poll::Ready(Err(error)) = this.wrote(passed, cx) {
-            return Poll::Ready(Err(error));
-        }
+        // If this fails, what has come is read first. The next flush fails again.
+        let _ = this.batch.poll_pass(&mut this.stream, cx);
         if this.in_turn >= TURN || this.allowed == 0 {
             ready!(this.poll_pause(cx));
         }

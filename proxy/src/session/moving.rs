@@ -146,7 +146,7 @@ impl<S: Far> Movable<S> {
         }
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.is_bulk()) else { return };
         let Next::Asks(asks) = std::mem::replace(&mut self.next, Next::Stays) else { return };
-        let Some((ticket, reached)) = stream.ticket() else { return };
+        let Some((ticket, reached)) = stream.ticket() else { return stream.stays() };
         let (gives, own) = oneshot::channel();
         if asks.send(Box::new(Wish { ticket, reached, gives })).is_ok() {
             self.next = Next::Awaits(Awaited { own, _token: None });
@@ -162,7 +162,7 @@ impl<S: Far> Movable<S> {
         }
         let Poll::Ready(came) = Pin::new(&mut awaited.own).poll(cx) else { return };
         self.next = Next::Stays;
-        let Ok(own) = came else { return };
+        let Ok(own) = came else { return self.stream.iter().for_each(Tunnel::stays) };
         self.own = Some(own);
         if self.says.moves()
             && let Some(stream) = &mut self.stream

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long the far end may take to answer the ping of a round.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -40,17 +40,25 @@ impl Pace {
     /// Measures the link, and makes the rounds that streams ask for. It returns when a round does not end: then the session must.
     pub(crate) async fn keep(&self, pings: Option<PingPong>) {
         let Some(mut pings) = pings else { return };
-        self.end(Rounds::new(ping(&mut pings).await));
+        let is_overdue = async {
+            self.wanted.notified().await;
+            sleep(PATIENCE).await;
+        };
+        let first = tokio::select! {
+            took = ping(&mut pings) => Rounds::new(took),
+            () = is_overdue => return give_up(),
+        };
+        self.end(first);
+        if first.is_slow() {
+            // The far end may only have been busy with the handshake.
+            self.wanted.notify_one();
+        }
         loop {
             self.wanted.notified().await;
             let Some(before) = self.used(Instant::now()) else { return };
             // The HTTP/2 library would send the ping before the bytes that it has not written yet.
             yield_now().await;
-            let Ok(took) = timeout(PATIENCE, ping(&mut pings)).await else {
-                return tracing::info!(
-                    "ending a session with another proxy, which has not answered a ping for a minute"
-                );
-            };
+            let Ok(took) = timeout(PATIENCE, ping(&mut pings)).await else { return give_up() };
             self.end(before.after(took));
         }
     }
@@ -80,6 +88,10 @@ impl Pace {
         (*rounds, *since) = (rounds.rested(now.saturating_duration_since(*since)), now);
         Some(*rounds)
     }
+}
+
+fn give_up() {
+    tracing::info!("ending a session with another proxy, which has not answered a ping for a minute");
 }
 
 /// How long the far end takes to answer.

@@ -169,7 +169,7 @@ impl Session {
             age: self.began.elapsed(),
             answers: self.answers.load(Ordering::Relaxed),
             is_proven: self.is_proven.load(Ordering::Relaxed),
-            // On a slow link it keeps a pace, and another session would cost a new stream more round trips.
+            // On a slow link it keeps a pace until it has left, and another session would cost a new stream more round trips.
             has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.told.pace.is_quick(),
         }
     }

@@ -148,6 +148,13 @@ impl Tunnel {
         }
     }
 
+    /// It is a bulk transfer that cannot leave. So new streams go by another session, where its lost packets do not delay them.
+    pub(super) fn stays(&self) {
+        if let Some(seat) = &self.seat {
+            seat.lose();
+        }
+    }
+
     /// Whether the far end ended what it says here with that word.
     pub(super) fn is_continued(&self) -> bool {
         self.is_continued

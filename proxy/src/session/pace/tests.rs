@@ -181,6 +181,17 @@ async fn a_round_that_gets_no_answer_ends_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_answer_is_overdue_only_when_a_stream_waits_for_it() {
+    let (near, _silent) = duplex(1024);
+    let (_requests, mut connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
+    let pace = Pace::default();
+    let mut keeping = pin!(pace.keep(connection.ping_pong()));
+    timeout(2 * PATIENCE, &mut keeping).await.unwrap_err();
+    pace.wanted.notify_one();
+    timeout(2 * PATIENCE, keeping).await.expect("the session ends");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_waits_for_a_round_hears_of_its_end() {
     for whole_session in [false, true] {
         let (mut streams, driving) = opened(TRIP, 1).await;
