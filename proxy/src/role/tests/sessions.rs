@@ -42,6 +42,13 @@ fn calling(proxy: &Proxy) -> (i64, i64) {
     proxy.context.metrics.sessions.open(Direction::Outbound)
 }
 
+/// The sessions that the caller keeps for new streams.
+fn on_shelf(chain: &Chain) -> Vec<serde_json::Value> {
+    let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
+    let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
+    dial.shelf.shown().iter().map(|shown| serde_json::to_value(shown).unwrap()).collect()
+}
+
 /// Waits until something holds.
 async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let waiting = async {
@@ -320,7 +327,8 @@ async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_strea
     for sessions in [1, 1, 2, 2, 3] {
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'!');
-        assert_eq!(calling(&chain.client).0, sessions);
+        // A stream that found no room would have waited in vain, and its session would have been given up.
+        assert_eq!(on_shelf(&chain).len(), sessions);
         open.push(client);
     }
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);

@@ -118,11 +118,7 @@ async fn a_moved_transfer_that_nobody_reads_keeps_no_others_out_of_its_session()
         while server.write_all(&more).await.is_ok() {}
     });
     has_moved(&chain).await;
-    let is_open = || {
-        let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
-        let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
-        serde_json::to_value(dial.shelf.shown()).unwrap()[0]["has_bulk"] == false
-    };
+    let is_open = || on_shelf(&chain)[0]["has_bulk"] == false;
     eventually("the session takes new streams", is_open).await;
     let _other = connected(&chain, &listener).await;
     assert_eq!(calling(&chain.client).0, 1);
@@ -192,6 +188,7 @@ async fn a_transfer_that_can_not_move_stays_and_arrives_whole() {
         assert_eq!((moved(&chain), calling(&chain.client)), ([0, 0], (1, 1)));
         let _other = connected(&chain, &listener).await;
         assert_eq!(calling(&chain.client), (2, 2), "others do not go by its session");
+        assert_eq!(on_shelf(&chain).len(), 1, "on a slow link neither");
         ends(&mut server, &mut client).await;
         ends(&mut client, &mut server).await;
         assert_eq!(chain.client.connections("outbound", 1).await[0]["result"], "closed");
