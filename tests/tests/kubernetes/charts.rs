@@ -303,7 +303,8 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             let now = all().await?;
             let more: Vec<&str> = now.lines().filter(|line| !unchanged.contains(line)).collect();
             let less: Vec<&str> = unchanged.lines().filter(|line| !now.contains(line)).collect();
-            ensure!(now == unchanged, "there is more: {more:?}, and less: {less:?}");
+            // The API server lists its component statuses in any order.
+            ensure!(more.is_empty() && less.is_empty(), "there is more: {more:?}, and less: {less:?}");
             Ok(true)
         })
         .await?;
