@@ -92,17 +92,7 @@ impl Image {
     /// # Errors
     /// When a name is not whole, or the writer refuses.
     pub fn write_to(&self, out: &mut impl Write) -> Result<String> {
-        let parts = self.parts()?;
-        let docker = json!([{
-            "Config": parts.config.path(),
-            "RepoTags": self.names,
-            "Layers": parts.layers.iter().map(Blob::path).collect::<Vec<_>>(),
-        }]);
-        let mut entry = parts.manifest.descriptor(MANIFEST);
-        entry["platform"] = self.platform();
-        let head = [("index.json", index(&named(&self.names, &entry))), ("manifest.json", docker)];
-        archive(out, &head, parts.blobs().collect())?;
-        Ok(parts.manifest.id())
+        write_together_to(std::slice::from_ref(self), out)
     }
 
     /// The image as the parts of an archive.
@@ -147,6 +137,34 @@ impl Image {
             json!({"type": "layers", "diff_ids": layers.iter().map(Blob::id).collect::<Vec<_>>()});
         config
     }
+}
+
+/// Writes several images as one OCI archive, in which a layer that they share is stored once.
+///
+/// # Errors
+/// When there is no image, a name is not whole, or the file can not be written.
+pub fn write_together(images: &[Image], path: &Path) -> Result<()> {
+    to_file(path, |out| write_together_to(images, out)).map(drop)
+}
+
+/// Gives the digest of the first image.
+fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
+    let all = images.iter().map(Image::parts).collect::<Result<Vec<_>>>()?;
+    let first = all.first().context("there is no image to write")?;
+    let (mut entries, mut docker) = (Vec::new(), Vec::new());
+    for (image, parts) in images.iter().zip(&all) {
+        let mut entry = parts.manifest.descriptor(MANIFEST);
+        entry["platform"] = image.platform();
+        entries.extend(named(&image.names, &entry));
+        docker.push(json!({
+            "Config": parts.config.path(),
+            "RepoTags": image.names,
+            "Layers": parts.layers.iter().map(Blob::path).collect::<Vec<_>>(),
+        }));
+    }
+    let head = [("index.json", index(&entries)), ("manifest.json", Value::Array(docker))];
+    archive(out, &head, all.iter().flat_map(Parts::blobs).collect())?;
+    Ok(first.manifest.id())
 }
 
 /// Writes one image for several kinds of machine as an OCI archive, and says its digest: that of the list from which each

@@ -1,16 +1,17 @@
 //! The images that every node has, made here: there is no registry.
 
-use super::command::{output, words};
+use super::command::{output, run, words};
 use super::config::SOCKET;
 use super::state::Identity;
 use crate::oci::layer::Tree;
-use crate::oci::{Image, Layer};
+use crate::oci::{Image, Layer, write_together};
 use crate::tools;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
+use tempfile::NamedTempFile;
 
 /// What holds a pod's namespaces: a program that only waits.
 pub const PAUSE: &str = "registry.k8s.io/pause:3.10";
@@ -24,6 +25,8 @@ const NETSHOOT: &str = "docker.io/nicolaka/netshoot:v0.15";
 /// Debian's packages in the user land.
 const PACKAGES: &str = "dash,grep,mawk,coreutils,socat,netcat-openbsd,bind9-dnsutils,curl,iproute2";
 const SUITE: &str = "bookworm";
+/// Folders of the packages that no test reads. They hold more than half of the files, which every node would unpack.
+const UNREAD: [&str; 3] = ["/usr/share/doc", "/usr/share/locale", "/usr/share/man"];
 /// How long making the user land may take: its packages come from a mirror.
 const MAKING: Duration = Duration::from_secs(600);
 /// How long the import of one archive may take.
@@ -37,7 +40,7 @@ pub(super) async fn archives(say: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
     for (name, tool) in [(PAUSE, &tools::PAUSE), (COREDNS, &tools::COREDNS)] {
         archives.push(program(&folder, name, tool).await?);
     }
-    archives.extend(user_lands(&folder, say).await?);
+    archives.push(user_lands(&folder, say).await?);
     Ok(archives)
 }
 
@@ -46,49 +49,48 @@ async fn program(folder: &Path, name: &str, tool: &'static tools::Tool) -> Resul
     let binary = tool.ready().await?;
     let archive = folder.join(format!("{}-{}.tar", tool.name(), tools::version()?));
     let entrypoint = format!("/{}", tool.name());
-    let image = || -> Result<Image> {
-        Ok(Image {
+    write(&archive, || {
+        Ok(vec![Image {
             names: vec![name.to_owned()],
             entrypoint: vec![entrypoint.clone()],
             layers: vec![Tree::new().copy(&entrypoint, 0o755, &binary)?.into()],
             ..Image::default()
-        })
-    };
-    write(&archive, image)?;
+        }])
+    })?;
     Ok(archive)
 }
 
-/// One user land under both names.
-async fn user_lands(folder: &Path, say: &dyn Fn(&str)) -> Result<[PathBuf; 2]> {
-    let hash = tools::digits(&sealane_trust::sha256(format!("{SUITE} {PACKAGES}").as_bytes()));
-    let archives = ["socat", "netshoot"].map(|name| folder.join(format!("{name}-{hash}.tar")));
-    if archives.iter().all(|archive| archive.exists()) {
-        return Ok(archives);
+/// One user land under both names. They share an archive, so that a node reads and hashes it once.
+async fn user_lands(folder: &Path, say: &dyn Fn(&str)) -> Result<PathBuf> {
+    let hash = tools::digits(&sealane_trust::sha256(format!("{SUITE} {PACKAGES} {UNREAD:?}").as_bytes()));
+    let archive = folder.join(format!("user-land-{hash}.tar"));
+    if archive.exists() {
+        return Ok(archive);
     }
     say("making the images of the user land from Debian's packages (once)");
-    let tree = folder.join(format!(".tree-{}", std::process::id()));
-    let include = format!("--include={PACKAGES}");
-    let arguments =
-        ["--quiet", "--format=tar", "--variant=extract", &include, SUITE, &tree.display().to_string()];
-    let made = super::command::run(&mut words("mmdebstrap", &arguments), MAKING).await;
-    let layer = made.and_then(|_| Layer::from_tar(&tree));
-    let _may_not_be_there = std::fs::remove_file(&tree);
-    let layers = vec![layer?, links()];
-    for ((archive, name), entrypoint) in
-        archives.iter().zip([SOCAT, NETSHOOT]).zip([Some("/usr/bin/socat"), None])
-    {
-        let image = || -> Result<Image> {
-            Ok(Image {
-                names: vec![name.to_owned()],
-                entrypoint: entrypoint.into_iter().map(str::to_owned).collect(),
-                environment: [("PATH".to_owned(), "/usr/sbin:/usr/bin:/sbin:/bin".to_owned())].into(),
-                layers: layers.clone(),
-                ..Image::default()
-            })
-        };
-        write(archive, image)?;
-    }
-    Ok(archives)
+    let layers = vec![user_land(folder).await?, links()];
+    let image = |name: &str, entrypoint: Option<&str>| Image {
+        names: vec![name.to_owned()],
+        entrypoint: entrypoint.into_iter().map(str::to_owned).collect(),
+        environment: [("PATH".to_owned(), "/usr/sbin:/usr/bin:/sbin:/bin".to_owned())].into(),
+        layers: layers.clone(),
+        ..Image::default()
+    };
+    write(&archive, || Ok(vec![image(SOCAT, Some("/usr/bin/socat")), image(NETSHOOT, None)]))?;
+    Ok(archive)
+}
+
+/// The files of Debian's packages.
+async fn user_land(folder: &Path) -> Result<Layer> {
+    let whole = NamedTempFile::new_in(folder).context("no temporary file")?;
+    let (include, path) = (format!("--include={PACKAGES}"), whole.path().display().to_string());
+    let arguments = ["--quiet", "--format=tar", "--variant=extract", &include, SUITE, &path];
+    run(&mut words("mmdebstrap", &arguments), MAKING).await?;
+    let mut filter = words("mmtarfilter", &UNREAD.map(|unread| format!("--path-exclude={unread}/*")));
+    filter.stdin(File::open(&path).with_context(|| format!("can not open {path}"))?);
+    let filtered = output(&mut filter, MAKING).await?;
+    ensure!(filtered.status.success(), "mmtarfilter: {}", String::from_utf8_lossy(&filtered.stderr).trim());
+    Ok(Layer::Tar(filtered.stdout))
 }
 
 /// What the packages' own scripts would have made.
@@ -98,12 +100,12 @@ fn links() -> Layer {
 }
 
 /// An archive is in its place whole or not at all.
-fn write(archive: &Path, image: impl FnOnce() -> Result<Image>) -> Result<()> {
+fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<Image>>) -> Result<()> {
     if archive.exists() {
         return Ok(());
     }
     let unfinished = archive.with_extension(format!("{}.new", std::process::id()));
-    image()?.write(&unfinished)?;
+    write_together(&images()?, &unfinished)?;
     std::fs::rename(&unfinished, archive).with_context(|| format!("can not make {}", archive.display()))
 }
 

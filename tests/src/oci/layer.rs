@@ -29,15 +29,6 @@ enum Entry {
 }
 
 impl Layer {
-    /// Reads an archive that another tool made.
-    ///
-    /// # Errors
-    /// When it can not be read.
-    pub fn from_tar(path: &Path) -> Result<Self> {
-        let bytes = std::fs::read(path).with_context(|| format!("can not read {}", path.display()))?;
-        Ok(Layer::Tar(bytes))
-    }
-
     /// The layer as a tar archive.
     pub(super) fn to_tar(&self) -> Result<Vec<u8>> {
         match self {

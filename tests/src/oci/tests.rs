@@ -60,6 +60,23 @@ fn the_same_content_is_the_same_bytes_in_whatever_order_it_was_put_in() {
 }
 
 #[test]
+fn images_in_one_archive_keep_their_digests_and_share_their_layer() {
+    let first = pause("docker.io/library/pause:1");
+    let second = Image { entrypoint: Vec::new(), ..pause("docker.io/library/shell:2") };
+    let mut bytes = Vec::new();
+    write_together_to(&[first.clone(), second.clone()], &mut bytes).unwrap();
+    let files = unpacked(&bytes);
+    let index: Value = serde_json::from_slice(&files["index.json"]).unwrap();
+    let entries = index["manifests"].as_array().unwrap().iter();
+    let found: Vec<Value> = entries
+        .map(|entry| json!([entry["annotations"]["io.containerd.image.name"], entry["digest"]]))
+        .collect();
+    assert_eq!(found, [&first, &second].map(|image| json!([image.names[0], archive(image).1])));
+    // Two manifests, two configs and one layer.
+    assert_eq!(files.keys().filter(|name| name.starts_with("blobs/")).count(), 5);
+}
+
+#[test]
 fn every_digest_of_an_archive_is_that_of_what_it_names() {
     let (bytes, digest) = archive(&pause("docker.io/library/pause:1"));
     let files = unpacked(&bytes);
