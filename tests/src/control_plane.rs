@@ -15,7 +15,7 @@ mod program;
 
 use crate::kubernetes::kubeconfig::{self, Access};
 use crate::kubernetes::pki::{MASTERS, Pki, Subject};
-use crate::kubernetes::{arguments, ask, pace};
+use crate::kubernetes::{GARBAGE, arguments, ask, pace};
 use crate::{in_lab, in_lab_alone, skip, tools};
 use anyhow::{Context, Result, bail, ensure};
 use program::Program;
@@ -294,6 +294,7 @@ impl ControlPlane {
     async fn run(&self, arguments: &[&str], input: Option<&str>) -> Result<String> {
         let mut command = Command::new(&self.kubectl);
         command.arg("--kubeconfig").arg(&self.kubeconfig).args(arguments).kill_on_drop(true);
+        command.env(GARBAGE.0, GARBAGE.1);
         command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("kubectl")?;
         let standard_input = child.stdin.take();

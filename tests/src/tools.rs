@@ -93,9 +93,8 @@ pub static KUBELET: Tool =
 /// Makes the addresses of Services work on a node.
 pub static KUBE_PROXY: Tool =
     Tool { name: "kube-proxy", package: "k8s.io/kubernetes/cmd/kube-proxy", module: Module::Tools };
-/// The command of Kubernetes' users.
-pub static KUBECTL: Tool =
-    Tool { name: "kubectl", package: "k8s.io/kubernetes/cmd/kubectl", module: Module::Tools };
+/// The command of Kubernetes' users, without its translations.
+pub static KUBECTL: Tool = Tool { name: "kubectl", package: "./kubectl", module: Module::Tools };
 /// The DNS server of clusters.
 pub static COREDNS: Tool = Tool { name: "coredns", package: "./coredns", module: Module::Tools };
 /// Installs charts.
