@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+/// Features that dependencies have in a build of today's workspace. Without them, Cargo would compile these dependencies
+/// again, and all that depend on them: rustls and the types of Kubernetes.
+const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
+
 /// A version to upgrade from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Former {
@@ -164,11 +168,13 @@ fn build_alike(source: &Path) -> Result<()> {
 ///
 /// Cargo knows a package of a workspace by its path in the workspace: former and present crates would be the same to it,
 /// and take each other's place. What keeps them apart is a setting that only crates of the workspace have, of which
-/// nothing else depends, and that nobody chooses. The features are those of a build of the whole workspace.
+/// nothing else depends, and that nobody chooses.
 fn cargo(source: &Path, target: &Path) -> Result<()> {
     let mut cargo = binary::cargo();
     cargo.current_dir(source);
-    cargo.args(["build", "--locked", "-p", "sealane", "--bin", "sealane", "--features", "tokio/test-util"]);
+    // Cargo sets features only for the dependencies of the packages that are named.
+    cargo.args(["build", "--locked", "-p", "sealane", "-p", "sealane-trust", "--bin", "sealane"]);
+    cargo.args(["--features", FEATURES]);
     cargo.env("CARGO_PROFILE_DEV_DEBUG", "line-directives-only").env("CARGO_INCREMENTAL", "0");
     // Programs go to one place, and all that they are made of to another.
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", binary::build_folder()?);
