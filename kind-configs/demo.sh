@@ -150,10 +150,13 @@ without_agent() {
 without_cluster() {
   local cluster
   step "Everything in west is stopped: the other clusters no longer use it"
+  # The agent goes first: it would tell the servers that the other pods go.
   away west sealane-system statefulset/sealane-agent app.kubernetes.io/component=agent
-  away west sealane-system deployment/sealane-gateway app.kubernetes.io/component=gateway
-  away west shop deployment/echo app=echo
-  away west shop deployment/cart app=cart
+  stop west sealane-system deployment/sealane-gateway
+  stop west shop deployment/echo
+  stop west shop deployment/cart
+  gone west sealane-system app.kubernetes.io/component=gateway
+  gone west shop 'app in (echo,cart)'
   wait_until 120 "west is withdrawn" stands west withdrawn
   proved "the servers have withdrawn west"
   for cluster in $(others); do

@@ -106,15 +106,23 @@ unrecord() {
   on west --namespace shop delete pod/recorder service/recorder --ignore-not-found >/dev/null
 }
 
-# away CLUSTER NAMESPACE WORKLOAD LABEL: stops all pods of a workload, until `back`.
+# away CLUSTER NAMESPACE WORKLOAD LABEL: stops all pods of a workload until `back`, and waits until they are gone.
 away() {
+  stop "$1" "$2" "$3"
+  gone "$1" "$2" "$4"
+}
+
+# stop CLUSTER NAMESPACE WORKLOAD: begins to stop all pods of a workload, until `back`.
+stop() {
   local replicas
   replicas="$(on "$1" --namespace "$2" get "$3" --output 'jsonpath={.spec.replicas}')"
   # Written down first: whoever interrupts the demo gets them back, too.
   echo "$1 $2 $3 $replicas" >>"$state/away"
   on "$1" --namespace "$2" scale "$3" --replicas=0 >/dev/null
-  on "$1" --namespace "$2" wait --for=delete pod --selector="$4" --timeout=120s >/dev/null
 }
+
+# gone CLUSTER NAMESPACE LABEL: waits until there is no pod with the label.
+gone() { on "$1" --namespace "$2" wait --for=delete pod --selector="$3" --timeout=120s >/dev/null; }
 
 # Starts everything again that is away, in the order in which it was stopped, and waits until it is ready.
 back() {
