@@ -47,11 +47,20 @@ pub const TTL: Duration = Duration::from_secs(5);
 /// that another could stumble over.
 static MACHINE: RwLock<()> = RwLock::new(());
 
+/// Whether `./test` runs another process of tests at the same time.
+fn is_shared() -> bool {
+    std::env::var_os("SEALANE_SHARED").is_some()
+}
+
 /// Runs one test while no other of this process runs: it takes all that the machine has, or measures what that would spoil.
 ///
 /// # Panics
-/// When the test fails.
+/// When the test fails, or when `./test` runs another process of tests at the same time.
 pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
+    assert!(
+        !is_shared(),
+        "this test needs the machine for itself, but other tests run: add its module to the list `alone` in ./test"
+    );
     let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
     run(test);
 }

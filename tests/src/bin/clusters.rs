@@ -5,7 +5,7 @@ use clap::{Args, Parser, Subcommand};
 use sealane_tests::charts::{CHARTS, NAMESPACE};
 use sealane_tests::clusters::layout::{MOST, NodePlan, Plan, Topology, plan, usual, with_workers};
 use sealane_tests::clusters::{self, Environment, Place, Product};
-use sealane_tests::tools;
+use sealane_tests::{terraform, tools};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -140,6 +140,7 @@ fn work(word: Word) -> Result<ExitCode> {
             for tool in tools::ALL {
                 println!("{}", tool.path()?.display());
             }
+            println!("{}", terraform::bench::program()?.display());
         }
         Word::Down => runtime.block_on(clusters::down(&Place::usual()?))?,
     }

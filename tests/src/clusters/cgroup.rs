@@ -54,6 +54,9 @@ impl Groups {
                 },
             )?;
             enter.push(path.join("cgroup.procs"));
+            if crate::is_shared() {
+                hierarchy.prefer(&self.name)?;
+            }
         }
         Ok(enter)
     }
@@ -115,6 +118,18 @@ impl Hierarchy {
             Some(controllers) => WANTED.iter().any(|wanted| controllers.contains(*wanted)),
             None => true,
         }
+    }
+
+    /// Gives a group four times the usual claim to the processor. Otherwise all programs of all its clusters together get as much
+    /// as one program of another test.
+    fn prefer(&self, group: &str) -> Result<()> {
+        let (file, weight) = match &self.controllers {
+            None => ("cpu.weight", "400"),
+            Some(controllers) if controllers.contains("cpu") => ("cpu.shares", "4096"),
+            Some(_) => return Ok(()),
+        };
+        let file = self.mount.join(group).join(file);
+        std::fs::write(&file, weight).with_context(|| format!("can not write {}", file.display()))
     }
 
     fn make(&self, above: &Path, group: &Path) -> Result<()> {

@@ -15,11 +15,11 @@ pub fn two() -> Vec<Plan> {
     plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
 }
 
-/// Held by the one test that has clusters: two would starve each other, and some look for what is left on the machine.
+/// Held by the one test of this process that has clusters. `./test` decides which tests run in another process meanwhile.
 static CLUSTERS: Mutex<()> = Mutex::new(());
 
-/// Runs one test beside others that have no clusters, with a place for its own. What it brought up there is taken down
-/// after it; where it failed, what the pods of Sealane said is printed before. Skipped, loudly, where clusters can not run.
+/// Runs one test [`beside_no_clusters`], with a place for its own. What it brought up there is taken down after it; where it
+/// failed, what the pods of Sealane said is printed before. Skipped, loudly, where clusters can not run.
 ///
 /// # Panics
 /// When the test fails.
@@ -29,7 +29,7 @@ pub fn in_clusters(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
     }
 }
 
-/// Runs one test beside others that have no clusters. It brings up its own, and takes them down.
+/// Runs one test while no other of this process has clusters. It brings up its own, and takes them down.
 ///
 /// # Panics
 /// When the test fails.

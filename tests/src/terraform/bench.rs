@@ -46,6 +46,14 @@ pub fn missing() -> Option<String> {
     packages::missing().map(str::to_owned).or_else(no_tool)
 }
 
+/// Terraform or OpenTofu. Where neither is in PATH, this builds OpenTofu first.
+///
+/// # Errors
+/// When it can not be built.
+pub fn program() -> Result<PathBuf> {
+    installed().map_or_else(|| TOFU.path(), Ok)
+}
+
 /// Terraform or OpenTofu, if one is in PATH and new enough.
 fn installed() -> Option<PathBuf> {
     ["terraform", "tofu"].map(PathBuf::from).into_iter().find(|program| {
@@ -71,11 +79,7 @@ impl Bench {
     /// # Errors
     /// When a schema or the program can not be had.
     pub fn new() -> Result<Self> {
-        let program = match installed() {
-            Some(program) => program,
-            None => TOFU.path()?,
-        };
-        Ok(Bench { program, providers: Providers::start(&modules())? })
+        Ok(Bench { program: program()?, providers: Providers::start(&modules())? })
     }
 
     /// A copy of the modules.

@@ -99,6 +99,8 @@ fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Chil
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "")
         .env("GOWORK", "off")
+        // `./test` may set it for the programs. Here it would let one compiler run at a time.
+        .env_remove("GOMAXPROCS")
         // Compilers end before it is worth the time to collect their garbage.
         .env("GOGC", "off")
         .env("GOMEMLIMIT", "2GiB")
