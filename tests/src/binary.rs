@@ -92,6 +92,7 @@ pub(crate) fn cargo() -> Command {
         "CARGO_CRATE_NAME",
         "CARGO_PRIMARY_PACKAGE",
         "CARGO_TARGET_TMPDIR",
+        "OUT_DIR",
     ];
     for (name, _) in std::env::vars_os() {
         if told.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
@@ -112,4 +113,18 @@ fn build(root: &Path, profile: &Path) -> Result<()> {
     let status = command.status().context("can not run cargo")?;
     ensure!(status.success(), "`cargo build -p sealane` failed ({status})");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn build_scripts_do_not_see_what_cargo_tells_a_test() {
+        let command = cargo();
+        for name in ["OUT_DIR", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME"] {
+            let is_removed = command.get_envs().any(|(key, value)| key == name && value.is_none());
+            assert_eq!(is_removed, std::env::var_os(name).is_some(), "{name}");
+        }
+    }
 }
