@@ -38,8 +38,10 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
             let product = Product { servers: 3, ..Product::of_this_build().await? };
             let environment = Environment::prepared(place, &two(), &product).await?;
             furnish(&environment).await?;
-            let (east, west) =
-                tokio::try_join!(Snapshot::of(&environment, "east"), Snapshot::of(&environment, "west"))?;
+            let (east, west) = tokio::try_join!(
+                Snapshot::at_rest(&environment, "east"),
+                Snapshot::at_rest(&environment, "west")
+            )?;
             environment.install(&product).await?;
             alive(&environment).await?;
             reached(&environment).await?;

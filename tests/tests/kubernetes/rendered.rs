@@ -33,7 +33,7 @@ fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
         crds(&environment).await?;
         environment.apply("east", &export("echo").to_string()).await?;
         standard_dns(&environment).await?;
-        let before = Snapshot::of(&environment, "east").await?;
+        let before = Snapshot::at_rest(&environment, "east").await?;
 
         environment.invite("east", "east").await?;
         let values = ["cluster.network=flat", "rbac.coreDNS.create=true"];
@@ -79,11 +79,18 @@ async fn standard_dns(environment: &Environment) -> Result<()> {
     answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await
 }
 
-/// Ends when a CoreDNS runs that began with the configuration and the rights of now.
+/// Ends when the only CoreDNS that runs began with the configuration and the rights of now.
 pub(crate) async fn restart_dns(environment: &Environment) -> Result<()> {
     let at = ["--namespace=kube-system", "deployment/coredns"];
     environment.kubectl("east", &[&["rollout", "restart"], &at[..]].concat()).await?;
-    environment.kubectl("east", &[&["rollout", "status", "--timeout=55s"], &at[..]].concat()).await.map(drop)
+    environment.kubectl("east", &[&["rollout", "status", "--timeout=55s"], &at[..]].concat()).await?;
+    // A rollout is complete while the old pod is still ending, and that pod may still answer.
+    let ending = ["get", "pods", at[0], "--output=jsonpath={.items[*].metadata.deletionTimestamp}"];
+    until_true("the old CoreDNS is gone", POD, async || {
+        Ok(environment.kubectl("east", &ending).await?.trim().is_empty())
+    })
+    .await
+    .map(drop)
 }
 
 /// The CRDs' Job ends well, and what is deleted with it are not the CRDs.

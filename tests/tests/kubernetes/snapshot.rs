@@ -28,8 +28,24 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Snapshot(BTreeMap<String, Value>);
 
 impl Snapshot {
+    /// Waits until a cluster is at rest: no object is being deleted, and two looks in a row see the same. A cluster can not
+    /// return to a state that it only passed through.
+    pub(crate) async fn at_rest(environment: &Environment, cluster: &str) -> Result<Self> {
+        let mut earlier = Self::of(environment, cluster).await?;
+        let rested = until(&format!("{cluster} is at rest"), SETTLED, async || {
+            tokio::time::sleep(PAUSE).await;
+            let now = Self::of(environment, cluster).await?;
+            let unrest = earlier.unrest(&now);
+            earlier = now;
+            ensure!(unrest.is_empty(), "{}", unrest.join("\n"));
+            Ok(Some(()))
+        })
+        .await;
+        rested.map(|_| earlier)
+    }
+
     /// Looks at a cluster.
-    pub(crate) async fn of(environment: &Environment, cluster: &str) -> Result<Self> {
+    async fn of(environment: &Environment, cluster: &str) -> Result<Self> {
         let resources =
             environment.kubectl(cluster, &["api-resources", "--verbs=list", "--output=name"]).await?;
         let resources: Vec<&str> = resources.lines().filter(|name| !is_events(name)).collect();
@@ -78,6 +94,14 @@ impl Snapshot {
         })
         .await
         .map(drop)
+    }
+
+    /// What has changed in a later one or is being deleted there, a line each.
+    fn unrest(&self, later: &Self) -> Vec<String> {
+        let ending = later.0.iter().filter(|(_, object)| !object["metadata"]["deletionTimestamp"].is_null());
+        let mut lines = self.difference(later);
+        lines.extend(ending.map(|(name, _)| format!("{name} is being deleted")));
+        lines
     }
 
     /// What is more, less or other in a later one, a line each.
@@ -183,4 +207,19 @@ fn compare(lines: &mut Vec<String>, path: &str, before: &Value, after: &Value) {
 
 fn brief(value: &Value) -> String {
     value.to_string().chars().take(300).collect()
+}
+
+#[test]
+fn a_cluster_with_a_pod_that_is_ending_is_not_at_rest() {
+    let with = |metadata: Value| {
+        let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+        Snapshot([(name(&pod), pod)].into())
+    };
+    let running = with(serde_json::json!({"namespace": "kube-system", "name": "coredns"}));
+    let ending = with(serde_json::json!({
+        "namespace": "kube-system", "name": "coredns", "deletionTimestamp": "2026-12-26T13:34:51Z",
+    }));
+    assert_eq!(running.unrest(&running), [""; 0]);
+    assert_eq!(ending.unrest(&ending), ["v1 Pod kube-system coredns is being deleted"]);
+    assert_eq!(running.unrest(&Snapshot(BTreeMap::new())), ["- v1 Pod kube-system coredns"]);
 }
