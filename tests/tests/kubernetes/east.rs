@@ -262,3 +262,9 @@ fn slice(name: &str, address: &str) -> Value {
 fn list(items: &[Value]) -> String {
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
+
+/// Who holds the agents' Lease; empty if nobody does.
+pub(crate) async fn holder(plane: &ControlPlane) -> Result<String> {
+    let holder = "--output=jsonpath={.spec.holderIdentity}";
+    plane.kubectl(&["get", "lease/sealane-agent", "--namespace=sealane-system", holder]).await
+}

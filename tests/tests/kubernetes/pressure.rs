@@ -1,5 +1,6 @@
 //! An API server that has one seat for the agent, and a holder of the Lease that is frozen while everything moves.
 
+use super::east::holder;
 use super::history::Audit;
 use super::member::Member;
 use super::rights;
@@ -125,11 +126,6 @@ async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) 
     let last = "10.3.0.1".to_owned();
     write(&last).await?;
     Ok((last, rate))
-}
-
-async fn holder(plane: &ControlPlane) -> Result<String> {
-    let holder = "--output=jsonpath={.spec.holderIdentity}";
-    plane.kubectl(&["get", "lease/sealane-agent", "--namespace=sealane-system", holder]).await
 }
 
 /// Two replicas on each side. Both holders are frozen while an endpoint changes fifty times a second, and go on after

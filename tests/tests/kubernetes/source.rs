@@ -1,6 +1,6 @@
 //! The agent reads its cluster from a real API server: what it lacks is named, and what fails takes nothing away.
 
-use crate::east::{East, endpoints, unavailable};
+use crate::east::{East, endpoints, holder, unavailable};
 use anyhow::{Context, Result, ensure};
 use sealane_tests::control_plane::with_plane;
 use serde_json::json;
@@ -163,9 +163,9 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
 
         let b = east.replicas.remove("b").context("b is gone")?;
         b.terminate().await?;
-        let asked = Instant::now();
+        let holder = holder(&east.plane).await?;
+        ensure!(!holder.starts_with("b_"), "{holder} has ended, and did not give the Lease back");
         east.until("a takes what b gave back", "a", |s| s["lease"]["term"] == 2).await?;
-        ensure!(asked.elapsed() < Duration::from_secs(6), "it was not given back");
         east.until("a exports again", "a", |s| s["session"]["synced"] == true).await?;
 
         // Whoever does not know that the holder is dead waits for as long as the Lease says.
