@@ -108,7 +108,9 @@ impl Image {
             "config": config.descriptor(CONFIG),
             "layers": layers.iter().map(|l| l.descriptor(LAYER)).collect::<Vec<_>>(),
         }));
-        Ok(Parts { manifest, config, layers })
+        let mut entry = manifest.descriptor(MANIFEST);
+        entry["platform"] = self.platform();
+        Ok(Parts { entry, manifest, config, layers })
     }
 
     fn platform(&self) -> Value {
@@ -153,9 +155,7 @@ fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
     let first = all.first().context("there is no image to write")?;
     let (mut entries, mut docker) = (Vec::new(), Vec::new());
     for (image, parts) in images.iter().zip(&all) {
-        let mut entry = parts.manifest.descriptor(MANIFEST);
-        entry["platform"] = image.platform();
-        entries.extend(named(&image.names, &entry));
+        entries.extend(named(&image.names, &parts.entry));
         docker.push(json!({
             "Config": parts.config.path(),
             "RepoTags": image.names,
@@ -189,23 +189,23 @@ fn write_platforms_to(images: &[Image], out: &mut impl Write) -> Result<String> 
     let mut platforms = BTreeMap::new();
     for image in images {
         let (platform, parts) = (image.platform(), image.parts()?);
-        let mut entry = parts.manifest.descriptor(MANIFEST);
-        entry["platform"] = platform.clone();
         ensure!(
-            platforms.insert(platform.to_string(), (entry, parts)).is_none(),
+            platforms.insert(platform.to_string(), parts).is_none(),
             "two of the programs are for the same kind of machine: {platform}"
         );
     }
-    let entries = platforms.values().map(|(entry, _)| entry.clone()).collect::<Vec<_>>();
+    let entries = platforms.values().map(|parts| parts.entry.clone()).collect::<Vec<_>>();
     let list = Blob::json(&index(&entries));
     let head = [("index.json", index(&named(names, &list.descriptor(INDEX))))];
-    let blobs = platforms.values().flat_map(|(_, parts)| parts.blobs()).chain([&list]).collect();
+    let blobs = platforms.values().flat_map(Parts::blobs).chain([&list]).collect();
     archive(out, &head, blobs)?;
     Ok(list.id())
 }
 
 /// An image as the parts of an archive.
 struct Parts {
+    /// How an index names the manifest.
+    entry: Value,
     manifest: Blob,
     config: Blob,
     layers: Vec<Blob>,

@@ -303,7 +303,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             let now = all().await?;
             let more: Vec<&str> = now.lines().filter(|line| !unchanged.contains(line)).collect();
             let less: Vec<&str> = unchanged.lines().filter(|line| !now.contains(line)).collect();
-            // The API server lists its component statuses in any order.
+            // The order of the lines can differ from one look to the next.
             ensure!(more.is_empty() && less.is_empty(), "there is more: {more:?}, and less: {less:?}");
             Ok(true)
         })
