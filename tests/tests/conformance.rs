@@ -104,16 +104,17 @@ fn rows(ground: Ground) -> Vec<(&'static str, Act)> {
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
-    if let Some(reason) = missing()
-        && !arguments.list
-    {
+    if arguments.list {
+        let names = SPECS.into_iter().chain(APART).map(|(name, _)| Trial::test(name, || Ok(())));
+        return libtest_mimic::run(&arguments, names.collect()).exit_code();
+    }
+    if let Some(reason) = missing() {
         skip("conformance", &reason);
         return ExitCode::SUCCESS;
     }
     arguments.test_threads.get_or_insert(AT_ONCE);
     let grounds = match Ground::running() {
         Ok(Some(ground)) => vec![ground],
-        Ok(None) if arguments.list => vec![Ground::Full],
         Ok(None) => vec![Ground::Full, Ground::Usual, Ground::Apart],
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -132,9 +133,7 @@ fn conform(arguments: &Arguments, ground: Ground) -> ExitCode {
         Trial::ignorable_test(name, move || run.spec(name, act))
     });
     let conclusion = libtest_mimic::run(arguments, trials.collect());
-    if !arguments.list {
-        run.report();
-    }
+    run.report();
     match run.end() {
         Ok(()) => conclusion.exit_code(),
         Err(error) => {
