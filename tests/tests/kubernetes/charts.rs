@@ -2,13 +2,14 @@
 //! those that clients expect; foreign ones are left alone.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane::local::wait::{until, until_true};
 use sealane_tests::PATIENCE;
 use sealane_tests::charts::golden::Golden;
 use sealane_tests::charts::{CHARTS, NAMESPACE, WITHOUT_JOB, helm, objects, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 fn ready(test: &str) -> bool {
     let needed = [&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM];
@@ -263,7 +264,14 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
                 "--output=jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{'\\n'}{end}";
             plane.kubectl(&["get", &kinds.join(","), "--all-namespaces", names]).await
         };
-        let unchanged = all().await?;
+        // An API server that is ready may still be making its own objects.
+        let (unchanged, _) = until("the API server is at rest", PATIENCE, async || {
+            let earlier = all().await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let now = all().await?;
+            Ok((now.lines().count() == earlier.lines().count()).then_some(now))
+        })
+        .await?;
         let labels = "--output=jsonpath={.metadata.labels}";
         let exports = "crd/serviceexports.multicluster.x-k8s.io";
 

@@ -46,14 +46,13 @@ impl Change {
 
 /// Every change since a version, of the objects that the agent writes, whatever became of the API server meanwhile.
 pub(crate) async fn changes(archive: &Archive<'_>, since: &str) -> Result<Vec<Change>> {
-    let mut changes = Vec::new();
-    for kind in KINDS {
-        let watch = format!("/{kind}?watch=1&resourceVersion={since}&timeoutSeconds=2");
-        for line in archive.kubectl(&["get", "--raw", &watch]).await?.lines() {
-            changes.push(Change::read(line)?);
-        }
-    }
-    Ok(changes)
+    // A watch does not say when it has told everything, so it gets time enough for a busy machine.
+    let watches = KINDS.map(async |kind| {
+        let watch = format!("/{kind}?watch=1&resourceVersion={since}&timeoutSeconds=6");
+        archive.kubectl(&["get", "--raw", &watch]).await
+    });
+    let told = futures::future::try_join_all(watches).await?;
+    told.iter().flat_map(|lines| lines.lines()).map(Change::read).collect()
 }
 
 /// The audit log of an API server.

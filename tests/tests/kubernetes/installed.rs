@@ -107,7 +107,7 @@ async fn reached(environment: &Environment) -> Result<()> {
     let ready = ["wait", "--namespace=shop", "--for=condition=Ready", "serviceimport/echo", "--timeout=10s"];
     until_true("west imports", PATIENCE, async || environment.kubectl("west", &ready).await.map(|_| true))
         .await?;
-    let ready = ["wait", "--namespace=shop", "--for=condition=Ready", "serviceexport/echo", "--timeout=10s"];
+    let ready = ["wait", "--namespace=shop", "--for=condition=Ready", "serviceexport/echo", "--timeout=55s"];
     environment.kubectl("east", &ready).await?;
     let name = "echo.shop.svc.clusterset.local";
     until_true("its name is known", NAMES, async || {

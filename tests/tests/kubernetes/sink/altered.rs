@@ -5,6 +5,8 @@ use sealane_agent::sink::kubernetes::derived;
 
 /// How soon a change by hand is put right.
 const SOON: Duration = Duration::from_secs(5);
+/// How long the agent waits before it repairs the same Service for the fourth time.
+const PAUSE: Duration = Duration::from_secs(4);
 
 const LOCAL: &str = r#"spec.internalTrafficPolicy is "Local" instead of "Cluster""#;
 
@@ -39,7 +41,7 @@ impl Bench {
             Ok(true)
         })
         .await?;
-        ensure!(began.elapsed() < SOON, "{what}: it took {:?}", began.elapsed());
+        ensure!(began.elapsed() < PAUSE + SOON, "{what}: it took {:?}", began.elapsed());
         Ok(())
     }
 
