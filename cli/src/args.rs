@@ -183,7 +183,7 @@ pub enum Command {
     /// Show what changed in the federation, when, and by whom.
     #[command(after_help = examples::HISTORY)]
     History(HistoryArgs),
-    /// Show where callers would go if clusters were gone, or if exports, gateways or endpoints were others. Nothing is changed.
+    /// Show where callers would go if clusters were gone, or if exports, gateways or endpoints were different. Nothing is changed.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
     /// Show the sidecars and gateways of a Kubernetes cluster with their versions, and which of them are older than those

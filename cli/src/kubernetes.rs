@@ -44,7 +44,7 @@ pub enum KubernetesCommand {
     #[command(after_help = ATTEND)]
     Attend(AttendArgs),
     /// Install CustomResourceDefinitions, but neither over a newer schema nor over what somebody else installed. The chart
-    /// sealane-crds runs it where Helm can ask no cluster.
+    /// sealane-crds runs it when Helm has no access to the cluster.
     #[command(after_help = CRDS)]
     Crds(CrdsArgs),
 }

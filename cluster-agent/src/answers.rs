@@ -92,7 +92,7 @@ impl Answers {
                 }
             }
             Some(Asked::Call(call)) => {
-                tracing::info!(by, "somebody has a proxy of this cluster test a call");
+                tracing::info!(by, "was asked to let a proxy of this cluster make a test call");
                 let proxy = Some(call.proxy.clone()).filter(|proxy| !proxy.is_empty());
                 self.pass(proxy.as_deref(), ask, reply).await
             }

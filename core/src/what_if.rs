@@ -1,4 +1,4 @@
-//! What if: where callers would go if some facts were others.
+//! What if: where callers would go if some facts were different.
 //!
 //! Law: facts change by commands through `apply`, and what follows comes from the same computation as the views. So the answer
 //! can not disagree with what would happen, and what the servers would refuse is refused here. Nothing of it is ever committed.

@@ -1,4 +1,4 @@
-//! `sealane what-if`: who would go where, and who would lose a service, if facts were others.
+//! `sealane what-if`: who would go where, and who would lose a service, if facts were different.
 
 use crate::client::StatusClient;
 use crate::hub::Hub;

@@ -211,7 +211,7 @@ impl Renewal {
         };
         let failed = match returned {
             Ok(Some(brought)) => {
-                tracing::info!(cluster = %brought.membership.cluster, "came back by a join token: the former key ended");
+                tracing::info!(cluster = %brought.membership.cluster, "rejoined with a join token; the former key is no longer valid");
                 return Ok(brought);
             }
             Ok(None) => None,

@@ -1,4 +1,4 @@
-//! `/what-if`: which callers would move, and who would lose a service, if some facts were others. It changes nothing.
+//! `/what-if`: which callers would move, and who would lose a service, if some facts were different. It changes nothing.
 
 mod objects;
 mod read;

@@ -259,7 +259,7 @@ fn origins(message: wire::Origins) -> Told {
         match origin.workload.map(workload).transpose() {
             Ok(workload) => told.upserts.push((address, workload)),
             Err(error) => {
-                tracing::warn!(%address, %error, "the agent told of a workload that cannot be one");
+                tracing::warn!(%address, %error, "the agent sent an invalid workload");
                 told.deletes.push(address);
             }
         }

@@ -1,4 +1,4 @@
-//! Where callers would go if facts were others.
+//! Where callers would go if facts were different.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
