@@ -114,10 +114,10 @@ run networks
 # East leaves. Then it joins again as a cluster does that had Submariner.
 run moving 'jq '
 run install 'delete admission'
-run uninstall 'cluster remove|uninstall sealane-cluster|sealane uninstall'
+unalias sealane
+run uninstall 'cluster remove|uninstall sealane-cluster|dns undo|sealane uninstall'
 run dns
 run uninstall 'uninstall sealane-crds'
-unalias sealane
 names+=(-e "s|cluster add .*|& --values $root/kind-configs/image.yaml|")
 run moving
 kubectl -n shop wait serviceexport/cart --for=condition=Ready --timeout=120s
