@@ -16,10 +16,11 @@ pub mod world;
 
 use crate::local::Lab;
 use crate::local::wait::Late;
+use crate::output::quoted;
 use anyhow::{Context, Result, anyhow};
 use console::Console;
 use sealane_trust::cause::causes;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::error::Elapsed;
@@ -139,11 +140,11 @@ pub fn show_logs(lab: &Lab) {
 }
 
 async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
-    let context = world.federation.context.display();
+    let exports = exports(world.lab.launcher().binary(), &world.federation.context);
     let road = World::road(&world.east, "cart")?;
     let admin = world.east.pod("client")?.admin;
     console.print(&format!(
-        "\nThe demo keeps running until Ctrl-C. Try this in another terminal:\n\n  export SEALANE_CONTEXT={context}\n  \
+        "\nThe demo keeps running until Ctrl-C. Try this in another terminal:\n\n  {exports}\n  \
          sealane status\n  sealane clusters\n  sealane explain shop/cart --from east\n  curl -s {road}\n  curl -s \
          http://{admin}/connections\n\n(the demo has stopped the cluster west; the logs are in {})",
         world.lab.launcher().logs().display()
@@ -151,11 +152,24 @@ async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
     std::future::pending().await
 }
 
+/// The command after which `sealane` in a shell is this program, and asks the demo's servers.
+fn exports(binary: &Path, context: &Path) -> String {
+    let [folder, context] =
+        [binary.parent().unwrap_or(binary), context].map(|p| quoted(&p.to_string_lossy()));
+    format!("export PATH={folder}:\"$PATH\" SEALANE_CONTEXT={context}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::local::wait;
     use std::time::Duration;
+
+    #[test]
+    fn another_terminal_finds_the_program_also_in_a_folder_with_spaces() {
+        let said = exports(Path::new("/my work/target/demo/sealane"), Path::new("/tmp/demo/admin"));
+        assert_eq!(said, r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CONTEXT=/tmp/demo/admin"#);
+    }
 
     #[tokio::test]
     async fn who_waited_in_vain_is_told_to_try_again() {

@@ -5,7 +5,7 @@
 
 use super::watch::Watch;
 use crate::exit::Failure;
-use crate::output::{self, Format, or_dash};
+use crate::output::{self, Format, or_dash, quoted};
 use crate::programs::{Cluster, NAMESPACE};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -272,15 +272,6 @@ fn workload(pod: &Metadata) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// A word as a shell takes it.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 fn text(found: &Proxies, outdated: bool) -> String {

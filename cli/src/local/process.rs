@@ -72,6 +72,12 @@ impl Launcher {
         Launcher { binary: binary.to_owned(), ..self.clone() }
     }
 
+    /// The program that it starts.
+    #[must_use]
+    pub fn binary(&self) -> &Path {
+        &self.binary
+    }
+
     /// Where the logs are.
     #[must_use]
     pub fn logs(&self) -> &Path {
