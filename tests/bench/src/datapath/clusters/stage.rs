@@ -12,10 +12,10 @@ use crate::datapath::load::Target;
 use anyhow::{Context, Result, ensure};
 use sealane::local::wait::{until, until_true};
 use sealane_agent::inject::PROXY;
-use sealane_tests::charts;
 use sealane_tests::clusters::layout::Plan;
 use sealane_tests::clusters::{Environment, Pod};
 use sealane_tests::oci::product::program;
+use sealane_tests::{binary, charts};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -171,7 +171,9 @@ impl Sides<'_> {
         let gateways = self.environment.pods(cluster, charts::NAMESPACE, GATEWAYS).await?;
         let read =
             |path: &Path| std::fs::read(path).with_context(|| format!("can not read {}", path.display()));
-        let expected = read(program)?;
+        // The image has the program without its symbols.
+        let folder = tempfile::tempdir().context("no temporary folder")?;
+        let expected = read(&binary::stripped(program, folder.path()))?;
         for gateway in &gateways {
             let running = PathBuf::from(format!("/proc/{}/exe", gateway.process(CONTAINER)?));
             ensure!(
