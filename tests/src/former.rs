@@ -1,5 +1,5 @@
-//! The version before this one, for tests of upgrades: the commit that `tests/former-commit` states, built from the history
-//! of this checkout, once, into the cache of the tools.
+//! Released versions, for tests of upgrades and mixed versions: built from the history of this checkout, once, into the cache of
+//! the tools.
 //!
 //! Law: nothing is fetched from anywhere but crates, and this build's own artifacts stay what they are. Where the history is
 //! not there (a shallow clone, a tarball), nothing stands in for the former version: a test says that it can not run.
@@ -16,6 +16,18 @@ use std::time::Instant;
 /// Features that dependencies have in a build of today's workspace. Without them, Cargo would compile these dependencies
 /// again, and all that depend on them: rustls and the types of Kubernetes.
 const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
+
+/// The commit of the first release.
+const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
+
+/// Which released version a test needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// The first one: it has no sessions, command version 3, and a StatefulSet as its gateway.
+    First,
+    /// The one that `tests/former-commit` names.
+    Latest,
+}
 
 /// A version to upgrade from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,9 +55,9 @@ impl Former {
 
 /// Why the former version can not be had here, if it can not: it is not built, and the history does not hold it.
 #[must_use]
-pub fn missing() -> Option<String> {
+pub fn missing(release: Release) -> Option<String> {
     // What else is wrong is said by whoever looks for it.
-    let commit = commit().ok()?;
+    let commit = commit(release).ok()?;
     if Former::of(&commit).ok()?.binary.exists() {
         return None;
     }
@@ -63,8 +75,8 @@ fn absent(commit: &str, why: &anyhow::Error) -> String {
 ///
 /// # Errors
 /// When it is [`missing`] or can not be built, or the cache's place is not known.
-pub fn find() -> Result<Former> {
-    let commit = commit()?;
+pub fn find(release: Release) -> Result<Former> {
+    let commit = commit(release)?;
     let former = Former::of(&commit)?;
     if !former.binary.exists() {
         let folder = former.binary.parent().context("it has a folder")?;
@@ -74,8 +86,11 @@ pub fn find() -> Result<Former> {
     Ok(former)
 }
 
-/// What is stated: the line that is no comment.
-fn commit() -> Result<String> {
+/// The whole hash of a release's commit.
+fn commit(release: Release) -> Result<String> {
+    if release == Release::First {
+        return Ok(FIRST_COMMIT.to_owned());
+    }
     let path = charts::root().join("tests/former-commit");
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let stated = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
@@ -101,7 +116,8 @@ fn git() -> Command {
 /// Builds it: the program is put in its place last, so that what is there is whole.
 fn make(commit: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("can not make {}", folder.display()))?;
-    let lock = File::create(folder.join("lock")).context("can not make the lock")?;
+    // One lock for all releases: their crates have the same names in the build directory.
+    let lock = File::create(folder.with_file_name("former.lock")).context("can not make the lock")?;
     flock(&lock, FlockOperation::LockExclusive).context("can not lock the folder")?;
     let built = folder.join("sealane");
     if built.exists() {
@@ -194,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_commit_that_is_not_there_is_told_from_one_that_is() {
-        assert_eq!(commit().unwrap().len(), 40);
+        assert_eq!(commit(Release::Latest).unwrap().len(), 40);
         let (nobody, why) = ("0".repeat(40), is_known(&"0".repeat(40)).unwrap_err());
         let said = absent(&nobody, &why);
         assert!(said.contains(&nobody) && said.contains("git fetch --unshallow"), "{said}");

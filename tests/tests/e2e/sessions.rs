@@ -1,4 +1,4 @@
-//! Sessions between proxies, with the real programs of this version and of the released one (`tests/former-commit`).
+//! Sessions between proxies, with the real programs of this version and of the first release, which has none.
 //!
 //! One federation serves all phases, because it takes longer to start than most of them do. Not here: what single streams do, which
 //! the tests of the proxy show, and applications that others wrote (`applications`).
@@ -15,18 +15,19 @@ mod versions;
 mod world;
 
 use anyhow::Context;
-use sealane_tests::{former, in_lab_alone, skip};
+use sealane_tests::former::{self, Release};
+use sealane_tests::{in_lab_alone, skip};
 use world::World;
 
 #[test]
 fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_while_all_changes() {
     let name = "sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_while_all_changes";
-    if let Some(reason) = former::missing() {
+    if let Some(reason) = former::missing(Release::First) {
         return skip(name, &reason);
     }
     // Its two dozen busy processes would starve other tests.
     in_lab_alone(async |lab| {
-        let released = tokio::task::spawn_blocking(former::find).await??.binary;
+        let released = tokio::task::spawn_blocking(|| former::find(Release::First)).await??.binary;
         let (world, mut gateways) = World::start(lab, released).await?;
         versions::work_together(&world, &gateways).await.context("proxies of both versions")?;
         off::and_on_again(&world).await.context("the annotation sealane.dev/sessions")?;

@@ -3,16 +3,17 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Federation, Launcher};
-use sealane_tests::{former, in_lab, skip};
+use sealane_tests::former::{self, Release};
+use sealane_tests::{in_lab, skip};
 use std::ffi::OsString;
 
 #[test]
 fn a_server_of_the_former_version_refuses_a_federation_whose_version_was_raised() {
-    if let Some(reason) = former::missing() {
+    if let Some(reason) = former::missing(Release::First) {
         return skip("a_server_of_the_former_version_refuses_a_federation_whose_version_was_raised", &reason);
     }
     in_lab(async |lab| {
-        let former = tokio::task::spawn_blocking(former::find).await??;
+        let former = tokio::task::spawn_blocking(|| former::find(Release::First)).await??;
         let mut federation = Federation::found(lab, &[]).await?;
         federation.sealane(&["server", "raise-version"]).await?;
         let server = federation.servers[0].process.take().context("no server")?;

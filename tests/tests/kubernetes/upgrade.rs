@@ -1,6 +1,6 @@
 //! Sealane is upgraded from the packaged charts and the image of the former version to those of this build, and taken
 //! back, while pods of one cluster call a Service of the other and ask Sealane's DNS for it: no request fails. The gateway of
-//! `west` is a StatefulSet in the former version, and a Deployment in this one.
+//! `west` is a StatefulSet in the first release, and a Deployment in later ones.
 //!
 //! Agents that go answer until nobody asks them any more, so that not one datagram is lost.
 
@@ -11,7 +11,7 @@ use sealane::local::wait::until_true;
 use sealane_tests::charts::packages::Packages;
 use sealane_tests::charts::{NAMESPACE, root};
 use sealane_tests::clusters::{Environment, Product, export, in_clusters_alone, two};
-use sealane_tests::former::{self, Former};
+use sealane_tests::former::{self, Former, Release};
 use sealane_tests::oci::product::program;
 use sealane_tests::traffic::{Count, failures};
 use sealane_tests::{binary, skip};
@@ -37,15 +37,24 @@ const GATEWAYS: (&str, usize) = ("deployment.apps/sealane-gateway", 2);
 
 #[test]
 fn no_request_fails_while_sealane_is_upgraded_and_rolled_back() {
-    let name = "no_request_fails_while_sealane_is_upgraded_and_rolled_back";
-    if let Some(reason) = former::missing() {
+    upgrade_and_roll_back("no_request_fails_while_sealane_is_upgraded_and_rolled_back", Release::Latest);
+}
+
+#[test]
+#[ignore = "starts two more clusters; run it before a release"]
+fn no_request_fails_in_an_upgrade_from_the_first_release() {
+    upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", Release::First);
+}
+
+fn upgrade_and_roll_back(name: &str, release: Release) {
+    if let Some(reason) = former::missing(release) {
         return skip(name, &reason);
     }
     in_clusters_alone(name, async |place| {
-        let versions = tokio::task::spawn_blocking(Versions::make).await??;
+        let versions = tokio::task::spawn_blocking(move || Versions::make(release)).await??;
         let (now, former) = (&versions.now, &versions.former);
         let environment = &Environment::up_with(place, &two(), former).await?;
-        tokio::try_join!(furnish(environment, now), admit_former_gateway(environment))?;
+        tokio::try_join!(furnish(environment, now), admit_former_gateway(environment, release))?;
         let mut traffic = Traffic::begin(environment).await?;
         let mut recordings =
             [Recording::begin(environment, "east").await?, Recording::begin(environment, "west").await?];
@@ -59,8 +68,9 @@ fn no_request_fails_while_sealane_is_upgraded_and_rolled_back() {
         environment.roll_back().await?;
         traffic.goes_on("after the rollback").await?;
         scale(environment, 2).await?;
-        runs(environment, former.version(), FORMER_GATEWAY).await?;
-        admit_former_gateway(environment).await?;
+        let gateways = if release == Release::First { FORMER_GATEWAY } else { GATEWAYS };
+        runs(environment, former.version(), gateways).await?;
+        admit_former_gateway(environment, release).await?;
         traffic.goes_on("after a pod less").await?;
 
         for recording in &mut recordings {
@@ -85,9 +95,9 @@ struct Versions {
 }
 
 impl Versions {
-    fn make() -> Result<Self> {
+    fn make(release: Release) -> Result<Self> {
         let folder = TempDir::new()?;
-        let Former { version, binary, charts } = former::find()?;
+        let Former { version, binary, charts } = former::find(release)?;
         let former = product(&binary, &charts, folder.path(), &version)?;
         let now = sealane_tests::binary::path()?;
         let now = product(&now, &root().join("charts"), folder.path(), env!("CARGO_PKG_VERSION"))?;
@@ -108,8 +118,12 @@ fn product(binary: &Path, charts: &Path, folder: &Path, version: &str) -> Result
     })
 }
 
-/// Gives the former version's gateway a token, as people do when they install it or return to it, until it is ready.
-async fn admit_former_gateway(environment: &Environment) -> Result<()> {
+/// Waits until the released version's gateways are ready. That of the first release needs a token, after an install and after a
+/// rollback.
+async fn admit_former_gateway(environment: &Environment, release: Release) -> Result<()> {
+    if release != Release::First {
+        return environment.rolled_out("west", GATEWAYS.0).await;
+    }
     let exec = ["exec", "sealane-agent-0", "--namespace", NAMESPACE, "--", "/sealane", "agent"];
     let make = ["workload-token", "--dir", "/var/lib/sealane", "--gateway", "--out", "-"];
     let token = environment.kubectl("west", &[&exec[..], &make[..]].concat()).await?;
