@@ -15,6 +15,7 @@ pub mod flood;
 pub mod forge;
 pub mod former;
 pub mod impostor;
+pub mod interfaces;
 pub mod kubernetes;
 pub mod namespace;
 pub mod nslookup;

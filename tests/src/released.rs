@@ -6,7 +6,10 @@
 
 use crate::PATIENCE;
 use anyhow::{Context, Result, ensure};
+use sealane::commands::admin;
 use sealane::local::{Block, Federation, Lab, Pod, PodSpec, Process, Site, SiteSpec, wait};
+use sealane_proto::federation::v1::AddClusterRequest;
+use sealane_proto::federation::v1::add_cluster_request::{GivenKeys, Issuer};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -22,6 +25,10 @@ const WRITTEN: &str = "written";
 const ANSWERS: &str = "answers.json";
 /// The file with what later versions say otherwise, because it was wrong: where, and why.
 const CORRECTED: &str = "corrected.json";
+/// The backup, of versions that have the command.
+const BACKUP: &str = "federation.backup";
+/// What `sealane history` said, of versions that have the command.
+const HISTORY: &str = "history.json";
 /// What nobody reads again: used tokens, locks, what agents write anew, and the log's next file.
 const LEFT_OUT: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
 /// The end of the log is cut at a multiple of this, after all that was written.
@@ -29,7 +36,7 @@ const PAGE: usize = 4096;
 /// What a cluster has beside its pods.
 const WEST: &str = include_str!("../released/west.yaml");
 /// The public key of nobody: the point that the curve P-256 begins with.
-const JWKS: &str = r#"{"keys": [{"kty": "EC", "use": "sig", "alg": "ES256", "crv": "P-256", "kid": "nobody",
+pub(crate) const JWKS: &str = r#"{"keys": [{"kty": "EC", "use": "sig", "alg": "ES256", "crv": "P-256", "kid": "nobody",
     "x": "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY", "y": "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}"#;
 
 /// What is asked, before and after.
@@ -97,13 +104,13 @@ impl Released {
         copy(&self.folder, lab.path(), 0o700, 0o600)
     }
 
-    /// By how many seconds the clock is to be set ahead (mostly it is less than none), so that it is the second after the
-    /// directories were written.
+    /// By how many seconds the clock is to be set ahead (mostly it is less than none), so that it is a minute after the
+    /// directories were written. By then the servers accept a new session of each agent at once.
     ///
     /// # Errors
     /// When this machine's clock is before 1970.
     pub fn shift(&self) -> Result<i64> {
-        Ok(self.written + 1 - now()?)
+        Ok(self.written + 60 - now()?)
     }
 
     /// What the version said.
@@ -112,6 +119,21 @@ impl Released {
     /// When the file is not there.
     pub fn answers(&self) -> Result<BTreeMap<String, Value>> {
         Ok(serde_json::from_slice(&std::fs::read(self.folder.join(ANSWERS))?)?)
+    }
+
+    /// Its backup, if the version could write one.
+    #[must_use]
+    pub fn backup(&self) -> Option<PathBuf> {
+        Some(self.folder.join(BACKUP)).filter(|path| path.exists())
+    }
+
+    /// The entries of its history; none if the version kept no history.
+    ///
+    /// # Errors
+    /// When the file is damaged.
+    pub fn history(&self) -> Result<Vec<Value>> {
+        let path = self.folder.join(HISTORY);
+        Ok(if path.exists() { serde_json::from_slice(&std::fs::read(path)?)? } else { Vec::new() })
     }
 
     /// Which of it was wrong, and why.
@@ -185,6 +207,15 @@ pub async fn ask(federation: &Federation) -> Result<BTreeMap<String, Value>> {
     Ok(answers)
 }
 
+/// The entries of the history, oldest first.
+///
+/// # Errors
+/// When the servers do not answer.
+pub async fn history(federation: &Federation) -> Result<Vec<Value>> {
+    let answer: Value = serde_json::from_str(&federation.sealane(&["history", "--output=json"]).await?)?;
+    answer["entries"].as_array().cloned().context("the history has no entries")
+}
+
 /// What the agent of a cluster wrote: each file as a value.
 ///
 /// # Errors
@@ -232,8 +263,8 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     west.start_pod(echo(lab)).await?;
     west.export("shop", "echo")?;
     // The later export has another port.
-    wait::until_true("east imports shop/cart", PATIENCE, async || {
-        Ok(federation.sealane(&["endpoints", "shop/cart", "--from", "east"]).await?.contains("west"))
+    wait::until_true("west exports shop/cart", PATIENCE, async || {
+        Ok(federation.sealane(&["services", "shop/cart"]).await?.contains("west"))
     })
     .await?;
     east.serve("shop", "cart", 81)?;
@@ -242,6 +273,7 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     std::fs::write(&jwks, JWKS)?;
     federation.sealane(&["cluster", "add", "added", "--jwks", &jwks.to_string_lossy()]).await?;
     std::fs::remove_file(&jwks)?;
+    declare_cluster(&federation).await?;
     let token = lab.path().join("late.token");
     federation.sealane(&["token", "create", "--cluster", "late", "--out", &token.to_string_lossy()]).await?;
     wait::until_true("shop/echo is answered", PATIENCE, async || {
@@ -257,6 +289,14 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     .await?;
     let mut answers = ask(&federation).await?;
     answers.extend(written(&east)?.into_iter().chain(written(&west)?));
+    let mut parts = vec!["admin", "server-1", "east", "west", "late.token"];
+    // The first release has neither backups nor a history.
+    if federation.sealane(&["backup", "--help"]).await.is_ok() {
+        federation.sealane(&["backup", &lab.path().join(BACKUP).to_string_lossy()]).await?;
+        let entries = serde_json::to_string_pretty(&history(&federation).await?)?;
+        std::fs::write(lab.path().join(HISTORY), entries + "\n")?;
+        parts.extend([BACKUP, HISTORY]);
+    }
     stop(&mut federation, [&mut east, &mut west]).await?;
     for used in [east.root(), west.root()] {
         std::fs::remove_dir_all(used.join("tokens"))?;
@@ -264,11 +304,26 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     if folder.exists() {
         std::fs::remove_dir_all(folder)?;
     }
-    for part in ["admin", "server-1", "east", "west", "late.token"] {
+    for part in parts {
         copy(&lab.path().join(part), &folder.join(part), 0o755, 0o644)?;
     }
     std::fs::write(folder.join(ANSWERS), serde_json::to_string_pretty(&answers)? + "\n")?;
     Ok(std::fs::write(folder.join(WRITTEN), format!("{}\n", now()?))?)
+}
+
+/// Adds a cluster as an Admission object does, which takes commands of version 5 and records of version 4. No command does that.
+async fn declare_cluster(federation: &Federation) -> Result<()> {
+    let keys = GivenKeys { name: "https://issuer.example.org".to_owned(), jwks: JWKS.into() };
+    let request = AddClusterRequest {
+        key: admin::key()?,
+        name: "declared".to_owned(),
+        subject: "system:serviceaccount:sealane-system:sealane-agent".to_owned(),
+        issuer: Some(Issuer::Keys(keys)),
+        declared: true,
+        ..AddClusterRequest::default()
+    };
+    admin::connect(federation.client()?.context())?.add_cluster(request).await?;
+    Ok(())
 }
 
 /// Stops the servers first, so that nothing is written of the others' end.

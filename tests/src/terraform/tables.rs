@@ -42,6 +42,20 @@ pub fn output_names(module: &str) -> Vec<String> {
     declared(&read(module, "outputs.tf"), "output").into_iter().map(|output| output.name).collect()
 }
 
+/// The variables and outputs in a file, and the attributes of the variables' object types: `variable image.tag`.
+#[must_use]
+pub fn interface(text: &str) -> Vec<String> {
+    let mut names: Vec<String> =
+        declared(text, "output").iter().map(|o| format!("output {}", o.name)).collect();
+    for variable in declared(text, "variable") {
+        let words: Vec<&str> = variable.argument("type").unwrap_or_default().split(' ').collect();
+        let attributes = words.windows(2).filter(|pair| pair[1] == "=").map(|pair| pair[0]);
+        names.extend(attributes.map(|attribute| format!("variable {}.{attribute}", variable.name)));
+        names.push(format!("variable {}", variable.name));
+    }
+    names
+}
+
 /// A file of a module; empty where the module has none.
 fn read(module: &str, file: &str) -> String {
     std::fs::read_to_string(modules().join(module).join(file)).unwrap_or_default()

@@ -28,7 +28,7 @@ async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
 }
 
 /// Restores one of the lost servers where it was.
-async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key: &Path) -> Result<()> {
+pub(crate) async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key: &Path) -> Result<()> {
     let text = |path: &Path| path.display().to_string();
     let admin = lab.path().join("restored-admin");
     let arguments = [

@@ -1,9 +1,10 @@
-//! What released versions stored: this version opens it, every record is there, and means the same.
+//! The promises to users of released versions: what they stored opens whole and means the same, and their interfaces are all there.
 
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Federation, Lab, Site, SiteSpec, wait};
+use sealane_tests::interfaces::{self, Interfaces};
 use sealane_tests::released::{self, Released};
-use sealane_tests::{PATIENCE, binary, call, shim::in_lab_with};
+use sealane_tests::{PATIENCE, binary, call, charts, in_lab, shim::in_lab_with};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,6 +24,9 @@ const PASSING: [&str; 11] = [
     "view",
 ];
 
+/// What a restore changes: the id of the server, and whether an agent has confirmed its view to it.
+const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
+
 /// What was said, by the question.
 type Said = BTreeMap<String, Value>;
 
@@ -34,6 +38,19 @@ fn what_released_versions_stored_is_whole_and_means_the_same() {
         for released in all {
             opens(&released, library).await.with_context(|| released.folder.display().to_string())?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn no_released_interface_is_gone() {
+    in_lab(async |lab| {
+        let mut released = Interfaces::new();
+        for version in Released::all()? {
+            released.extend(interfaces::read(&version.folder)?);
+        }
+        let missing = Vec::from_iter(interfaces::missing(&released, lab, &charts::root()).await?);
+        ensure!(missing.is_empty(), "these released interfaces are gone:\n{}", missing.join("\n"));
         Ok(())
     });
 }
@@ -71,26 +88,53 @@ async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
     let imports: Said = then.clone().into_iter().filter(|(what, _)| is_of_imports(what)).collect();
     ensure!(imports.len() > 6, "{imports:?}");
     wait::until_true("agents write what they wrote", PATIENCE, async || {
-        same(&imports, &all_written()?.collect(), &corrected)
+        same(&imports, &all_written()?.collect(), &corrected, &[])
     })
     .await?;
     let mut federation = Federation::at_rest(lab, 1);
     federation.start(0).await?;
-    let as_then = async |federation: &Federation| {
+    let as_then = async |federation: &Federation, ignored: &[&str]| {
         wait::until_true("all is said that was said", PATIENCE, async || {
             let now = released::ask(federation).await?.into_iter().chain(all_written()?).collect();
-            same(&then, &now, &corrected)
+            same(&then, &now, &corrected, ignored)
         })
         .await
     };
-    as_then(&federation).await?;
+    as_then(&federation, &[]).await?;
+    history_is_whole(released, &federation).await?;
     // What is new does not change it, nor does what this version stores of it.
     federation.sealane(&["server", "raise-version"]).await?;
     federation.servers[0].process.take().context("it runs")?.terminate().await?;
     federation.start(0).await?;
-    as_then(&federation).await?;
+    as_then(&federation, &[]).await?;
     answered(&east).await?;
-    a_token_still_admits(lab).await
+    a_token_still_admits(lab).await?;
+    if let Some(backup) = released.backup() {
+        restore(lab, &mut federation, &backup).await?;
+        as_then(&federation, &NOT_IN_BACKUPS).await.context("after a restore of its backup")?;
+        answered(&east).await?;
+    }
+    Ok(())
+}
+
+async fn history_is_whole(released: &Released, federation: &Federation) -> Result<()> {
+    let now = released::history(federation).await?;
+    for entry in released.history()? {
+        let is_same =
+            |other: &Value| ["revision", "by", "code", "subject"].iter().all(|key| other[key] == entry[key]);
+        ensure!(now.iter().any(is_same), "the history lacks {entry}");
+    }
+    Ok(())
+}
+
+/// Replaces the server with one that has only the backup and the root key.
+async fn restore(lab: &Lab, federation: &mut Federation, backup: &Path) -> Result<()> {
+    federation.kill_all();
+    let (server, root_key) = (&federation.servers[0], lab.path().join("root.key"));
+    std::fs::rename(server.directory.join("pki/root.key"), &root_key)?;
+    std::fs::remove_dir_all(&server.directory)?;
+    crate::backup::restore(lab, server, backup, &root_key).await?;
+    federation.start(0).await
 }
 
 async fn answered(east: &Site) -> Result<()> {
@@ -113,12 +157,13 @@ fn is_of_imports(what: &str) -> bool {
 }
 
 /// Whether all that was said is said now, but for what was wrong. More may be.
-fn same(then: &Said, now: &Said, corrected: &BTreeMap<String, String>) -> Result<bool> {
+fn same(then: &Said, now: &Said, corrected: &BTreeMap<String, String>, ignored: &[&str]) -> Result<bool> {
     let mut lost = Vec::new();
     for (what, then) in then {
         compare(what, then, now.get(what).unwrap_or(&Value::Null), &mut lost);
     }
     lost.retain(|(at, _)| !corrected.keys().any(|wrong| at.starts_with(wrong.as_str())));
+    lost.retain(|(at, _)| !ignored.iter().any(|key| at.ends_with(key)));
     let lost: Vec<String> = lost.into_iter().map(|(at, how)| format!("{at} {how}")).collect();
     ensure!(lost.is_empty(), "{}", lost.join("\n"));
     Ok(true)

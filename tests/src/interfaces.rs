@@ -1,0 +1,65 @@
+//! The public interfaces of a version, as a list with one entry on each line.
+//!
+//! `tests/released/COMMIT/interfaces.txt` is the list of a released version. The same code collects it from that version and from
+//! today's, so an entry that today's list lacks is a broken promise. Entries name only what users see: no Rust type or module.
+
+mod command_line;
+mod keys;
+mod running;
+mod sources;
+
+use anyhow::{Context, Result};
+use sealane::local::{Lab, wait};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// The name of the list in the folder of a released version.
+const FILE: &str = "interfaces.txt";
+
+/// Entries such as `flag sealane status --watch`. The first word is the kind.
+pub type Interfaces = BTreeSet<String>;
+
+/// Reads the list in the folder of a released version.
+///
+/// # Errors
+/// When the file is missing.
+pub fn read(folder: &Path) -> Result<Interfaces> {
+    let path = folder.join(FILE);
+    let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
+/// Writes the list of a version into `folder`, from its program and its source tree.
+///
+/// # Errors
+/// When the program does not run, or a file of the source tree cannot be read.
+pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()> {
+    let mut samples = Vec::new();
+    for _ in 0..2 {
+        let lab = Lab::new(program.clone(), &std::env::temp_dir(), "info")?;
+        samples.push(running::Scenario::start(&lab).await?.settled().await?);
+    }
+    // What only one of two federations shows depends on timing, or is a generated name.
+    let mut all = &samples[0] & &samples[1];
+    all.extend(command_line::collect(&program, &Interfaces::new())?);
+    all.extend(sources::collect(source)?);
+    let lines: Vec<String> = all.into_iter().collect();
+    Ok(std::fs::write(folder.join(FILE), lines.join("\n") + "\n")?)
+}
+
+/// The entries of `released` that the lab's program and the source tree no longer have.
+///
+/// # Errors
+/// As [`write`].
+pub async fn missing(released: &Interfaces, lab: &Lab, source: &Path) -> Result<Interfaces> {
+    let mut missing = released - &sources::collect(source)?;
+    missing = &missing - &command_line::collect(lab.launcher().binary(), released)?;
+    let scenario = running::Scenario::start(lab).await?;
+    // Some keys and metrics appear only after a report or a probe. At the deadline, the rest is the result.
+    let _timed_out = wait::until_true("every entry is seen", crate::PATIENCE, async || {
+        missing = &missing - &scenario.sample().await?;
+        Ok(missing.is_empty())
+    })
+    .await;
+    Ok(missing)
+}

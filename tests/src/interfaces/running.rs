@@ -1,0 +1,172 @@
+//! Routes, JSON keys and metrics, from a running federation.
+
+use super::{Interfaces, keys};
+use crate::{Pair, call};
+use anyhow::{Context, Result};
+use sealane::local::{Lab, http};
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Longer than the interval of the reports from proxies to agents to servers.
+const SETTLE_TIME: Duration = Duration::from_secs(25);
+
+/// Commands that print JSON with `--output=json`. Words in capitals are paths. An older version may lack a command.
+const COMMANDS: [&str; 21] = [
+    "status",
+    "clusters",
+    "clusters west",
+    "services",
+    "services shop/echo",
+    "endpoints shop/echo --from east",
+    "explain shop/echo --from east",
+    "check",
+    "check shop/echo --from east",
+    "history",
+    "what-if --cluster-down west",
+    "problem no-majority",
+    "upgrade --check",
+    "token create --cluster north",
+    "reader create ada --out OUT",
+    "backup OUT",
+    "diagnose OUT",
+    "cluster add south --jwks JWKS",
+    "cluster remove south",
+    "cluster confirm-lapses",
+    "server raise-version",
+];
+
+/// The paths of the plain HTTP ports, which have no OpenAPI document.
+const ADMIN_PATHS: [&str; 8] =
+    ["/config", "/connections", "/drain", "/livez", "/metrics", "/proxies", "/readyz", "/status"];
+
+/// Two clusters, with one service that answers and one that fails.
+pub(super) struct Scenario {
+    lab: Lab,
+    pair: Pair,
+}
+
+impl Scenario {
+    pub(super) async fn start(lab: &Lab) -> Result<Self> {
+        let pair = Pair::new(lab, 1).await?;
+        pair.west.serve("shop", "cart", 80)?;
+        pair.west.export("shop", "cart")?;
+        std::fs::write(lab.path().join("JWKS"), crate::released::JWKS)?;
+        Ok(Scenario { lab: lab.clone(), pair })
+    }
+
+    /// A sample after every periodic report has arrived.
+    pub(super) async fn settled(&self) -> Result<Interfaces> {
+        self.sample().await?;
+        tokio::time::sleep(SETTLE_TIME).await;
+        self.sample().await
+    }
+
+    /// What the programs show now.
+    pub(super) async fn sample(&self) -> Result<Interfaces> {
+        let Pair { federation, east, west } = &self.pair;
+        call(east, "echo").await?;
+        // It has no endpoints. The metrics of failures exist only after one.
+        let _refused = call(east, "cart").await;
+        let client = federation.client()?;
+        let server = client.context().servers().first().context("the context has no server")?;
+        let mut found = of_openapi(&serde_json::from_str(&client.own(server, "openapi.json").await?)?);
+        for (program, address) in [
+            ("server", federation.servers[0].metrics),
+            ("agent", east.agent_admin()),
+            ("agent", west.agent_admin()),
+            ("proxy", east.pod("client")?.admin),
+            ("proxy", west.pod("echo-1")?.admin),
+            ("proxy", west.gateway_admin()),
+        ] {
+            found.extend(of_admin_port(program, address).await?);
+        }
+        for command in COMMANDS {
+            let keys = keys::of_value(&self.run(command).await?);
+            found.extend(keys.iter().map(|key| format!("json sealane {command} {key}")));
+        }
+        Ok(found)
+    }
+
+    /// What a command prints, whatever its exit code; null if that is no JSON.
+    async fn run(&self, command: &str) -> Result<Value> {
+        let folder = tempfile::tempdir_in(self.lab.path())?;
+        let words = command.split(' ').map(|word| match word {
+            "OUT" => folder.path().join("out").display().to_string(),
+            "JWKS" => self.lab.path().join(word).display().to_string(),
+            _ => word.to_owned(),
+        });
+        let words: Vec<String> = words.chain(["--output=json".to_owned()]).collect();
+        let context = [("SEALANE_CONTEXT".to_owned(), self.pair.federation.context.display().to_string())];
+        let output = self.lab.launcher().with(&context).output(&words).await?;
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+    }
+}
+
+async fn of_admin_port(program: &str, address: SocketAddr) -> Result<Interfaces> {
+    let mut found = Interfaces::new();
+    for path in ADMIN_PATHS {
+        let answer = http::get(address, path).await?;
+        if answer.status == 404 {
+            continue;
+        }
+        found.insert(format!("route {program} {path}"));
+        if path == "/metrics" {
+            found.extend(of_metrics(&String::from_utf8_lossy(&answer.body)));
+        }
+        let keys = keys::of_value(&answer.json().unwrap_or_default());
+        found.extend(keys.iter().map(|key| format!("json {program} {path} {key}")));
+    }
+    Ok(found)
+}
+
+/// The name of every series, alone and with each of its labels.
+fn of_metrics(text: &str) -> Interfaces {
+    let mut found = Interfaces::new();
+    for line in text.lines().filter(|line| line.starts_with("sealane_")) {
+        let (name, rest) = line.split_once(['{', ' ']).unwrap_or((line, ""));
+        let labels = rest.split("\",").filter_map(|label| Some(label.split_once("=\"")?.0));
+        found.extend(labels.map(|label| format!("metric {name} {label}")));
+        found.insert(format!("metric {name}"));
+    }
+    found
+}
+
+/// Every operation with its query parameters, and the keys of its requests and answers.
+fn of_openapi(document: &Value) -> Interfaces {
+    let members = |value: &Value| value.as_object().cloned().unwrap_or_default();
+    let mut found = Interfaces::new();
+    for (path, item) in members(&document["paths"]) {
+        for (method, operation) in members(&item) {
+            let route = format!("{} {path}", method.to_uppercase());
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let name = parameter["name"].as_str().filter(|_| parameter["in"] == "query");
+                found.extend(name.map(|name| format!("route {route}?{name}")));
+            }
+            let request = ("request".to_owned(), operation["requestBody"].clone());
+            for (status, body) in members(&operation["responses"]).into_iter().chain([request]) {
+                let keys = keys::of_schema(&body["content"]["application/json"]["schema"], document);
+                found.extend(keys.iter().map(|key| format!("json {route} {status} {key}")));
+            }
+            found.insert(format!("route {route}"));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_series_gives_its_name_and_its_labels() {
+        let text = "# TYPE sealane_a counter\nsealane_a_total{b=\"1,2\",c=\"\"} 3\nsealane_d 4\n# EOF\n";
+        let expected = [
+            "metric sealane_a_total",
+            "metric sealane_a_total b",
+            "metric sealane_a_total c",
+            "metric sealane_d",
+        ];
+        assert_eq!(Vec::from_iter(of_metrics(text)), expected);
+    }
+}
