@@ -6,6 +6,7 @@ mod dump;
 
 use crate::gate::{Gate, Limits};
 use crate::identity::turns_away;
+use crate::listen::proxied;
 use crate::role::Context;
 use crate::tcp::reset_on_drop;
 use bytes::Bytes;
@@ -94,8 +95,17 @@ impl Shown {
     }
 }
 
+/// Whether a connection may begin with a PROXY protocol header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProxyHeader {
+    /// Plain HTTP only.
+    Rejected,
+    /// A load balancer sends it in health checks too. The kubelet does not.
+    Optional,
+}
+
 /// Serves for ever: also while the proxy drains.
-pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener) {
+pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header: ProxyHeader) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     // Whoever reaches the pod could take all places else, and the kubelet would restart a proxy that is well.
     let gate = Gate::new(Limits::of_probes());
@@ -119,7 +129,7 @@ pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener) {
                     };
                     // A client that dallies is cut off; it lost nothing that it can not ask for again.
                     tokio::select! {
-                        _ = tokio::time::timeout(CONNECTION, connection(shown, stream, from)) => {}
+                        _ = tokio::time::timeout(CONNECTION, connection(shown, stream, from, proxy_header)) => {}
                         () = evicted => {}
                     }
                     drop(slot);
@@ -147,7 +157,16 @@ impl From {
     }
 }
 
-async fn connection(shown: Arc<Shown>, stream: TcpStream, from: From) {
+async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, proxy_header: ProxyHeader) {
+    if proxy_header == ProxyHeader::Optional {
+        let skipped = tokio::time::timeout(HEAD, proxied::skip_header(&mut stream)).await;
+        match skipped.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            // A load balancer on this host forwards remote clients, and anybody can forge the address in a header.
+            Ok(true) => from = From::Elsewhere,
+            Ok(false) => {}
+            Err(error) => return tracing::debug!(%error, "admin connection ended before its request"),
+        }
+    }
     let service = service_fn(move |request: Request<Incoming>| {
         let response = if request.headers().contains_key(header::ORIGIN) {
             // Only a browser says so, on behalf of some page.
@@ -225,6 +244,7 @@ fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> R
 mod tests {
     use super::*;
     use crate::drain::Drain;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
     fn what_is_in_use_and_the_drain_are_for_this_host_alone() {
@@ -245,6 +265,42 @@ mod tests {
         assert!(!shown.drain.draining());
         assert_eq!(asked(From::Here, &Method::POST, "/drain"), StatusCode::ACCEPTED);
         assert!(shown.drain.draining());
+    }
+
+    /// The status of a request that follows these bytes; `None` if there is no response.
+    async fn status(proxy_header: ProxyHeader, prefix: &[u8], request: &str) -> Option<u16> {
+        let metrics = Arc::new(crate::telemetry::Metrics::new());
+        let (awaited, drain) = (Awaited::default(), Drain::default());
+        let shown = Arc::new(Shown { context: OnceLock::new(), awaited, metrics, drain });
+        let (listener, address) = crate::role::tests::listener().await;
+        tokio::spawn(serve(shown, listener, proxy_header));
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = format!("{request} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+        stream.write_all(&[prefix, request.as_bytes()].concat()).await.unwrap();
+        let mut response = Vec::new();
+        // A rejected connection may be reset.
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8(response).unwrap().split(' ').nth(1)?.parse().ok()
+    }
+
+    #[tokio::test]
+    async fn a_proxy_protocol_header_is_optional_and_grants_nothing() {
+        use ProxyHeader::{Optional, Rejected};
+        let header = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
+        let local = header(&[0x20, 0, 0, 0]);
+        // For a client on loopback, with a TLV after the addresses.
+        let proxy = header(&[0x21, 0x11, 0, 16, 127, 0, 0, 1, 127, 0, 0, 1, 0, 80, 0, 80, 4, 0, 1, 0]);
+        for header in [&local, &proxy] {
+            assert_eq!(status(Optional, header, "GET /livez").await, Some(200));
+            assert_eq!(status(Optional, header, "GET /readyz").await, Some(503));
+            for request in ["GET /config", "GET /connections", "POST /drain"] {
+                assert_eq!(status(Optional, header, request).await, Some(403), "{request}");
+            }
+            assert_eq!(status(Rejected, header, "GET /livez").await, Some(400));
+        }
+        assert_eq!(status(Optional, &[], "GET /livez").await, Some(200));
+        assert_eq!(status(Optional, &[], "POST /drain").await, Some(202));
+        assert_eq!(status(Optional, &header(&[0x11, 0, 0, 0]), "GET /livez").await, None);
     }
 
     #[test]

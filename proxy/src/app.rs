@@ -251,7 +251,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     });
     let admin_address = listeners.admin.local_addr()?;
     tracing::info!(address = %admin_address, "the admin listener is open");
-    background.spawn(admin::serve(Arc::clone(&shown), listeners.admin));
+    background.spawn(admin::serve(Arc::clone(&shown), listeners.admin, admin_proxy_header(&args)));
     if let Some(listener) = listeners.probes {
         // Without an identity too: the application is as well as before.
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
@@ -315,6 +315,13 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let _ = shown.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+fn admin_proxy_header(args: &Args) -> admin::ProxyHeader {
+    match args.proxy_protocol_from.is_empty() {
+        true => admin::ProxyHeader::Rejected,
+        false => admin::ProxyHeader::Optional,
+    }
 }
 
 fn limits(args: &Args) -> Limits {

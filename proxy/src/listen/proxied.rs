@@ -1,7 +1,7 @@
 //! Connections that a load balancer passes on, with the address of the client in front (PROXY protocol, version 2).
 //!
 //! Only sources that the operator names are believed, and from them every connection must begin so. A header from anybody else is
-//! no TLS, and is refused as such.
+//! no TLS, and is refused as such. The admin port only skips a header, and never uses its address.
 
 use crate::gate::Gate;
 use crate::role::Context;
@@ -85,6 +85,19 @@ async fn announced(stream: &mut TcpStream) -> Result<Option<Whose>, Unannounced>
         return Ok(None);
     }
     Ok(Some(whose))
+}
+
+/// Discards the header if the connection begins with one, and says whether it did.
+///
+/// # Errors
+/// When the header is damaged, or the socket fails.
+pub(crate) async fn skip_header(stream: &mut TcpStream) -> io::Result<bool> {
+    let mut first = [0u8; 1];
+    // No HTTP method begins with this byte.
+    if stream.peek(&mut first).await? == 0 || first[0] != SIGNATURE[0] {
+        return Ok(false);
+    }
+    announced(stream).await.map(|_| true).map_err(io::Error::other)
 }
 
 /// What the addresses after the first part are.
