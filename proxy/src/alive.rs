@@ -3,11 +3,14 @@
 //! The kernel tries for some 15 minutes. A bound for that (`TCP_USER_TIMEOUT`) ends a peer as well that lives and has no room,
 //! because its application reads nothing for a while. The two differ in whether the peer answers the tries, so we look for the
 //! answers: every two seconds, for as long as something moves or waits. A connection at rest costs nothing.
+//!
+//! The same look finds a socket that was reset while nobody reads it: its direction has ended, or is blocked.
 #![allow(unsafe_code)]
 
 use crate::on_call::{OnCall, on_call};
 use crate::tcp::reset_on_drop;
 use pin_project_lite::pin_project;
+use socket2::SockRef;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::Pin;
@@ -24,13 +27,18 @@ const LOST: u32 = 3;
 /// An answer to the last try may take this long.
 const ROUND_TRIP: Duration = Duration::from_secs(1);
 
+/// `TCP_CLOSE` among the kernel's states of a socket.
+const TCP_CLOSE: u8 = 7;
+
 /// What the kernel knows of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Seen {
+    /// Whether the connection is over: in order, by a reset, or by a timeout.
+    is_closed: bool,
+    /// Bytes that were not sent yet.
+    unsent: u32,
     /// Whether something is on its way to it.
     in_flight: bool,
-    /// Whether something waits until it has room.
-    waits: bool,
     /// How often in a row what is on its way was sent again and brought nothing on.
     resent: u32,
     /// How often in a row it was asked for room and did not answer.
@@ -57,11 +65,14 @@ enum Peer {
 }
 
 fn judge(seen: Seen) -> Peer {
+    if seen.is_closed {
+        return Peer::Settled;
+    }
     let (lost, pause) = if seen.in_flight {
         // A peer without room answers each try, and takes nothing.
         let unanswered = seen.heard > seen.sent && seen.sent >= ROUND_TRIP;
         (if unanswered { seen.resent } else { 0 }, seen.pause)
-    } else if seen.waits {
+    } else if seen.unsent > 0 {
         // The last question may be about to be answered.
         (seen.asked.saturating_sub(1), seen.pause.saturating_mul(2u32.saturating_pow(seen.doubled)))
     } else {
@@ -78,7 +89,8 @@ fn look(socket: BorrowedFd<'_>) -> Seen {
     let ms = |n: u32| Duration::from_millis(n.into());
     Seen {
         in_flight: info.tcpi_unacked > 0,
-        waits: info.tcpi_notsent_bytes > 0,
+        is_closed: info.tcpi_state == TCP_CLOSE,
+        unsent: info.tcpi_notsent_bytes,
         resent: info.tcpi_retransmits.into(),
         asked: info.tcpi_probes.into(),
         doubled: info.tcpi_backoff.into(),
@@ -86,6 +98,63 @@ fn look(socket: BorrowedFd<'_>) -> Seen {
         sent: ms(info.tcpi_last_data_sent),
         heard: ms(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv)),
     }
+}
+
+/// What a socket has yet to deliver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SendQueue {
+    /// The peer has acknowledged everything.
+    Empty,
+    /// Something is unacknowledged, and so many bytes of it are not even sent.
+    Pending(u32),
+    /// Nothing can be delivered any more.
+    Dead,
+}
+
+/// Asks the kernel for a socket's send queue.
+pub(crate) fn send_queue(socket: BorrowedFd<'_>) -> SendQueue {
+    let seen = look(socket);
+    match judge(seen) {
+        Peer::Settled if !seen.is_closed => SendQueue::Empty,
+        Peer::Owes => SendQueue::Pending(seen.unsent),
+        Peer::Settled | Peer::Gone => SendQueue::Dead,
+    }
+}
+
+/// What is wrong with a socket.
+#[derive(Debug)]
+pub(crate) enum Fault {
+    /// Its peer no longer answers.
+    Gone,
+    /// The kernel closed it with this error, which no later read or write reports. What it had received can still be read.
+    Closed(io::Error),
+}
+
+impl From<Fault> for io::Error {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Gone => gone(),
+            Fault::Closed(error) => error,
+        }
+    }
+}
+
+/// How the peer of a socket stands, unless the socket is dead.
+fn check(socket: BorrowedFd<'_>) -> Result<Peer, Fault> {
+    let seen = look(socket);
+    // Only of a closed socket: an open one also reports ICMP errors that TCP survives.
+    if seen.is_closed
+        && let Ok(Some(error)) = SockRef::from(&socket).take_error()
+    {
+        return Err(Fault::Closed(error));
+    }
+    let peer = judge(seen);
+    if peer == Peer::Gone {
+        // Else the kernel would go on trying.
+        reset_on_drop(&socket);
+        return Err(Fault::Gone);
+    }
+    Ok(peer)
 }
 
 fn info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
@@ -107,6 +176,8 @@ pin_project! {
         #[pin]
         next: OnCall<Sleep>,
         looking: bool,
+        // Whether a socket was unread at some time since the last look.
+        is_unread: bool,
         moved: (u64, u64),
     }
 }
@@ -114,20 +185,26 @@ pin_project! {
 impl Watch {
     /// Begins with the first byte that moves.
     pub(crate) fn new() -> Self {
-        Watch { next: on_call(tokio::time::sleep(LOOK)), looking: false, moved: (0, 0) }
+        Watch { next: on_call(tokio::time::sleep(LOOK)), looking: false, is_unread: false, moved: (0, 0) }
     }
 
-    /// Ready when one of the sockets has nobody at its other end any more, with its place. To be polled after everything that may
+    /// Keeps the watch from resting, because a socket is not being read: nothing else would find its reset. To be called before
+    /// each [`Watch::poll_fault`] for as long as that lasts.
+    pub(crate) fn keep_looking(self: Pin<&mut Self>) {
+        *self.project().is_unread = true;
+    }
+
+    /// Ready when one of the sockets is dead, with its index. To be polled after everything that may
     /// move bytes, with how many were moved each way so far.
-    pub(crate) fn poll_gone(
+    pub(crate) fn poll_fault(
         self: Pin<&mut Self>,
         moved: (u64, u64),
         sockets: [Option<BorrowedFd<'_>>; 2],
         cx: &mut Context<'_>,
-    ) -> Poll<usize> {
+    ) -> Poll<(usize, Fault)> {
         let mut this = self.project();
         if !*this.looking {
-            if moved == *this.moved {
+            if moved == *this.moved && !*this.is_unread {
                 return Poll::Pending;
             }
             *this.looking = true;
@@ -135,15 +212,13 @@ impl Watch {
         }
         loop {
             ready!(this.next.as_mut().poll(cx));
-            let peers = sockets.map(|socket| socket.map_or(Peer::Settled, |socket| judge(look(socket))));
-            if let Some(gone) = peers.iter().position(|peer| *peer == Peer::Gone) {
-                // Else the kernel would go on trying.
-                if let Some(socket) = &sockets[gone] {
-                    reset_on_drop(socket);
+            let mut rests = !std::mem::take(this.is_unread) && moved == *this.moved;
+            for (at, socket) in sockets.into_iter().enumerate() {
+                match socket.map_or(Ok(Peer::Settled), check) {
+                    Ok(peer) => rests &= peer == Peer::Settled,
+                    Err(fault) => return Poll::Ready((at, fault)),
                 }
-                return Poll::Ready(gone);
             }
-            let rests = moved == *this.moved && peers == [Peer::Settled; 2];
             *this.moved = moved;
             if rests {
                 *this.looking = false;
@@ -180,7 +255,7 @@ mod tests {
         };
         // Has had no room for a while, and was asked for it at growing intervals.
         let full =
-            Seen { waits: true, pause: ms(200), doubled: 7, sent: s(60), heard: s(9), ..Seen::default() };
+            Seen { unsent: 1, pause: ms(200), doubled: 7, sent: s(60), heard: s(9), ..Seen::default() };
         for (name, seen, expected) in [
             ("dead", dead, Peer::Gone),
             ("dead, after an hour at rest", Seen { heard: s(3_600), ..dead }, Peer::Gone),

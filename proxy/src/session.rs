@@ -59,6 +59,12 @@ const SMALL_FRAMES: usize = 64 * carrier::FRAMES * 256;
 
 /// Streams that were broken off, of which late frames are known for a second.
 const BROKEN_OFF: usize = 512;
+/// The HTTP/2 library answers a later frame with a reset, and ends a session after so many of these in its whole life. The limit
+/// bounds the memory for resets that a peer does not read. Earlier versions have 1,024.
+const MAX_LIBRARY_RESETS: usize = 4 * 1024;
+/// After so many aborted streams a caller opens no new ones in a session. So all fit into [`BROKEN_OFF`], also those that are still
+/// open, and the session stays below [`MAX_LIBRARY_RESETS`].
+pub(crate) const MAX_ABORTED_STREAMS: usize = BROKEN_OFF - STREAMS as usize;
 /// Streams that were taken back before this proxy looked at them. A proxy that is short of time sees many at once, of callers that
 /// mean well; [`conduct`] tells them from others.
 const UNSEEN: usize = 4 * STREAMS as usize;
@@ -75,6 +81,7 @@ fn client() -> h2::client::Builder {
         .data_frame_budget(SMALL_FRAMES)
         .initial_max_send_streams(STREAMS as usize)
         .max_concurrent_reset_streams(BROKEN_OFF)
+        .max_local_error_reset_streams(Some(MAX_LIBRARY_RESETS))
         .enable_push(false);
     builder
 }
@@ -91,6 +98,7 @@ pub(crate) fn server() -> h2::server::Builder {
         .data_frame_budget(SMALL_FRAMES)
         .max_concurrent_streams(STREAMS)
         .max_concurrent_reset_streams(BROKEN_OFF)
+        .max_local_error_reset_streams(Some(MAX_LIBRARY_RESETS))
         .max_pending_accept_reset_streams(UNSEEN)
         .enable_connect_protocol();
     builder

@@ -14,26 +14,25 @@
 //! Urgent data (RFC 6093) is passed on among the rest, and not as urgent: splicing stops at its mark, and a copy passes it.
 
 mod ends;
+mod halves;
 
-use crate::alive::{self, Watch};
 use crate::balance::now_ms;
 use crate::connections::Traffic;
 use crate::low_water::LowWater;
 use crate::on_call::on_call;
-use crate::tcp::{end_on_drop, reset_on_drop};
+use crate::tcp::reset_on_drop;
 use crate::wire::PLAIN;
 use ends::{Sink, Source};
-use rustix::io::ioctl_fionread;
+use halves::{CopyError, Half};
+use rustix::io::{Errno, ioctl_fionread};
 use rustix::net::sockopt::set_socket_oobinline;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice};
-use std::future::poll_fn;
 use std::io;
-use std::net::{Shutdown, TcpStream};
-use std::os::fd::{AsFd, OwnedFd};
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 /// No client's part of a mutual handshake is so short, beside a mere change_cipher_spec.
@@ -190,8 +189,10 @@ impl Drop for Loan<'_> {
 /// Passes bytes both ways until both directions ended. `traffic.sent` counts from `near` to `far`; `begun` is called
 /// when `near` has said more than a few bytes. Both are non-blocking, and known to no reactor ([`TcpStream::into_std`]).
 ///
+/// If one socket died after it had closed in order, the drop of the other is a reset: the proxy behind it must free its side too.
+///
 /// # Errors
-/// When one side breaks; the caller drops both.
+/// When one side breaks, after what it had sent was passed on; the caller drops both.
 ///
 /// [`TcpStream::into_std`]: tokio::net::TcpStream::into_std
 pub(crate) async fn pass(
@@ -199,7 +200,7 @@ pub(crate) async fn pass(
     far: &TcpStream,
     traffic: &Traffic,
     pipes: &Pipes,
-    begun: impl FnOnce(),
+    begun: impl FnOnce() + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
         // Else the urgent byte would be missing.
@@ -207,24 +208,10 @@ pub(crate) async fn pass(
         // Also where nobody is left to say so, as when the process is killed.
         reset_on_drop(socket);
     }
-    let mut both = pin!(async {
-        tokio::try_join!(
-            on_call(one_way(Source::of(near), Sink::of(far), traffic, Way::Sent, pipes, begun)),
-            on_call(one_way(Source::of(far), Sink::of(near), traffic, Way::Received, pipes, || ())),
-        )
-    });
-    let mut watch = pin!(Watch::new());
-    poll_fn(|cx| match both.as_mut().poll(cx) {
-        Poll::Ready(passed) => Poll::Ready(passed.map(|((), ())| ())),
-        Poll::Pending => {
-            let sockets = [Some(near.as_fd()), Some(far.as_fd())];
-            let gone = watch.as_mut().poll_gone(traffic.so_far(), sockets, cx);
-            gone.map(|_| Err(alive::gone()))
-        }
-    })
-    .await?;
-    [near, far].into_iter().for_each(end_on_drop);
-    Ok(())
+    let sent = pin!(on_call(one_way(Source::of(near), Sink::of(far), traffic, Way::Sent, pipes, begun)));
+    let received =
+        pin!(on_call(one_way(Source::of(far), Sink::of(near), traffic, Way::Received, pipes, || ())));
+    halves::run([Half::new(near, sent), Half::new(far, received)], traffic).await
 }
 
 /// Says something to a socket of [`pass`] before that begins.
@@ -242,7 +229,7 @@ async fn one_way(
     way: Way,
     pipes: &Pipes,
     begun: impl FnOnce(),
-) -> io::Result<()> {
+) -> Result<(), CopyError> {
     let mut begun = Some(begun);
     let count = |n: usize| match way {
         Way::Sent => traffic.sent(n),
@@ -254,7 +241,7 @@ async fn one_way(
     let mut nothing = false;
     loop {
         if may_splice && large && moved >= COPY_FIRST {
-            from.readable().await?;
+            from.readable().await.map_err(CopyError::Read)?;
             if let Some(loan) = pipes.borrow() {
                 match spliced(&mut from, &mut to, loan, &mut streak, &count).await? {
                     Spliced::Stopped => large = false,
@@ -267,11 +254,11 @@ async fn one_way(
                 continue;
             }
         }
-        let (buffer, n) = from.read().await?;
+        let (buffer, n) = from.read().await.map_err(CopyError::Read)?;
         if n == 0 {
-            break;
+            return Ok(());
         }
-        to.write_all(&buffer[..n]).await?;
+        to.write_all(&buffer[..n]).await.map_err(CopyError::Write)?;
         moved += n as u64;
         if moved >= FEW
             && let Some(begun) = begun.take()
@@ -283,10 +270,6 @@ async fn one_way(
         count(n);
         // A saturated pair of sockets is ready for ever: others of this worker must get their turn.
         tokio::task::coop::consume_budget().await;
-    }
-    match to.socket.shutdown(Shutdown::Write) {
-        Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
-        other => other,
     }
 }
 
@@ -305,7 +288,7 @@ async fn spliced(
     loan: Loan<'_>,
     streak: &mut usize,
     count: &impl Fn(usize),
-) -> io::Result<Spliced> {
+) -> Result<Spliced, CopyError> {
     let Some(pipe) = &loan.pipe else { return Ok(Spliced::Refused) };
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let socket = from.socket;
@@ -325,10 +308,10 @@ async fn spliced(
             Ok(n) => n,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             Err(error) if run == 0 && refused(&error) => return Ok(Spliced::Refused),
-            Err(error) => return Err(error),
+            Err(error) => return Err(CopyError::Read(error)),
         };
         (run, since, *streak) = (run + filled, since + filled, *streak + filled);
-        drain(&pipe.read, to, filled, flags, count).await?;
+        drain(&pipe.read, to, filled, flags, count).await.map_err(CopyError::Write)?;
         // Crumbs of a stream are worth waiting for more. How large the piece was says nothing: small packets fill a pipe early.
         let raised = low_water.raised();
         if filled == 0 || (raised && ioctl_fionread(socket).is_ok_and(|left| left < CRUMBS)) {
@@ -352,7 +335,7 @@ async fn spliced(
             since = 0;
             from.forget();
             told = match tokio::time::timeout(LONGEST_WAIT, from.readable()).await {
-                Ok(readable) => readable.map(|()| true)?,
+                Ok(readable) => readable.map(|()| true).map_err(CopyError::Read)?,
                 Err(_) => false,
             };
             from.forget();
@@ -370,8 +353,17 @@ async fn drain(
     flags: SpliceFlags,
     count: &impl Fn(usize),
 ) -> io::Result<()> {
+    let mut was_short = false;
     while left > 0 {
-        let n = to.write(|socket| Ok(splice(pipe, None, socket, None, left, flags)?)).await?;
+        let write = |socket: &TcpStream| {
+            let spliced = splice(pipe, None, socket, None, left, flags);
+            match (std::mem::replace(&mut was_short, spliced.is_ok()), spliced) {
+                // A short splice may have swallowed the socket's first error, so this one does not prove a FIN.
+                (true, Err(Errno::PIPE)) => Err(Errno::CONNRESET.into()),
+                (_, spliced) => Ok(spliced?),
+            }
+        };
+        let n = to.write(write).await?;
         if n == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }

@@ -2,19 +2,27 @@
 //!
 //! Each direction ends for itself: the end of a plain stream becomes close_notify, and a close_notify the end of the
 //! plain stream. A stream that breaks (no close_notify) breaks the other one too, so that nobody takes half an answer
-//! for a whole one. The same holds for a stream of a kept session. A direction at rest holds no buffer. A message goes on as it came; of a stream several records go on
+//! for a whole one. That happens only after the [final flush](flush) of what it had sent. The same holds for a stream of a kept session.
+//!
+//! A direction at rest holds no buffer. A message goes on as it came; of a stream several records go on
 //! in one write, which costs less than a wake-up of the other side for each.
 
-use crate::alive::{self, Watch};
+mod broken;
+pub(crate) mod flush;
+pub(crate) mod keepalive;
+
+use crate::alive::{Fault, Watch};
 use crate::connections::Traffic;
 use crate::wire::{Far, Filled, Lent, PLAIN, poll_read_lent};
+use broken::{flush_to_application, flush_to_peer};
+use keepalive::Keepalive;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncBufRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 /// A piece of TLS from here on is part of a stream rather than a message: it waits for what else is there already.
@@ -22,9 +30,6 @@ const STREAM: usize = 8 * 1024;
 
 /// The most that is kept of what an application said first: a request with its headers.
 const OPENING: usize = 8 * 1024;
-
-/// How long the last words of an application may wait for their turn.
-const LAST_WORDS: Duration = Duration::from_millis(250);
 
 /// What an application said before its peer said anything: there to be said to another one, when the first refuses us. It is
 /// kept until there is an answer.
@@ -102,7 +107,7 @@ fn broke(side: Side) -> impl FnOnce(io::Error) -> Broken {
 /// an earlier relay is said first. `taken` is called once somebody at the other end has taken the connection.
 ///
 /// # Errors
-/// When one side broke.
+/// When one side broke, after what it had sent was passed on.
 pub(crate) async fn relay<T>(
     plain: &mut TcpStream,
     tls: &mut T,
@@ -118,6 +123,7 @@ where
     let (mut up, mut down) = (opening.begin(), Down::Moving);
     let mut taken = Some(taken);
     let mut watch = pin!(Watch::new());
+    let (mut keepalive, mut is_gone) = (None::<Box<Keepalive>>, false);
     let relayed = poll_fn(|cx| {
         // Down first: its last bytes may be what lets the application close, and a refusal must be seen before
         // anything is taken from it.
@@ -132,54 +138,54 @@ where
         if !opening.over && traffic.so_far().1 > 0 {
             *opening = Opening::none();
         }
-        let sent = match up.poll(plain, tls, traffic, opening, cx) {
-            Poll::Ready(Err(broken)) if broken.side == Side::Tls => {
-                // Why the peer closed may have come meanwhile, and says more than that it did.
-                let why = down.poll(plain, tls, traffic, false, cx);
-                return Poll::Ready(Err(if let Poll::Ready(Err(why)) = why { why } else { broken }));
-            }
-            sent => sent?,
-        };
+        let sent = up.poll(plain, tls, traffic, (opening, Eof::Genuine), cx)?;
         if moved.is_ready() && sent.is_ready() {
             return Poll::Ready(Ok(()));
         }
-        if moved.is_pending()
-            && let Poll::Ready(error) = tls.wait(down.is_blocked(), cx)
-        {
+        if let Poll::Ready(error) = tls.wait(down.is_blocked(), cx) {
             return Poll::Ready(Err(broke(Side::Tls)(error)));
         }
+        if !matches!((&up, &down), (Up::Reading | Up::Flushing, Down::Moving)) {
+            watch.as_mut().keep_looking();
+        }
+        if tls.descriptor().is_some() && matches!(up, Up::Reading) {
+            let keepalive = keepalive.get_or_insert_with(|| Box::new(Keepalive::new()));
+            if let Poll::Ready(pinged) = keepalive.poll_ping(tls, traffic.so_far(), cx) {
+                is_gone = pinged.is_err();
+                pinged.map_err(broke(Side::Tls))?;
+                up = Up::Flushing;
+                cx.waker().wake_by_ref();
+            }
+        }
         let sockets = [Some(plain.as_fd()), tls.descriptor()];
-        let gone = watch.as_mut().poll_gone(traffic.so_far(), sockets, cx);
-        gone.map(|at| Err(broke(if at == 0 { Side::Plain } else { Side::Tls })(alive::gone())))
+        let (at, fault) = ready!(watch.as_mut().poll_fault(traffic.so_far(), sockets, cx));
+        is_gone = matches!(fault, Fault::Gone);
+        Poll::Ready(Err(broke(if at == 0 { Side::Plain } else { Side::Tls })(fault.into())))
     })
     .await;
-    match relayed {
-        Ok(()) => end_on_drop(plain),
-        // Apart: few connections need the room for it.
-        Err(broken) if broken.side == Side::Plain => {
-            return Err(Box::pin(last_words(tls, up, traffic, broken)).await);
+    // The flushes are boxed: few connections need the room for them.
+    let flush: Pin<Box<dyn Future<Output = _> + Send>> = match relayed {
+        Ok(()) => {
+            end_on_drop(plain);
+            return Ok(());
         }
-        Err(broken) => return Err(broken),
-    }
-    Ok(())
+        // Reading from such a socket would never end.
+        Err(broken) if is_gone => return Err(broken),
+        Err(broken) => match broken.side {
+            Side::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),
+            Side::Tls => Box::pin(flush_to_application(plain, tls, (&up, &mut down), traffic, broken)),
+        },
+    };
+    flush.await
 }
 
-/// Passes on what an application said before its connection broke. That is often why: it refused a request without reading it.
-async fn last_words(tls: &mut impl Far, up: Up, traffic: &Traffic, broken: Broken) -> Broken {
-    let saying = async {
-        if let Up::Writing(filled) = up
-            && tls.write_all(filled.rest()).await.is_ok()
-        {
-            traffic.sent(filled.rest().len());
-        }
-        let _ = tls.flush().await;
-        // A session's own task writes, also the word that the connection was taken.
-        tokio::task::yield_now().await;
-        poll_fn(|cx| tls.poll_said(cx)).await;
-    };
-    // A peer that takes nothing loses them, as it would in TCP.
-    let _ = tokio::time::timeout(LAST_WORDS, saying).await;
-    broken
+/// What the end of the plain stream means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Eof {
+    /// The application has sent everything.
+    Genuine,
+    /// The socket was reset, and has reported that already.
+    Reset,
 }
 
 /// Plain to TLS.
@@ -198,7 +204,7 @@ impl Up {
         plain: &mut TcpStream,
         tls: &mut T,
         traffic: &Traffic,
-        opening: &mut Opening,
+        (opening, eof): (&mut Opening, Eof),
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Broken>> {
         loop {
@@ -223,7 +229,12 @@ impl Up {
                             opening.says(filled.rest());
                             Up::Writing(filled)
                         }
-                        None => Up::Closing,
+                        None if eof == Eof::Genuine => Up::Closing,
+                        None => {
+                            return Poll::Ready(Err(broke(Side::Plain)(
+                                io::ErrorKind::ConnectionReset.into(),
+                            )));
+                        }
                     };
                 }
                 Up::Writing(filled) => {
@@ -254,12 +265,19 @@ enum Down {
     Writing(Filled, Option<io::Error>),
     Closing,
     Done,
+    /// The TLS side broke, and all before that was written.
+    Failed,
 }
 
 impl Down {
     /// Whether it has something that the application does not take.
     fn is_blocked(&self) -> bool {
         matches!(self, Down::Writing(..))
+    }
+
+    fn fail(&mut self, error: io::Error) -> Broken {
+        *self = Down::Failed;
+        broke(Side::Tls)(error)
     }
 
     fn poll<T: AsyncBufRead + Unpin>(
@@ -273,7 +291,8 @@ impl Down {
         loop {
             match self {
                 Down::Moving => {
-                    let chunk = ready!(Pin::new(&mut *tls).poll_fill_buf(cx)).map_err(broke(Side::Tls))?;
+                    let chunk =
+                        ready!(Pin::new(&mut *tls).poll_fill_buf(cx)).map_err(|error| self.fail(error))?;
                     match chunk.len() {
                         0 => {
                             traffic.heard_all();
@@ -291,7 +310,7 @@ impl Down {
                     if filled.consume(n) {
                         let after = after.take();
                         *self = Down::Moving;
-                        after.map_or(Ok(()), |error| Err(broke(Side::Tls)(error)))?;
+                        after.map_or(Ok(()), |error| Err(self.fail(error)))?;
                     }
                 }
                 // The other direction has ended, so the relay does too. Its caller closes the socket, which says the same.
@@ -304,7 +323,7 @@ impl Down {
                     }
                     *self = Down::Done;
                 }
-                Down::Done => return Poll::Ready(Ok(())),
+                Down::Done | Down::Failed => return Poll::Ready(Ok(())),
             }
         }
     }

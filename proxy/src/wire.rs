@@ -26,6 +26,9 @@ const KEPT: usize = 32;
 /// Silence before the peer is asked whether it lives.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// The time between two pings of a connection at rest. A load balancer that terminates TCP does not count TCP keepalive as activity,
+/// and the shortest common idle timeout is 30 s.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 thread_local! {
     static POOL: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
@@ -172,7 +175,7 @@ impl Wire {
 }
 
 /// The side of a relay that leads to another proxy.
-pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin {
+pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin + Send {
     /// The socket under it, where it is this stream's alone.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
@@ -187,7 +190,8 @@ pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin {
     }
 
     /// Called when nothing can move on for now: because the near end does not take what it was given, or for whatever reason. What
-    /// comes meanwhile may be put in order. Ready when the far end broke, and nobody needs what the near end has not taken.
+    /// comes meanwhile may be put in order. Ready when the far end broke while it is not being read. The error is `BrokenPipe` if
+    /// it had sent everything, as for a socket.
     fn wait(&mut self, _is_blocked: bool, _: &mut Context<'_>) -> Poll<io::Error> {
         Poll::Pending
     }
@@ -195,6 +199,11 @@ pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin {
     /// Ready when what was written has gone to the socket, so that a [cut](Far::cut) does not take it back.
     fn poll_said(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
+    }
+
+    /// Queues a [keepalive](crate::tcp::keepalive) ping for the next flush, and says whether it did. Only a caller does.
+    fn ping(&mut self) -> bool {
+        false
     }
 
     /// Makes its drop a break, so that the other end does not take what it got for the whole.
@@ -212,6 +221,10 @@ impl Far for ServerStream {
 }
 
 impl Far for ClientStream {
+    fn ping(&mut self) -> bool {
+        self.get_mut().1.refresh_traffic_keys().is_ok()
+    }
+
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         Some(self.get_ref().0.stream.as_fd())
     }

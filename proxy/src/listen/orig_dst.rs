@@ -107,7 +107,11 @@ pub(crate) async fn pass_on(context: &Context, stream: TcpStream, to: SocketAddr
     let passing = pass(&near, &far, connection.traffic(), &context.pipes, || ());
     let ended = connection.or_revoked(std::future::pending());
     match until(passing, ended).await.unwrap_or_else(Err) {
-        Ok(()) => connection.end(Verdict::Closed, ""),
+        Ok(()) => {
+            // Both ends are applications: neither gets a reset after a graceful close.
+            [&near, &far].into_iter().for_each(crate::tcp::end_on_drop);
+            connection.end(Verdict::Closed, "");
+        }
         Err(error) => {
             crate::tcp::reset_on_drop(&near);
             crate::tcp::reset_on_drop(&far);

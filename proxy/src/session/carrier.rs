@@ -2,22 +2,26 @@
 //!
 //! It keeps what that library forgets: by which alert the far end refused us, and whether anybody is still there. Its end is
 //! orderly: who closes first waits a moment for the other, so that nothing between them sees a broken connection.
+//!
+//! A blocked write never stops reading. The library reads nothing while a control frame waits behind a data frame, so two ends with
+//! full sockets would deadlock. Such a write goes to a bounded overflow buffer instead.
 
 use super::batch::Batch;
 use super::frames::Frames;
 use super::pace::Pace;
-use crate::alive::{self, Watch};
+use crate::alive::Watch;
 use crate::balance::now_ms;
 use crate::low_water::make_room;
 use crate::on_call::on_call;
 use crate::tls::alert_of;
 use crate::wire::{Far, PLAIN};
+use bytes::{Buf, BytesMut};
 use rustls::AlertDescription;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -28,10 +32,14 @@ use tokio::time::{Sleep, sleep};
 /// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment, which holds a frame of ours.
 /// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
 const UNSENT: u32 = 16 * 1024;
-/// What the socket takes although nobody reads it, in bytes. While a ping or its answer is due, the HTTP/2 library reads nothing until it
-/// has written its last frame. If both ends did so with full sockets, they would wait for each other. This is more than the sender
-/// can have before the end of that frame. It is not enough if both ends had fallen far behind with reading already.
+/// The least receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
 const UNREAD: i32 = 512 * 1024;
+/// The most bytes in the overflow buffer. Each control frame adds one data frame at most, and a peer that keeps to the protocol has few
+/// outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Any other peer is not read until it reads.
+const MAX_OVERFLOW: usize = 8 * PLAIN;
+/// The length of a PING frame, and its type (RFC 9113, 6.7).
+const PING_LENGTH: usize = 17;
+const PING_TYPE: u8 = 6;
 /// So much is read at a time, and then the streams' tasks have their turn.
 const TURN: usize = PLAIN;
 /// The same in frames: until the tasks take them, the HTTP/2 library keeps each by itself. After a lost packet, many come at once.
@@ -48,6 +56,7 @@ pub(crate) struct Told {
     alert: OnceLock<AlertDescription>,
     /// When something came last, in milliseconds.
     heard: AtomicU64,
+    aborted_streams: AtomicUsize,
     /// How quickly it carries.
     pub(crate) pace: Pace,
 }
@@ -57,6 +66,11 @@ impl Told {
     pub(crate) fn is_silent(&self) -> bool {
         let since = now_ms().saturating_sub(self.heard.load(Ordering::Relaxed));
         Duration::from_millis(since) >= SILENCE
+    }
+
+    /// Counts a stream that ended by a reset, and says how many did.
+    pub(super) fn count_aborted_stream(&self) -> usize {
+        self.aborted_streams.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     fn came(&self) {
@@ -81,10 +95,15 @@ impl Told {
 pub(crate) struct Carrier<S> {
     stream: S,
     batch: Batch,
+    /// Written after the batch, while the stream was blocked. An empty one holds no buffer.
+    overflow: BytesMut,
+    /// Whether the library's last call that could not complete was a read, with no data since. Only then does it go on reading behind
+    /// a blocked write.
+    is_reading: bool,
     told: Arc<Told>,
     watch: Pin<Box<Watch>>,
-    /// Written and read so far.
-    moved: (u64, u64),
+    /// Bytes written so far, without pings: a short outage must not end a session at rest.
+    written: u64,
     /// Read since others had their turn.
     in_turn: usize,
     frames: Frames,
@@ -101,7 +120,7 @@ impl<S: Far> Carrier<S> {
         if let Some(socket) = stream.descriptor() {
             // Without it streams wait longer for each other, and that is all.
             let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT);
-            // Without it the session may stall, and then ends because a ping gets no answer.
+            // Without it the kernel grows the buffer by itself.
             let _ = make_room(&socket, UNREAD);
         }
         told.came();
@@ -109,9 +128,11 @@ impl<S: Far> Carrier<S> {
         Carrier {
             stream,
             batch: Batch::default(),
+            overflow: BytesMut::new(),
+            is_reading: false,
             told,
             watch,
-            moved: (0, 0),
+            written: 0,
             in_turn: 0,
             frames,
             allowed: FRAMES,
@@ -130,7 +151,33 @@ impl<S: Far> Carrier<S> {
     /// Nothing moves just now: is anybody there?
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let sockets: [Option<BorrowedFd<'_>>; 2] = [self.stream.descriptor(), None];
-        self.watch.as_mut().poll_gone(self.moved, sockets, cx).map(|_| alive::gone())
+        self.watch.as_mut().poll_fault((self.written, 0), sockets, cx).map(|(_, fault)| fault.into())
+    }
+
+    /// Passes the overflow buffer on.
+    fn poll_overflow(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.overflow.is_empty() {
+            match ready!(self.batch.poll_write(&mut self.stream, &[IoSlice::new(&self.overflow)], cx))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written if written == self.overflow.len() => self.overflow = BytesMut::new(),
+                written => self.overflow.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// The stream is blocked. Says whether the library would stop reading if it had to wait, and the overflow buffer has room.
+    fn must_overflow(&mut self) -> bool {
+        !std::mem::take(&mut self.is_reading) && self.overflow.len() < MAX_OVERFLOW
+    }
+
+    /// Takes bytes into the overflow buffer, and says how many.
+    fn overflow(&mut self, parts: &[IoSlice<'_>]) -> usize {
+        let before = self.overflow.len();
+        for part in parts {
+            self.overflow.extend_from_slice(&part[..part.len().min(MAX_OVERFLOW - self.overflow.len())]);
+        }
+        self.overflow.len() - before
     }
 
     /// What became of a write. Where it failed, the far end may have said why.
@@ -154,7 +201,9 @@ impl<S: Far> AsyncRead for Carrier<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // If this fails, what has come is read first. The next flush fails again.
+        let _ = this.poll_overflow(cx);
         let _ = this.batch.poll_pass(&mut this.stream, cx);
+        this.is_reading = true;
         if this.in_turn >= TURN || this.allowed == 0 {
             ready!(this.poll_pause(cx));
         }
@@ -168,7 +217,7 @@ impl<S: Far> AsyncRead for Carrier<S> {
                 into.put_slice(&bytes[..read]);
                 Pin::new(&mut this.stream).consume(read);
                 this.in_turn += read;
-                this.moved.1 += read as u64;
+                this.is_reading = false;
                 this.told.came();
                 Poll::Ready(Ok(()))
             }
@@ -191,9 +240,17 @@ impl<S: Far> AsyncWrite for Carrier<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let wrote = this.batch.poll_write(&mut this.stream, bytes, cx);
+        let mut wrote = match this.poll_overflow(cx) {
+            Poll::Ready(Ok(())) => this.batch.poll_write(&mut this.stream, bytes, cx),
+            blocked => blocked.map_ok(|()| 0),
+        };
+        if wrote.is_pending() && this.must_overflow() {
+            wrote = Poll::Ready(Ok(this.overflow(bytes)));
+        }
         let length = ready!(this.wrote(wrote, cx))?;
-        this.moved.0 += length as u64;
+        if length != PING_LENGTH || bytes[0].get(3) != Some(&PING_TYPE) {
+            this.written += length as u64;
+        }
         Poll::Ready(Ok(length))
     }
 
@@ -203,13 +260,22 @@ impl<S: Far> AsyncWrite for Carrier<S> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let flushed = this.batch.poll_flush(&mut this.stream, cx);
+        let flushed = match this.poll_overflow(cx) {
+            Poll::Ready(Ok(())) => this.batch.poll_flush(&mut this.stream, cx),
+            blocked => blocked,
+        };
+        if flushed.is_pending() && this.must_overflow() {
+            // The stream wakes the task when it has room, and the library flushes after each read that finds nothing.
+            return Poll::Ready(Ok(()));
+        }
         this.wrote(flushed, cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.parting.is_none() {
+            let passed = this.poll_overflow(cx);
+            ready!(this.wrote(passed, cx))?;
             let passed = this.batch.poll_pass(&mut this.stream, cx);
             ready!(this.wrote(passed, cx))?;
             ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
@@ -232,6 +298,8 @@ impl<S: Far> AsyncWrite for Carrier<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::session;
+    use bytes::Bytes;
     use std::future::poll_fn;
     use std::os::fd::AsFd;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
@@ -265,6 +333,71 @@ mod tests {
             .await
             .expect("there is room")
             .unwrap();
+    }
+
+    /// Sends a stream's data and receives as much.
+    async fn exchange(mut send: h2::SendStream<Bytes>, mut receive: h2::RecvStream) {
+        const SIZE: usize = 2 * 1024 * 1024;
+        send.send_data(vec![7; SIZE].into(), true).unwrap();
+        let mut received = 0;
+        while let Some(data) = receive.data().await {
+            let length = data.unwrap().len();
+            receive.flow_control().release_capacity(length).unwrap();
+            received += length;
+        }
+        assert_eq!(received, SIZE);
+    }
+
+    async fn ping_often(mut pings: h2::PingPong) {
+        for _ in 0..100 {
+            pings.ping(h2::Ping::opaque()).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_between_data_in_both_directions_never_deadlock_a_session() {
+        for socket_buffer in [100, 4096, 100_000] {
+            let (near, far) = duplex(socket_buffer);
+            let near = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+            let far = Carrier::new(BufReader::new(far), Frames::of_caller(), Arc::default());
+            let caller = async {
+                let (mut requests, mut connection) = session::client().handshake(near).await.unwrap();
+                let pings = connection.ping_pong().unwrap();
+                tokio::spawn(connection);
+                let request = http::Request::post("https://sealane/").body(()).unwrap();
+                let (response, send) = requests.send_request(request, false).unwrap();
+                tokio::join!(exchange(send, response.await.unwrap().into_body()), ping_often(pings));
+                requests
+            };
+            let called = async {
+                let mut connection = session::server().handshake(far).await.unwrap();
+                let pings = connection.ping_pong().unwrap();
+                let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+                tokio::spawn(async move { connection.accept().await.map(drop) });
+                let send = respond.send_response(http::Response::new(()), false).unwrap();
+                tokio::join!(exchange(send, request.into_body()), ping_often(pings));
+            };
+            let both = timeout(Duration::from_secs(60), async { tokio::join!(caller, called) }).await;
+            assert!(both.is_ok(), "deadlock with buffers of {socket_buffer} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_overflow_buffer_is_bounded_and_keeps_the_order() {
+        let (near, mut far) = duplex(64);
+        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let sent: Vec<u8> = (0..2 * MAX_OVERFLOW).map(|at| (at % 251) as u8).collect();
+        let mut rest = &sent[..];
+        timeout(Duration::from_secs(1), carrier.write_all_buf(&mut rest)).await.unwrap_err();
+        assert_eq!(carrier.overflow.len(), MAX_OVERFLOW);
+        let sending = async {
+            carrier.write_all(rest).await.unwrap();
+            carrier.shutdown().await.unwrap();
+        };
+        let mut received = Vec::new();
+        tokio::join!(sending, far.read_to_end(&mut received)).1.unwrap();
+        assert!(received == sent);
+        assert_eq!(carrier.overflow.capacity(), 0);
     }
 
     #[tokio::test]

@@ -218,7 +218,7 @@ impl<S: Far> Far for Movable<S> {
     fn wait(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
         self.meet(cx);
         match &mut self.stream {
-            Some(stream) if self.hears == Way::Stream => {
+            Some(stream) if self.hears != Way::Own => {
                 if is_blocked && self.own.is_some() {
                     stream.rests();
                 }
@@ -229,7 +229,16 @@ impl<S: Far> Far for Movable<S> {
     }
 
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.stream.as_mut().map_or(Poll::Ready(()), |stream| stream.poll_said(cx))
+        match &mut self.stream {
+            // A reset now would discard what waits in the stream. Reading goes on until both directions have left it.
+            Some(_) if self.own.is_some() => Poll::Pending,
+            Some(stream) => stream.poll_said(cx),
+            None => Poll::Ready(()),
+        }
+    }
+
+    fn ping(&mut self) -> bool {
+        self.says == Way::Own && self.own.as_mut().is_some_and(|own| own.stream.ping())
     }
 
     fn cut(&mut self) {

@@ -3,9 +3,12 @@
 //! Windows cannot do that: they are large, and a gateway takes all that they allow into its own socket. So a stream sends its
 //! share, the session sends a ping behind it, and the stream goes on when the answer has come. A stream that sends less than a share
 //! in a round trip never waits. [`rounds`] decides how large a share is.
+//!
+//! A session has one ping outstanding at most, so its keepalive pings are sent here too.
 
 mod rounds;
 
+use crate::wire::PING_INTERVAL;
 use futures::FutureExt;
 use h2::{Ping, PingPong};
 use rounds::{FIRST, Rounds};
@@ -23,6 +26,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long the far end may take to answer the ping of a round.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// How long a keepalive ping may stay unanswered: as long as TCP keepalive waits, which an unacknowledged ping suspends.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The rounds of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
@@ -39,6 +45,16 @@ pub(crate) struct Pace {
 impl Pace {
     /// Measures the link, and makes the rounds that streams ask for. It returns when a round does not end: then the session must.
     pub(crate) async fn keep(&self, pings: Option<PingPong>) {
+        self.run(pings, None).await;
+    }
+
+    /// The same, with keepalive pings between the rounds. Only the caller sends them: a gateway would end the session if a ping from
+    /// behind it met a short outage of the link to the caller.
+    pub(crate) async fn keep_with_keepalive(&self, pings: Option<PingPong>) {
+        self.run(pings, Some(PING_INTERVAL)).await;
+    }
+
+    async fn run(&self, pings: Option<PingPong>, keepalive: Option<Duration>) {
         let Some(mut pings) = pings else { return };
         let is_overdue = async {
             self.wanted.notified().await;
@@ -54,7 +70,10 @@ impl Pace {
             self.wanted.notify_one();
         }
         loop {
-            self.wanted.notified().await;
+            if timeout(keepalive.unwrap_or(Duration::MAX), self.wanted.notified()).await.is_err() {
+                let Ok(_) = timeout(KEEPALIVE_TIMEOUT, ping(&mut pings)).await else { return give_up() };
+                continue;
+            }
             let Some(before) = self.used(Instant::now()) else { return };
             // The HTTP/2 library would send the ping before the bytes that it has not written yet.
             yield_now().await;
@@ -91,7 +110,7 @@ impl Pace {
 }
 
 fn give_up() {
-    tracing::info!("ending a session with another proxy, which has not answered a ping for a minute");
+    tracing::info!("ending a session with another proxy, which does not answer pings");
 }
 
 /// How long the far end takes to answer.

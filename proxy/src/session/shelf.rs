@@ -411,7 +411,7 @@ pub(crate) async fn drive(
     let mut rest = pin!(on_call(rests(&session, &shelf, &drain)));
     let mut is_kept = true;
     let told = session.upgrade().map(|session| Arc::clone(&session.told)).unwrap_or_default();
-    let mut pace = pin!(on_call(told.pace.keep(connection.ping_pong())));
+    let mut pace = pin!(on_call(told.pace.keep_with_keepalive(connection.ping_pong())));
     let mut due = pin!(on_call(windows.due()));
     let ended = loop {
         tokio::select! {

@@ -3,7 +3,6 @@
 //! The end of a direction is the end of the stream's direction. A stream that breaks is reset, so that nobody takes half an
 //! answer for a whole one.
 
-use super::UNSENT;
 use super::carrier::Told;
 use super::choice::is_bulk;
 use super::held::{Counted, Holder};
@@ -13,6 +12,7 @@ use super::pace::Spent;
 use super::refusal::{Ending, Refusal};
 use super::shelf::{Reached, Seat};
 use super::stock::{self, Stock};
+use super::{MAX_ABORTED_STREAMS, UNSENT};
 use crate::tls::HANDSHAKE;
 use crate::wire::{Far, poll_read_filled};
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A client connection that is a stream of a session.
@@ -40,6 +41,8 @@ pub(crate) struct Tunnel {
     broken: Option<h2::Error>,
     has_heard_all: bool,
     has_said_all: bool,
+    /// Closed when the frame that ends our direction has left the stream's send queue.
+    end_sent: Option<oneshot::Receiver<()>>,
     /// The far end was there when the stream was opened.
     is_heard: bool,
     told: Arc<Told>,
@@ -65,6 +68,18 @@ enum Answer {
     Taken(RecvStream),
     /// It did not, and said why.
     Refused(Ending),
+}
+
+/// The empty payload of the frame that ends a direction. The HTTP/2 library drops it when it has written the frame, and has no other
+/// way to tell that.
+struct EndOfStream {
+    _sent: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for EndOfStream {
+    fn as_ref(&self) -> &[u8] {
+        &[]
+    }
 }
 
 impl Tunnel {
@@ -109,6 +124,7 @@ impl Tunnel {
             broken: None,
             has_heard_all: false,
             has_said_all: false,
+            end_sent: None,
             is_heard: !told.is_silent(),
             told,
             holder,
@@ -237,6 +253,7 @@ impl Tunnel {
             && self.broken.is_none()
         {
             self.broken = self.stock.fill(receive, cx).err();
+            self.has_heard_all = self.broken.is_none() && receive.is_end_stream();
         }
     }
 
@@ -264,6 +281,11 @@ impl Drop for Tunnel {
     fn drop(&mut self) {
         if !(self.has_heard_all && self.has_said_all) {
             self.send.send_reset(Reason::CANCEL);
+            if let Some(seat) = &self.seat
+                && self.told.count_aborted_stream() >= MAX_ABORTED_STREAMS
+            {
+                seat.lose();
+            }
         }
     }
 }
@@ -283,19 +305,26 @@ impl Far for Tunnel {
     }
 
     fn wait(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
-        if !is_blocked && self.chunk.is_empty() {
+        if !self.has_heard_all && !is_blocked && self.chunk.is_empty() {
             return Poll::Pending;
         }
         self.store(cx);
-        if self.seat.is_some() {
-            // An answer is worth reading as far as it came.
-            return Poll::Pending;
-        }
-        // The caller that went away may open another stream at once, and what this one holds would take its room.
-        self.poll_broken(cx)
+        let error = ready!(self.poll_broken(cx));
+        // The end of the stream may have come just before the reset.
+        self.store(cx);
+        let kind = if self.has_heard_all { io::ErrorKind::BrokenPipe } else { io::ErrorKind::Other };
+        Poll::Ready(io::Error::new(kind, error))
     }
 
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Answer::Awaited { .. } = self.answer {
+            // The called proxy limits resets before its response. Reading waits for that response, and wakes the task.
+            return Poll::Pending;
+        }
+        if let Some(end_sent) = &mut self.end_sent {
+            let _closed = ready!(Pin::new(end_sent).poll(cx));
+            self.end_sent = None;
+        }
         // The library has no other word for it: all of its room is free when nothing waits there.
         self.send.reserve_capacity(UNSENT);
         while self.send.capacity() < UNSENT {
@@ -399,10 +428,11 @@ impl AsyncWrite for Tunnel {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.has_said_all {
-            if let Err(error) = this.send.send_data(Bytes::new(), true) {
+            let (sent, end_sent) = oneshot::channel();
+            if let Err(error) = this.send.send_data(Bytes::from_owner(EndOfStream { _sent: sent }), true) {
                 return Poll::Ready(Err(this.broke(error)));
             }
-            this.has_said_all = true;
+            (this.has_said_all, this.end_sent) = (true, Some(end_sent));
         }
         Poll::Ready(Ok(()))
     }

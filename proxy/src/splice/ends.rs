@@ -85,7 +85,7 @@ impl<'a> Source<'a> {
 /// A socket to write to.
 #[derive(Debug)]
 pub(super) struct Sink<'a> {
-    pub(super) socket: &'a TcpStream,
+    socket: &'a TcpStream,
     /// From when on it was full once. By another descriptor: the socket may be waited for as a source, too.
     told: Option<AsyncFd<OwnedFd>>,
 }

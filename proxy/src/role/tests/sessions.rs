@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 mod abuse;
 mod moving;
+mod transparency;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -259,6 +259,13 @@ impl Far for Line {
         }
     }
 
+    fn ping(&mut self) -> bool {
+        match self {
+            Line::Own(stream) => stream.ping(),
+            Line::Shared(tunnel) => tunnel.ping(),
+        }
+    }
+
     fn cut(&mut self) {
         match self {
             Line::Own(stream) => stream.cut(),

@@ -1,0 +1,372 @@
+//! The same scripts with and without proxies: both ends must see the same, and the proxies must free everything afterwards.
+
+use super::*;
+use crate::listen::orig_dst::pass_on;
+use crate::session::MAX_ABORTED_STREAMS;
+use crate::tcp::keepalive::MAX_PINGS;
+use crate::tcp::reset_on_drop;
+use crate::wire::PING_INTERVAL;
+use futures::future::join_all;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::time::sleep;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
+
+/// What lies between a client and a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Via {
+    Direct,
+    /// A captured connection that is no import.
+    Passthrough,
+    /// Two sidecars and a gateway, without sessions.
+    Tls,
+    /// The same with sessions.
+    Session,
+    /// A stream that has left its session.
+    Moved,
+}
+
+const PROXIED: [Via; 4] = [Via::Passthrough, Via::Tls, Via::Session, Via::Moved];
+
+struct Network {
+    via: Via,
+    server: TcpListener,
+    entry: SocketAddr,
+    chain: Chain,
+}
+
+impl Network {
+    async fn new(via: Via) -> Self {
+        let (server, app) = listener().await;
+        let chain = if via == Via::Tls { Chain::to(app).await } else { chain(app).await };
+        let entry = match via {
+            Via::Direct => app,
+            Via::Passthrough => passthrough(Arc::clone(&chain.client.context), app).await,
+            Via::Tls | Via::Session | Via::Moved => chain.entry,
+        };
+        Network { via, server, entry, chain }
+    }
+
+    /// The client's and the server's end of a new connection.
+    async fn connect(&self) -> (TcpStream, TcpStream) {
+        let mut client = TcpStream::connect(self.entry).await.unwrap();
+        let (mut server, _) = self.server.accept().await.unwrap();
+        transfer(&mut server, &mut client, 1).await;
+        transfer(&mut client, &mut server, 1).await;
+        if self.via == Via::Moved {
+            transfer(&mut client, &mut server, 1100 * 1024).await;
+            while calling(&self.chain.client).1 > 0 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        }
+        (client, server)
+    }
+
+    /// Waits until no proxy keeps a connection of an application.
+    async fn freed(&self) {
+        let Chain { client, gateway, server, .. } = &self.chain;
+        let sessions = || usize::try_from(calling(client).0).unwrap();
+        let open = |proxy: &Proxy| proxy.context.connections.open().len();
+        while open(client) + open(server) > 0 || open(gateway) > sessions() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+async fn passthrough(context: Arc<Context>, to: SocketAddr) -> SocketAddr {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        while let Ok((stream, from)) = listener.accept().await {
+            let context = Arc::clone(&context);
+            let connection = context.connections.begin(Direction::Passthrough, None, from);
+            tokio::spawn(async move { pass_on(&context, stream, to, connection).await });
+        }
+    });
+    address
+}
+
+async fn transfer(from: &mut TcpStream, to: &mut TcpStream, length: usize) {
+    let (sent, mut received) = (vec![7; length], vec![0; length]);
+    tokio::try_join!(from.write_all(&sent), to.read_exact(&mut received)).unwrap();
+}
+
+fn abort(stream: TcpStream) {
+    reset_on_drop(&stream);
+}
+
+/// How many bytes an end read, and whether a FIN ended them.
+type Outcome = (usize, Result<(), ErrorKind>);
+
+async fn read_all(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Outcome {
+    let mut received = Vec::new();
+    let ended = stream.read_to_end(&mut received).await.map(drop).map_err(|error| error.kind());
+    (received.len(), ended)
+}
+
+/// Writes until a write fails, or the path is full.
+async fn fill(stream: &mut TcpStream) {
+    let chunk = vec![7; 64 * 1024];
+    while let Ok(Ok(())) = timeout(Duration::from_millis(300), stream.write_all(&chunk)).await {}
+}
+
+/// Plays a script on each path, by the client and by the server, so many times. The script gives back the end that stays open.
+async fn compare<T: PartialEq + std::fmt::Debug>(
+    rounds: usize,
+    script: impl AsyncFn(TcpStream, TcpStream) -> (T, TcpStream),
+) {
+    let play = async |via, is_swapped| {
+        let network = Network::new(via).await;
+        let mut outcomes = Vec::new();
+        for _ in 0..rounds {
+            let (client, server) = network.connect().await;
+            let (one, other) = if is_swapped { (server, client) } else { (client, server) };
+            let (outcome, _open) = script(one, other).await;
+            network.freed().await;
+            outcomes.push(outcome);
+        }
+        outcomes
+    };
+    let direct = play(Via::Direct, false).await;
+    let cases = PROXIED.into_iter().flat_map(|via| [(via, false), (via, true)]);
+    let played = cases.map(async |(via, is_swapped)| {
+        let outcomes = timeout(DEADLINE, play(via, is_swapped)).await.ok();
+        (outcomes.as_ref() != Some(&direct)).then_some((via, is_swapped, outcomes))
+    });
+    let different: Vec<_> = join_all(played).await.into_iter().flatten().collect();
+    assert!(different.is_empty(), "direct: {direct:?}; different (None is a timeout): {different:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_early_answer_arrives_although_the_upload_fails() {
+    compare(3, async |mut uploader, mut answerer| {
+        let answering = async move {
+            answerer.read_exact(&mut [0; 100]).await.unwrap();
+            answerer.write_all(ANSWER).await.unwrap();
+            abort(answerer);
+        };
+        let chunk = vec![7; 900_000];
+        tokio::join!(answering, async { while uploader.write_all(&chunk).await.is_ok() {} });
+        // The failed write has taken the socket's error.
+        (read_all(&mut uploader).await.0, uploader)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_rejects_an_upload_after_its_head_is_always_heard() {
+    for via in [Via::Direct, Via::Passthrough, Via::Tls, Via::Session] {
+        let Network { server, entry, chain: _chain, .. } = Network::new(via).await;
+        for _ in 0..20 {
+            let answering = async {
+                let (mut stream, _) = server.accept().await.unwrap();
+                stream.read_exact(&mut [0; 100]).await.unwrap();
+                stream.write_all(ANSWER).await.unwrap();
+                stream.shutdown().await.unwrap();
+            };
+            let uploading = async {
+                let mut stream = TcpStream::connect(entry).await.unwrap();
+                // It fails if the reset comes first.
+                let _ = stream.write_all(&vec![7; 900_000]).await;
+                read_all(&mut stream).await.0
+            };
+            let both = timeout(DEADLINE, async { tokio::join!(answering, uploading) });
+            assert_eq!(both.await.unwrap().1, ANSWER.len(), "{via:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_early_answer_keeps_its_fin_when_a_reset_follows() {
+    compare(1, async |mut uploader, mut answerer| {
+        fill(&mut uploader).await;
+        answerer.write_all(ANSWER).await.unwrap();
+        answerer.shutdown().await.unwrap();
+        drop(answerer);
+        (read_all(&mut uploader).await, uploader)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_reset_during_an_upload_is_never_taken_for_a_fin() {
+    compare(1, async |mut uploader, mut answerer| {
+        fill(&mut uploader).await;
+        answerer.write_all(ANSWER).await.unwrap();
+        abort(answerer);
+        (read_all(&mut uploader).await, uploader)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_half_closed_connection_carries_the_other_direction() {
+    compare(1, async |mut first, mut second| {
+        first.shutdown().await.unwrap();
+        let request = read_all(&mut second).await;
+        let answering = async move { second.write_all(&vec![7; 300_000]).await.unwrap() };
+        let (answer, ()) = tokio::join!(read_all(&mut first), answering);
+        ((request, answer), first)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_socket_that_dies_after_its_fin_is_freed_although_its_peer_stays_silent() {
+    compare(1, async |mut dying, mut silent| {
+        dying.write_all(ANSWER).await.unwrap();
+        dying.shutdown().await.unwrap();
+        let outcome = read_all(&mut silent).await;
+        abort(dying);
+        (outcome, silent)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_socket_that_dies_behind_a_full_path_is_freed_although_its_peer_reads_nothing() {
+    compare(1, async |mut dying, stalled| {
+        fill(&mut dying).await;
+        abort(dying);
+        ((), stalled)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is_gone() {
+    const SIZE: usize = 400_000;
+    let play = async |via| {
+        let network = Network::new(via).await;
+        let (mut writer, mut reader) = network.connect().await;
+        writer.write_all(&vec![7; SIZE]).await.unwrap();
+        writer.shutdown().await.unwrap();
+        while crate::alive::send_queue(std::os::fd::AsFd::as_fd(&writer)) != crate::alive::SendQueue::Empty {
+            sleep(Duration::from_millis(10)).await;
+        }
+        // The kernel answers a keepalive probe like this once it has forgotten a closed socket.
+        abort(writer);
+        // Longer than a look of the watch and the flush timeout together.
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
+        network.freed().await;
+    };
+    timeout(DEADLINE, join_all([Via::Tls, Via::Session, Via::Moved].map(play))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
+    let mut network = Network::new(Via::Session).await;
+    // So that its age does not retire the session.
+    network.chain.server.drains(Some(3_600));
+    let (mut client, mut server) = network.connect().await;
+    let Network { server: listener, entry, chain, .. } = network;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move { read_all(&mut stream).await });
+        }
+    });
+    let (mut aborted, connections) = (0, &chain.client.context.connections);
+    // Until the session of the open connection takes no new streams.
+    while on_shelf(&chain).iter().any(|session| session["streams"] != 0) {
+        assert!(aborted < 2 * MAX_ABORTED_STREAMS, "{:#?}", connections.dump().last());
+        for _ in 0..50 {
+            // Blocking, so that the proxy finds the reset before the called side can answer.
+            reset_on_drop(&std::net::TcpStream::connect(entry).unwrap());
+        }
+        aborted += 50;
+        // The proxy accepts in order, so it has seen the others when this one is answered.
+        assert_eq!(
+            timeout(DEADLINE, exchange(TcpStream::connect(entry).await.unwrap(), vec![])).await,
+            Ok(vec![])
+        );
+        eventually("they end", || connections.open().len() == 1).await;
+    }
+    assert!(aborted >= MAX_ABORTED_STREAMS, "the session was retired after {aborted}");
+    transfer(&mut client, &mut server, 100).await;
+    let metrics = chain.server.context.metrics.text();
+    assert!(!metrics.contains("session_abused"), "{metrics}");
+}
+
+/// A load balancer that terminates TCP, and counts the reads of data from callers.
+async fn load_balancer(to: SocketAddr, reads: Arc<AtomicUsize>) -> SocketAddr {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let (mut from_far, mut to_far) = TcpStream::connect(to).await.unwrap().into_split();
+            let (mut from_near, mut to_near) = near.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });
+            let reads = Arc::clone(&reads);
+            tokio::spawn(async move {
+                let mut buffer = vec![0; 64 * 1024];
+                while let Ok(n @ 1..) = from_near.read(&mut buffer).await
+                    && to_far.write_all(&buffer[..n]).await.is_ok()
+                {
+                    reads.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Lets time pass at once, and gives the sockets a moment.
+async fn skip(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+    sleep(Duration::from_millis(5)).await;
+}
+
+/// A connection through a load balancer, and the count of that balancer's reads.
+async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize>) {
+    let mut network = Network::new(via).await;
+    let (chain, reads) = (&mut network.chain, Arc::<AtomicUsize>::default());
+    let balancer = load_balancer(chain.gateway_address, Arc::clone(&reads)).await;
+    let accepted = [chain.west.id("ns/shop/sa/cart")];
+    chain.client.tell(vec![outbound(vec![by_gateway("west", Tier::Remote, balancer, &accepted)])]);
+    let ends = network.connect().await;
+    (network, ends, reads)
+}
+
+#[tokio::test]
+async fn a_session_at_rest_sends_pings_through_a_load_balancer() {
+    let (_network, (mut client, mut server), reads) = balanced(Via::Session).await;
+    for _ in 0..5 {
+        // The answer follows that to the last ping.
+        transfer(&mut client, &mut server, 1).await;
+        transfer(&mut server, &mut client, 1).await;
+        sleep(Duration::from_millis(20)).await;
+        let before = reads.load(Ordering::Relaxed);
+        skip(PING_INTERVAL).await;
+        eventually("a ping passes", || reads.load(Ordering::Relaxed) > before).await;
+    }
+    transfer(&mut client, &mut server, 100).await;
+}
+
+#[tokio::test]
+async fn a_connection_outside_a_session_sends_as_many_pings_as_its_peer_accepts() {
+    for via in [Via::Tls, Via::Moved] {
+        let (network, (mut client, mut server), reads) = balanced(via).await;
+        while calling(&network.chain.client).0 > 0 {
+            skip(IDLE).await;
+        }
+        for _ in 0..2 {
+            transfer(&mut client, &mut server, 100).await;
+            transfer(&mut server, &mut client, 100).await;
+            let before = reads.load(Ordering::Relaxed);
+            let pings = || reads.load(Ordering::Relaxed) - before;
+            let deadline = std::time::Instant::now() + PATIENCE;
+            while pings() < MAX_PINGS.into() {
+                assert!(std::time::Instant::now() < deadline, "{via:?}: {} pings", pings());
+                skip(PING_INTERVAL / 2).await;
+            }
+            for _ in 0..20 {
+                skip(PING_INTERVAL / 2).await;
+            }
+            assert_eq!(pings(), usize::from(MAX_PINGS), "{via:?}");
+        }
+        server.shutdown().await.unwrap();
+        assert_eq!(read_all(&mut client).await, (0, Ok(())), "{via:?}");
+    }
+}
