@@ -3,11 +3,13 @@
 //! Which connection takes which way is decided by `rules`, over plain text. What is spoken to a proxy is in `tunnel`:
 //! it is asked for a tunnel and sees nothing of what goes through it, because TLS begins behind it.
 
+mod dns;
 mod proxy;
 mod rules;
 mod stream;
 pub(crate) mod tunnel;
 
+pub use dns::DnsCache;
 pub use proxy::{Proxy, ProxyError};
 pub use rules::VARIABLES;
 pub use stream::Stream;
@@ -186,7 +188,7 @@ async fn secured(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStrea
 
 /// Connects to whichever of a name's addresses answers first.
 async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+    let addresses = DnsCache::system().resolve_fresh(host, port).await?;
     let attempts = addresses.into_iter().map(|address| async move {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if let Some(mark) = mark {
@@ -196,8 +198,7 @@ async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream>
         socket.set_nodelay(true)?;
         socket.connect(address).await
     });
-    let none = || io::Error::new(io::ErrorKind::NotFound, "DNS has no address for this name");
-    first(attempts, HEAD_START).await.map_err(|mut failed| failed.pop().unwrap_or_else(none))
+    first(attempts, HEAD_START).await.map_err(|mut failed| failed.pop().unwrap_or_else(dns::no_address))
 }
 
 /// What the first attempt that succeeds gives, else the errors as they came. The next one begins as soon as one failed, and
