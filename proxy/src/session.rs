@@ -36,7 +36,7 @@ pub(crate) const STREAMS: u32 = 64;
 pub(crate) const IDLE: Duration = Duration::from_secs(10);
 /// How long a session takes new streams that goes straight to a proxy, which can say when it ends.
 pub(crate) const LIFE: Duration = Duration::from_secs(600);
-/// The most slots of a place that a caller uses at a time.
+/// How many slots of a gateway a caller keeps sessions with, if its connections do not need more.
 pub(crate) const SLOTS: usize = 3;
 
 /// What a stream may send before it was read: 10 MB/s at a round trip of 50 ms.

@@ -4,10 +4,12 @@
 //! A connection that began before the last ejection was over says nothing new: it may have failed for the same reason, as a
 //! dozen do that are under way when an application restarts.
 //!
-//! Lock-free: three numbers an entry. Entries are kept by the configuration, keyed (address, cluster, service, port).
+//! A silent endpoint gets no such trial: it stays ejected while [`reprobe`](super::reprobe) probes it.
+//!
+//! Lock-free. Entries are kept by the configuration, keyed (address, cluster, service, port).
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
 const FIRST_MS: u64 = 1_000;
@@ -41,6 +43,8 @@ pub(crate) struct Health {
     until: AtomicU64,
     /// When the last ejection is over.
     over: AtomicU64,
+    /// A background probe decides when the ejection ends.
+    is_probing: AtomicBool,
 }
 
 impl Health {
@@ -48,7 +52,7 @@ impl Health {
     pub(crate) fn standing(&self, now: u64) -> Standing {
         match self.until.load(Ordering::Relaxed) {
             0 => Standing::Healthy,
-            until if now < until => Standing::Ejected,
+            until if now < until || self.is_probing.load(Ordering::Relaxed) => Standing::Ejected,
             _ => Standing::HalfOpen,
         }
     }
@@ -75,6 +79,21 @@ impl Health {
         }
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.until.swap(now + pause, Ordering::Relaxed) == 0
+    }
+
+    /// Claims the background probe; false if one is running.
+    pub(super) fn start_probing(&self) -> bool {
+        !self.is_probing.swap(true, Ordering::Relaxed)
+    }
+
+    /// The background probe has ended.
+    pub(super) fn stop_probing(&self) {
+        self.is_probing.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether it is ejected because it did not answer.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
     }
 
     /// It served.

@@ -5,7 +5,9 @@
 //! opens a few of those in a row. So those who have yet to prove themselves and those who failed to, since somebody last did,
 //! are few together. Beyond that a caller has to prove itself first.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
 
 /// The most of them together: MySQL may block after ten.
 const MOST: u32 = 3;
@@ -43,6 +45,7 @@ impl Count {
         let empty = match visit {
             Was::Harmless => 0,
             Was::Empty => self.empty + unknown,
+            Was::Connecting => self.empty,
         };
         Count { waiting: self.waiting - unknown, empty }
     }
@@ -55,35 +58,76 @@ enum Was {
     Harmless,
     /// A connection on which nothing was said.
     Empty,
+    /// A connection that the application has not accepted.
+    Connecting,
 }
 
 /// The callers of one application, whichever services it serves.
 #[derive(Debug, Default)]
-pub(crate) struct Strangers(Mutex<Count>);
+pub(crate) struct Strangers {
+    count: Mutex<Count>,
+    /// Connects that are pending.
+    connecting: AtomicU32,
+    /// Connects that succeeded; it wraps.
+    connected: AtomicU32,
+    connect_ended: Notify,
+}
 
 impl Strangers {
     fn count(&self) -> MutexGuard<'_, Count> {
         // Two numbers that are exchanged at once: never half changed.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lets a caller's connection to the application; `None` when the caller has to prove itself first.
-    pub(crate) fn visit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
+    fn visit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
         let mut count = self.count();
         *count = count.enter(caller)?;
-        Some(Visit { to: Arc::clone(self), caller, was: Was::Empty })
+        self.connecting.fetch_add(1, Ordering::SeqCst);
+        Some(Visit { to: Arc::clone(self), caller, was: Was::Connecting, is_connecting: true })
+    }
+
+    /// The same, but `None` is delayed while connects are pending, until one succeeds. A finished handshake ties the caller to
+    /// this endpoint, so it must not finish while the application may be dead or hung.
+    pub(crate) async fn admit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
+        let connected = self.connected.load(Ordering::SeqCst);
+        loop {
+            let connect_ended = self.connect_ended.notified();
+            if let Some(visit) = self.visit(caller) {
+                return Some(visit);
+            }
+            if self.connecting.load(Ordering::SeqCst) == 0
+                || self.connected.load(Ordering::SeqCst) != connected
+            {
+                return self.visit(caller);
+            }
+            connect_ended.await;
+        }
+    }
+
+    fn end_connect(&self) {
+        self.connecting.fetch_sub(1, Ordering::SeqCst);
+        self.connect_ended.notify_waiters();
     }
 }
 
-/// A connection to an application. It was an empty one, unless it is said that it was not.
+/// A connection to an application. Once connected, it was an empty one, unless it is said that it was not.
 #[derive(Debug)]
 pub(crate) struct Visit {
     to: Arc<Strangers>,
     caller: Caller,
     was: Was,
+    is_connecting: bool,
 }
 
 impl Visit {
+    /// The application's kernel accepted the connection.
+    pub(crate) fn connected(&mut self) {
+        (self.was, self.is_connecting) = (Was::Empty, false);
+        self.to.connected.fetch_add(1, Ordering::SeqCst);
+        self.to.end_connect();
+    }
+
     /// The caller proved itself, or nobody listened.
     pub(crate) fn was_harmless(mut self) {
         self.was = Was::Harmless;
@@ -94,6 +138,10 @@ impl Drop for Visit {
     fn drop(&mut self) {
         let mut count = self.to.count();
         *count = count.leave(self.caller, self.was);
+        drop(count);
+        if self.is_connecting {
+            self.to.end_connect();
+        }
     }
 }
 
@@ -128,7 +176,11 @@ mod tests {
     #[test]
     fn whoever_proves_itself_or_finds_nobody_ends_the_distrust() {
         let application = Arc::new(Strangers::default());
-        let visit = |caller| application.visit(caller);
+        let visit = |caller| {
+            let mut visit = application.visit(caller)?;
+            visit.connected();
+            Some(visit)
+        };
         let crowd: Vec<Visit> = (0..MOST).map(|_| visit(Unknown).unwrap()).collect();
         assert!(visit(Unknown).is_none(), "at once");
         drop(crowd);

@@ -8,13 +8,14 @@
 //! A caller that keeps sessions asks for a numbered slot, so that its sessions go to different endpoints.
 //!
 //! An inbound proxy whose application does not answer, or whose own certificate has expired, says so by the alert
-//! `internal_error`. That alone counts against an endpoint, and the same ClientHello goes to the next one.
+//! `internal_error`. That counts against its endpoint, and the same ClientHello goes to the next one. The same holds for an
+//! inbound proxy that is silent.
 
 pub(crate) mod door;
 
-use crate::balance::{Standing, now_ms};
-use crate::connections::Connection;
-use crate::experience::{End, Failure};
+use crate::balance::timeouts::{SIDECAR_HEDGE_DELAY, SIDECAR_TIMEOUT};
+use crate::balance::{Standing, now_ms, reprobe};
+use crate::experience::End;
 use crate::gate::{Gate, Pass};
 use crate::listen::{accept, proxied};
 use crate::on_call::until;
@@ -22,20 +23,19 @@ use crate::pick::{self, pick_place};
 use crate::role::Context;
 use crate::role::inbound::{self, Arrived};
 use crate::role::sidecar::turned_back;
-use crate::role::tries::{Load, Tries, Unserved};
+use crate::role::tries::{AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller};
 use crate::route::{Lost, Probes, Routed, route};
 use crate::session::slots;
 use crate::snapshot::{Inbound, Place, Snapshot};
 use crate::splice;
 use crate::tcp::reset_on_drop;
 use crate::telemetry::{Direction, Route, Verdict};
+use crate::tls;
 use crate::tls::answerer::Answerer;
 use crate::tls::hello::Alert;
 use crate::tls::read::refuse;
-use crate::tls::{self, HANDSHAKE};
 use crate::wire::Lent;
 use sealane_core::sni::Slot;
-use sealane_core::summary::Reason;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -106,14 +106,20 @@ async fn lead(
     }
     let bare_first = proxied.is_empty()
         || (!bare.is_empty() && (answerer == Answerer::Gateway || chooses_bare(&proxied, &bare)));
+    let fallback =
+        if proxied.is_empty() || bare.is_empty() { Fallback::None } else { Fallback::OtherEndpoints };
     let left = match bare_first {
-        true => inbound::terminate(context, pass, arrived, service, &bare).await,
-        false => through(context, pass, arrived, service, (&proxied[..], slot)).await,
+        true => inbound::terminate(context, pass, arrived, service, &bare, fallback).await,
+        false => through(context, pass, arrived, service, (&proxied[..], slot), fallback).await,
     };
     let Some(arrived) = left else { return };
     let left = match bare_first {
-        true if !proxied.is_empty() => through(context, pass, arrived, service, (&proxied[..], slot)).await,
-        false if !bare.is_empty() => inbound::terminate(context, pass, arrived, service, &bare).await,
+        true if !proxied.is_empty() => {
+            through(context, pass, arrived, service, (&proxied[..], slot), Fallback::None).await
+        }
+        false if !bare.is_empty() => {
+            inbound::terminate(context, pass, arrived, service, &bare, Fallback::None).await
+        }
         _ => Some(arrived),
     };
     if let Some(arrived) = left {
@@ -144,6 +150,7 @@ fn holder(slot: Slot, places: &[Arc<Place>]) -> Option<usize> {
 /// An inbound proxy that took a ClientHello.
 struct Taken {
     far: TcpStream,
+    to: SocketAddr,
     /// The first that it said; nothing when the caller went on before.
     answer: Option<(Lent, usize)>,
     _load: Load,
@@ -157,6 +164,7 @@ async fn through(
     arrived: Arrived,
     service: &Inbound,
     (places, slot): (&[Arc<Place>], Option<Slot>),
+    fallback: Fallback,
 ) -> Option<Arrived> {
     let Arrived { stream, hello, from } = arrived;
     let connection = context.connections.begin(Direction::Gateway, Some(&service.service), from);
@@ -164,26 +172,32 @@ async fn through(
         facts.sni.clone_from(&hello.asks.server_name);
         facts.route = Some(Route::Spliced);
     });
-    let tries = Tries::new(context, places, End::Proxy).first(slot.and_then(|slot| holder(slot, places)));
-    let asking = ask(tries, &stream, hello.bytes.rest(), &connection);
-    let Taken { far, answer, _load } = match until(asking, inbound::evicted(context, pass)).await {
+    let tries =
+        Tries::new(context, places, End::Proxy, fallback).first(slot.and_then(|slot| holder(slot, places)));
+    let client_hello = hello.bytes.rest();
+    // Boxed: an open connection must not keep room for its attempts.
+    let asking = Box::pin(tries.run(
+        |place, to| ask(context.mark, place, to, &stream, client_hello),
+        |place, to| reprobe_sidecar(context.mark, place, to, client_hello),
+    ));
+    let Taken { far, to, answer, _load } = match until(asking, inbound::evicted(context, pass)).await {
         Ok(Ok(taken)) => taken,
-        Ok(Err(Untaken::NoneServes(Unserved { why, failures }))) => {
+        Ok(Err(Unserved { stop: StopReason::Exhausted, why, failures })) => {
             connection.fail(Verdict::Failed, format!("no endpoint answers: {why}"), &failures);
             return Some(Arrived { stream, hello, from });
         }
-        Ok(Err(Untaken::Silent(to))) => {
+        Ok(Err(Unserved { why, failures, .. })) => {
             reset_on_drop(&stream);
-            let failure = Failure::new(Reason::PlaceUnreachable, SILENT).at(to);
-            connection.fail(Verdict::Failed, SILENT, &[failure]);
+            connection.fail(Verdict::Failed, why, &failures);
             return None;
         }
-        Ok(Err(Untaken::Broken(error))) | Err(error) => {
+        Err(error) => {
             reset_on_drop(&stream);
             connection.end(Verdict::Failed, tls::why(&error));
             return None;
         }
     };
+    connection.note(|facts| facts.upstream = Some(to.to_string()));
     let (near, far) = match (stream.into_std(), far.into_std()) {
         (Ok(near), Ok(far)) => (near, far),
         (Err(error), _) | (_, Err(error)) => {
@@ -215,72 +229,60 @@ async fn through(
     None
 }
 
-/// Why no inbound proxy took a ClientHello.
-enum Untaken {
-    /// None can serve.
-    NoneServes(Unserved),
-    /// The one at this address says nothing.
-    Silent(SocketAddr),
-    /// A connection broke, which says nothing of the endpoint: a stranger can bring that about.
-    Broken(io::Error),
-}
-
-/// Says a ClientHello to one inbound proxy after another, until one goes on with it.
+/// Sends a ClientHello to one inbound proxy, and waits for its answer or for more from the caller.
 async fn ask(
-    mut tries: Tries<'_>,
+    mark: Option<u32>,
+    place: &Place,
+    to: SocketAddr,
     near: &TcpStream,
     hello: &[u8],
-    connection: &Connection,
-) -> Result<Taken, Untaken> {
-    while let Some(place) = tries.choose() {
-        // Only places with an inbound proxy come here.
-        let Some(to) = place.inbound_proxy() else { continue };
-        let Some(mut far) = tries.connect(place, to).await else { continue };
-        let load = Load::on(place);
-        connection.note(|facts| facts.upstream = Some(to.to_string()));
-        let answer = timeout(HANDSHAKE, first_answer(near, &mut far, hello)).await;
-        let answer = answer.map_err(|_| Untaken::Silent(to))?;
-        let answer = answer.map_err(Untaken::Broken)?;
-        match answer.as_ref().map(|(said, n)| Answer::of(&said[..*n])) {
-            Some(Answer::Unable) => {
-                tries.failed(place, to, UNABLE, Failure::new(Reason::FarEnd, UNABLE).at(to));
-            }
-            Some(Answer::Handshake) => {
-                place.health.served();
-                return Ok(Taken { far, answer, _load: load });
-            }
-            Some(Answer::Other) | None => return Ok(Taken { far, answer, _load: load }),
-        }
+) -> Result<Taken, AttemptError> {
+    let load = Load::on(place);
+    let far = send_hello(to, mark, hello).await?;
+    let answer = tokio::select! {
+        biased;
+        answer = first_answer(&far) => Some(answer.map_err(AttemptError::Broken)?),
+        more = more_from_caller(near) => more.map(|()| None).map_err(AttemptError::Cancelled)?,
+    };
+    match answer.as_ref().map(|(said, n)| Answer::of(&said[..*n])) {
+        Some(Answer::Unable) => return Err(AttemptError::Unable),
+        Some(Answer::Handshake) => place.health.served(),
+        Some(Answer::Other) | None => {}
     }
-    Err(Untaken::NoneServes(tries.unserved()))
+    Ok(Taken { far, to, answer, _load: load })
 }
 
-/// What an inbound proxy says of itself by `internal_error`.
-const UNABLE: &str = "its application does not answer, or its proxy's certificate has expired";
+/// Probes a silent inbound proxy in the background, with the ClientHello that it did not answer.
+fn reprobe_sidecar(mark: Option<u32>, place: &Place, to: SocketAddr, hello: &[u8]) {
+    let hello: Arc<[u8]> = hello.into();
+    reprobe::spawn(&place.health, SIDECAR_HEDGE_DELAY, move || {
+        let hello = Arc::clone(&hello);
+        async move {
+            let Ok(far) = send_hello(to, mark, &hello).await else { return false };
+            let answer = timeout(SIDECAR_TIMEOUT, first_answer(&far)).await;
+            matches!(answer, Ok(Ok((said, n))) if Answer::of(&said[..n]) == Answer::Handshake)
+        }
+    });
+}
 
-/// Why a caller is let go whom nobody answered.
-const SILENT: &str = "the endpoint's proxy did not answer within 5 s";
+async fn send_hello(to: SocketAddr, mark: Option<u32>, hello: &[u8]) -> Result<TcpStream, AttemptError> {
+    let mut far = tls::client::connect_to_proxy(to, mark).await.map_err(AttemptError::Connect)?;
+    far.write_all(hello).await.map_err(AttemptError::Broken)?;
+    Ok(far)
+}
 
-/// Says a ClientHello and hears the first of the answer; nothing when the caller says more before, or closes.
-async fn first_answer(
-    near: &TcpStream,
-    far: &mut TcpStream,
-    hello: &[u8],
-) -> io::Result<Option<(Lent, usize)>> {
-    far.write_all(hello).await?;
-    let mut more = [0u8; 1];
-    tokio::select! {
-        biased;
-        readable = far.readable() => readable?,
-        peeked = near.peek(&mut more) => return peeked.map(|_| None),
-    }
+/// Reads the first bytes of the answer to a ClientHello.
+async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
     loop {
+        far.readable().await?;
         let mut buffer = Lent::take();
         match far.try_read(&mut buffer) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(buffer),
-            read => return read.map(|n| Some((buffer, n))),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Ok(0) => {
+                return Err(io::Error::other("the endpoint's proxy closed the connection without an answer"));
+            }
+            read => return read.map(|n| (buffer, n)),
         }
-        far.readable().await?;
     }
 }
 

@@ -7,14 +7,15 @@ mod session;
 
 use crate::authorize::hearing::Hearing;
 use crate::authorize::judged::{Call, Outcome};
-use crate::balance::{Caller, Visit};
+use crate::balance::timeouts::APP_HEDGE_DELAY;
+use crate::balance::{Caller, Visit, reprobe};
 use crate::connections::{Connection, Over};
 use crate::experience::{End, Failure};
 use crate::gate::{Gate, Pass};
 use crate::identity::expired;
 use crate::on_call::until;
 use crate::role::Context;
-use crate::role::tries::{Load, Tries, Unserved};
+use crate::role::tries::{AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller};
 use crate::snapshot::{Inbound, Peer, Place};
 use crate::tcp::{Opening, Side, relay, reset_on_drop};
 use crate::telemetry::{Direction, Route, Verdict};
@@ -27,7 +28,14 @@ use sealane_trust::clock;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+/// How long one connect to an application may take before a new one replaces it, in milliseconds. The kernel doubles the pause
+/// between SYN retransmits, and a burst of callers retransmits in step. A fresh connect with jitter finds room in a full listen
+/// queue sooner.
+const RECONNECT_INTERVAL_MS: std::ops::Range<u64> = 1_100..1_900;
 
 /// A connection whose ClientHello was read.
 #[derive(Debug)]
@@ -109,6 +117,7 @@ pub(crate) async fn terminate(
     arrived: Arrived,
     service: &Inbound,
     places: &[Arc<Place>],
+    fallback: Fallback,
 ) -> Option<Arrived> {
     if arrived.hello.asks.offers(ALPN_CONTINUE) {
         Box::pin(continued::serve(context, pass, arrived, service)).await;
@@ -125,9 +134,14 @@ pub(crate) async fn terminate(
         connection.fail(Verdict::Failed, why, &[failure]);
         return Some(Arrived { stream, hello, from });
     }
-    let dialled = match dial(context, places, &connection, Caller::Unknown).await {
+    let dialled = match dial(context, places, &connection, fallback, Some((&stream, pass))).await {
         Ok(dialled) => Some(dialled),
         Err(Undialled::ProveFirst) => None,
+        Err(Undialled::Dead(Unserved { stop: StopReason::Cancelled, why, failures })) => {
+            reset_on_drop(&stream);
+            connection.fail(Verdict::Failed, why, &failures);
+            return None;
+        }
         Err(dead @ Undialled::Dead(_)) => {
             connection.fail(Verdict::Failed, dead.to_string(), dead.failures());
             return Some(Arrived { stream, hello, from });
@@ -147,12 +161,7 @@ pub(crate) async fn terminate(
         Ok(stream) => stream,
         Err(error) => {
             let refused = hearing.and_then(|hearing| refused(context, service, &hearing));
-            let failure = match &refused {
-                Some(why) => Some(Failure::new(Reason::NotAllowed, why)),
-                None => Failure::arriving(&error),
-            };
-            let why = refused.unwrap_or_else(|| format!("handshake: {}", tls::why(&error)));
-            connection.fail(Verdict::Refused, why, failure.as_slice());
+            fail_handshake(connection, refused, &error);
             return None;
         }
     };
@@ -165,9 +174,11 @@ pub(crate) async fn terminate(
         return None;
     };
     let dialled = match (dialled, hearing) {
-        (dialled, Some(hearing)) => heard(context, service, &hearing, dialled, &connection).await,
+        (dialled, Some(hearing)) => {
+            heard(context, service, &hearing, dialled, &connection, Fallback::None).await
+        }
         (Some(dialled), None) => Ok(dialled),
-        (None, None) => dial(context, places, &connection, Caller::Proven).await,
+        (None, None) => dial(context, places, &connection, Fallback::None, None).await,
     };
     let dialled = match dialled {
         Ok(dialled) => dialled,
@@ -186,6 +197,16 @@ pub(crate) async fn terminate(
     None
 }
 
+/// Records a failed handshake. `refused` says why if access policies refused the caller.
+fn fail_handshake(connection: Connection, refused: Option<String>, error: &io::Error) {
+    let failure = match &refused {
+        Some(why) => Some(Failure::new(Reason::NotAllowed, why)),
+        None => Failure::arriving(error),
+    };
+    let why = refused.unwrap_or_else(|| format!("handshake: {}", tls::why(error)));
+    connection.fail(Verdict::Refused, why, failure.as_slice());
+}
+
 /// Counts a caller whom access policies refused in its handshake, and says why; `None` when something else ended that.
 fn refused(context: &Context, service: &Inbound, hearing: &Hearing) -> Option<String> {
     let ruling = hearing.ruling()?;
@@ -202,12 +223,13 @@ async fn heard(
     hearing: &Hearing,
     dialled: Option<Dialled>,
     connection: &Connection,
+    fallback: Fallback,
 ) -> Result<Dialled, Undialled> {
     let open = hearing.open();
     let dialled = match dialled.filter(|dialled| open.iter().any(|place| Arc::ptr_eq(place, &dialled.place)))
     {
         Some(dialled) => dialled,
-        None => dial(context, &open, connection, Caller::Proven).await?,
+        None => dial(context, &open, connection, fallback, None).await?,
     };
     let policies = hearing.tried(&dialled.place);
     if let Some(ruling) = hearing.ruling().filter(|_| !policies.is_empty()) {
@@ -249,25 +271,72 @@ impl Undialled {
     }
 }
 
+/// Connects to one of the applications. `unauthenticated` is the caller's connection while its handshake is not finished.
 async fn dial(
     context: &Context,
     places: &[Arc<Place>],
     connection: &Connection,
-    caller: Caller,
+    fallback: Fallback,
+    unauthenticated: Option<(&TcpStream, &Pass)>,
 ) -> Result<Dialled, Undialled> {
-    let mut tries = Tries::new(context, places, End::Application);
-    while let Some(place) = tries.choose() {
-        let visit = place.strangers.visit(caller).ok_or(Undialled::ProveFirst)?;
-        let to = place.application();
-        let Some(application) = tries.connect(place, to).await else {
-            visit.was_harmless();
-            continue;
-        };
-        place.health.served();
-        connection.note(|facts| facts.upstream = Some(to.to_string()));
-        return Ok(Dialled { place: Arc::clone(place), application, visit, _load: Load::on(place) });
+    let (tries, mark) = (Tries::new(context, places, End::Application, fallback), context.mark);
+    // Boxed: an open connection must not keep room for its attempts.
+    let dialling = Box::pin(tries.run(
+        |place, _| async move {
+            let Some((caller, pass)) = unauthenticated else {
+                return dial_one(place, mark, Caller::Proven).await;
+            };
+            let dialled =
+                until(dial_one(place, mark, Caller::Unknown), caller_gone(context, caller, pass)).await;
+            dialled.map_err(AttemptError::Cancelled)?
+        },
+        |place, to| {
+            let probe = move || async move { matches!(connect_once(to, mark).await, Some(Ok(_))) };
+            reprobe::spawn(&place.health, APP_HEDGE_DELAY, probe);
+        },
+    ));
+    let dialled = dialling.await.map_err(|unserved| match unserved.stop {
+        StopReason::Unauthenticated => Undialled::ProveFirst,
+        StopReason::Exhausted | StopReason::Cancelled => Undialled::Dead(unserved),
+    })?;
+    connection.note(|facts| facts.upstream = Some(dialled.place.application().to_string()));
+    Ok(dialled)
+}
+
+/// Connects to one application. It keeps trying while the listen queue is full: [`Tries`] sets the deadline.
+async fn dial_one(place: &Arc<Place>, mark: Option<u32>, caller: Caller) -> Result<Dialled, AttemptError> {
+    let mut visit = place.strangers.admit(caller).await.ok_or(AttemptError::Unauthenticated)?;
+    let load = Load::on(place);
+    loop {
+        match connect_once(place.application(), mark).await {
+            None => {}
+            Some(Ok(application)) => {
+                visit.connected();
+                place.health.served();
+                return Ok(Dialled { place: Arc::clone(place), application, visit, _load: load });
+            }
+            Some(Err(error)) => {
+                visit.was_harmless();
+                return Err(AttemptError::Connect(error));
+            }
+        }
     }
-    Err(Undialled::Dead(tries.unserved()))
+}
+
+/// One connect to an application; `None` if it got no answer.
+async fn connect_once(to: SocketAddr, mark: Option<u32>) -> Option<io::Result<TcpStream>> {
+    let interval = Duration::from_millis(rand::random_range(RECONNECT_INTERVAL_MS));
+    timeout(interval, tls::client::connect(to, mark)).await.ok()
+}
+
+/// Waits until a caller that waits for a slow application closes its connection, or is evicted.
+async fn caller_gone(context: &Context, caller: &TcpStream, pass: &Pass) -> io::Error {
+    // A prompt connect is never cancelled: the application would get an empty connection that is not counted.
+    sleep(APP_HEDGE_DELAY).await;
+    tokio::select! {
+        Err(error) = more_from_caller(caller) => error,
+        error = evicted(context, pass) => error,
+    }
 }
 
 /// Notes who the peer is, by this connection's certificates; `None` when its cluster is gone by now.

@@ -5,6 +5,7 @@ pub(crate) mod outbound;
 use crate::experience::Failure;
 use crate::gate::Gate;
 use crate::listen::accept;
+use crate::role::tries::Fallback;
 use crate::role::{Context, inbound};
 use crate::route::{Probes, Routed, route};
 use crate::telemetry::{Direction, Verdict};
@@ -31,7 +32,9 @@ pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: T
         Ok(Routed::Service(service, places, _)) => {
             let arrived = inbound::Arrived { stream, hello, from };
             // Apart: a connection that says nothing must not have room for it.
-            let left = Box::pin(inbound::terminate(&context, &pass, arrived, &service, &places)).await;
+            let left =
+                Box::pin(inbound::terminate(&context, &pass, arrived, &service, &places, Fallback::None))
+                    .await;
             if let Some(arrived) = left {
                 Box::pin(arrived.unanswered()).await;
             }

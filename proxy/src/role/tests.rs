@@ -26,6 +26,7 @@ mod capture;
 mod chain;
 mod doors;
 mod experience;
+mod failover;
 mod refusals;
 mod sessions;
 

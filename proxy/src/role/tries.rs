@@ -1,8 +1,13 @@
-//! The places of one connection, tried in turn: the less loaded of two, each once, and four at most.
+//! The endpoints of one inbound connection, tried with hedging: the less loaded of two, each once, and eight at most.
 //!
-//! It counts what failed against a place. What served is for the caller to say: that a proxy accepts connections does not
-//! mean that its application does.
+//! It ejects endpoints that fail or are overtaken. Whether one served is for the caller to say: a proxy that accepts connections
+//! may have a dead application.
 
+use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use crate::balance::timeouts::{
+    APP_CONNECT_TIMEOUT, APP_HEDGE_DELAY, FALLBACK_TIMEOUT, PROXY_CONNECT_TIMEOUT, SIDECAR_HEDGE_DELAY,
+    SIDECAR_TIMEOUT,
+};
 use crate::balance::{Standing, now_ms};
 use crate::blame::is_ours;
 use crate::experience::{End, Failure};
@@ -11,13 +16,55 @@ use crate::role::Context;
 use crate::snapshot::Place;
 use crate::tls;
 use sealane_core::summary::Reason;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 
-/// The most places that one connection tries.
-const MAX_ATTEMPTS: usize = 4;
+/// The most endpoints that one connection tries.
+const MAX_ATTEMPTS: usize = 8;
+
+/// What an inbound proxy reports by the alert `internal_error`.
+const UNABLE: &str = "its application does not answer, or its proxy's certificate has expired";
+
+/// Where the connection goes if none of these endpoints answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fallback {
+    /// Nowhere, so a busy endpoint gets the full timeout.
+    None,
+    /// To the gateway's other endpoints: those with a sidecar, or those without.
+    OtherEndpoints,
+    /// Back to the caller of a stream, which retries on a new connection. There a busy endpoint gets the full timeout.
+    CallerRetry,
+}
+
+/// Why an attempt did not succeed.
+#[derive(Debug)]
+pub(crate) enum AttemptError {
+    /// The connection failed or timed out.
+    Connect(io::Error),
+    /// The inbound proxy reported that it cannot serve.
+    Unable,
+    /// The connection broke before an answer. A stranger can cause that, so it does not count against the endpoint.
+    Broken(io::Error),
+    /// The caller is gone. This ends all attempts.
+    Cancelled(io::Error),
+    /// The caller must authenticate before the application is dialled. This ends all attempts.
+    Unauthenticated,
+}
+
+/// Why the attempts ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopReason {
+    /// No endpoint is left, or no time.
+    Exhausted,
+    /// See [`AttemptError::Cancelled`].
+    Cancelled,
+    /// See [`AttemptError::Unauthenticated`].
+    Unauthenticated,
+}
 
 /// The places of one connection, and what became of them.
 #[derive(Debug)]
@@ -26,12 +73,12 @@ pub(crate) struct Tries<'a> {
     places: &'a [Arc<Place>],
     /// Who is connected to there.
     end: End,
+    fallback: Fallback,
     tried: Vec<bool>,
     /// The one to begin with.
     first: Option<usize>,
     left: usize,
-    /// When the last one was chosen.
-    began: u64,
+    deadline: Instant,
     reasons: Vec<String>,
     failures: Vec<Failure>,
 }
@@ -39,18 +86,36 @@ pub(crate) struct Tries<'a> {
 /// Why none of the places served.
 #[derive(Debug)]
 pub(crate) struct Unserved {
+    /// Why no more were tried.
+    pub(crate) stop: StopReason,
     /// In words.
     pub(crate) why: String,
     /// By place.
     pub(crate) failures: Vec<Failure>,
 }
 
+type EndpointAttempt<'a> = Attempt<(&'a Arc<Place>, SocketAddr)>;
+
 impl<'a> Tries<'a> {
     /// None tried yet.
-    pub(crate) fn new(context: &'a Context, places: &'a [Arc<Place>], end: End) -> Self {
-        let tried = vec![false; places.len()];
-        let (reasons, failures) = (Vec::new(), Vec::new());
-        Tries { context, places, end, tried, first: None, left: MAX_ATTEMPTS, began: 0, reasons, failures }
+    pub(crate) fn new(context: &'a Context, places: &'a [Arc<Place>], end: End, fallback: Fallback) -> Self {
+        let timeout = match (fallback, end) {
+            (Fallback::None, End::Application) => APP_CONNECT_TIMEOUT,
+            (Fallback::None, End::Proxy) => SIDECAR_TIMEOUT,
+            (Fallback::OtherEndpoints | Fallback::CallerRetry, _) => FALLBACK_TIMEOUT,
+        };
+        Tries {
+            context,
+            places,
+            end,
+            fallback,
+            tried: vec![false; places.len()],
+            first: None,
+            left: MAX_ATTEMPTS,
+            deadline: Instant::now() + timeout,
+            reasons: Vec::new(),
+            failures: Vec::new(),
+        }
     }
 
     /// Begins with this place, unless it failed lately.
@@ -58,8 +123,92 @@ impl<'a> Tries<'a> {
         Tries { first, ..self }
     }
 
-    /// The place to try now; `None` when there is no other, or enough were tried.
-    pub(crate) fn choose(&mut self) -> Option<&'a Arc<Place>> {
+    /// Runs `connect` for one endpoint after another until one succeeds. Calls `reprobe` for each that was ejected as silent.
+    ///
+    /// # Errors
+    /// When none succeeded.
+    pub(crate) async fn run<T, F>(
+        mut self,
+        connect: impl Fn(&'a Arc<Place>, SocketAddr) -> F,
+        reprobe: impl Fn(&Place, SocketAddr),
+    ) -> Result<T, Unserved>
+    where
+        F: Future<Output = Result<T, AttemptError>> + Send + 'a,
+    {
+        let hedge_delay = if self.end == End::Proxy { SIDECAR_HEDGE_DELAY } else { APP_HEDGE_DELAY };
+        let mut attempts = HedgedAttempts::new();
+        loop {
+            if let Some((place, to)) = self.choose() {
+                attempts.start((place, to), hedge_delay, timeout_at(self.deadline, connect(place, to)));
+            }
+            let (attempt, result) = match attempts.next().await {
+                HedgeEvent::Finished(attempt, result) => (attempt, result),
+                HedgeEvent::Slow => continue,
+                HedgeEvent::Exhausted => return Err(self.unserved(StopReason::Exhausted)),
+            };
+            let to = attempt.key.1;
+            match result {
+                Ok(Ok(connected)) => {
+                    for loser in attempts.cancel().filter(|loser| loser.is_overtaken_by(&attempt)) {
+                        self.eject(&loser, "another endpoint answered first", &reprobe);
+                    }
+                    return Ok(connected);
+                }
+                Ok(Err(AttemptError::Connect(error))) => {
+                    if !is_ours(&error) {
+                        self.eject(&attempt, &tls::why(&error), &reprobe);
+                    }
+                    self.record_error(to, &error);
+                }
+                Ok(Err(AttemptError::Unable)) => {
+                    self.eject(&attempt, UNABLE, &reprobe);
+                    self.record(to, UNABLE, Failure::new(Reason::FarEnd, UNABLE).at(to));
+                }
+                Ok(Err(AttemptError::Broken(error))) => {
+                    self.reasons.push(format!("{to}: {}", tls::why(&error)))
+                }
+                Ok(Err(AttemptError::Cancelled(error))) => {
+                    if attempt.elapsed() >= PROXY_CONNECT_TIMEOUT {
+                        self.record_error(to, &io::ErrorKind::TimedOut.into());
+                    }
+                    self.reasons.push(tls::why(&error));
+                    return Err(self.unserved(StopReason::Cancelled));
+                }
+                Ok(Err(AttemptError::Unauthenticated)) => {
+                    return Err(self.unserved(StopReason::Unauthenticated));
+                }
+                Err(_) => {
+                    if attempt.is_slow() && self.fallback != Fallback::CallerRetry {
+                        self.eject(&attempt, "it did not answer in time", &reprobe);
+                    }
+                    self.record_error(to, &io::ErrorKind::TimedOut.into());
+                }
+            }
+        }
+    }
+
+    /// The endpoint to try next, with its address; `None` when there is no other, no attempt left or no time.
+    fn choose(&mut self) -> Option<(&'a Arc<Place>, SocketAddr)> {
+        while Instant::now() < self.deadline {
+            let place = self.pick()?;
+            let to = match self.end {
+                End::Application => Some(place.application()),
+                End::Proxy => place.inbound_proxy(),
+            };
+            match to {
+                Some(to) if self.context.is_own(to) => {
+                    let why = format!("{to} is this proxy itself");
+                    self.failures.push(Failure::new(Reason::NowhereToGo, &why).at(to));
+                    self.reasons.push(why);
+                }
+                Some(to) => return Some((place, to)),
+                None => {}
+            }
+        }
+        None
+    }
+
+    fn pick(&mut self) -> Option<&'a Arc<Place>> {
         self.left = self.left.checked_sub(1)?;
         let now = now_ms();
         let seen: Vec<pick::Place> = (self.places.iter().zip(&self.tried))
@@ -72,7 +221,7 @@ impl<'a> Tries<'a> {
         let first = self.first.take().filter(|at| seen[*at].standing != Standing::Ejected);
         let at = first.or_else(|| pick_place(&seen, rand::random()))?;
         let place = &self.places[at];
-        (self.tried[at], self.began) = (true, now);
+        self.tried[at] = true;
         if seen[at].standing == Standing::HalfOpen {
             // Whoever holds the trial, this one goes there as well: it was the best that is left.
             let _ = place.health.claim_trial(now);
@@ -80,46 +229,41 @@ impl<'a> Tries<'a> {
         Some(place)
     }
 
-    /// Connects to the chosen place, at one of its addresses; `None` when nobody answers there.
-    pub(crate) async fn connect(&mut self, place: &Place, to: SocketAddr) -> Option<TcpStream> {
-        if self.context.is_own(to) {
-            let why = format!("{to} is this proxy itself");
-            self.failures.push(Failure::new(Reason::NowhereToGo, &why).at(to));
-            self.reasons.push(why);
-            return None;
-        }
-        match tls::client::connect(to, self.context.mark).await {
-            Ok(stream) => Some(stream),
-            Err(error) => {
-                let (why, failure) = (tls::why(&error), Failure::connecting(self.end, to, &error));
-                match is_ours(&error) {
-                    true => self.missed(to, &why, failure),
-                    false => self.failed(place, to, &why, failure),
-                }
-                None
-            }
-        }
-    }
-
-    /// The chosen place can not serve, and is left alone for a while.
-    pub(crate) fn failed(&mut self, place: &Place, to: SocketAddr, why: &str, failure: Failure) {
-        if place.health.failed(self.began, now_ms()) {
+    fn eject(&self, attempt: &EndpointAttempt<'_>, why: &str, reprobe: &impl Fn(&Place, SocketAddr)) {
+        let (place, to) = attempt.key;
+        if place.health.failed(attempt.started_ms, now_ms()) {
             self.context.metrics.ejections.inc();
             tracing::info!(endpoint = %place.endpoint, address = %to, why, "not using an endpoint for a while, because \
                                                                             it failed");
         }
-        self.missed(to, why, failure);
+        // An only endpoint gets every call anyway, so a probe would just cost its application a connection.
+        if attempt.is_slow() && (self.places.len() > 1 || self.fallback == Fallback::OtherEndpoints) {
+            reprobe(place, to);
+        }
     }
 
-    /// It was not reached, and is not to blame.
-    fn missed(&mut self, to: SocketAddr, why: &str, failure: Failure) {
+    fn record_error(&mut self, to: SocketAddr, error: &io::Error) {
+        self.record(to, &tls::why(error), Failure::connecting(self.end, to, error));
+    }
+
+    fn record(&mut self, to: SocketAddr, why: &str, failure: Failure) {
         self.reasons.push(format!("{to}: {why}"));
         self.failures.push(failure);
     }
 
-    /// Why none of them served.
-    pub(crate) fn unserved(self) -> Unserved {
-        Unserved { why: self.reasons.join("; "), failures: self.failures }
+    fn unserved(self, stop: StopReason) -> Unserved {
+        Unserved { stop, why: self.reasons.join("; "), failures: self.failures }
+    }
+}
+
+/// Waits until a caller that has sent its ClientHello sends more.
+///
+/// # Errors
+/// When it closes the connection instead.
+pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
+    match caller.peek(&mut [0]).await? {
+        0 => Err(io::Error::other("the caller closed the connection before an endpoint answered")),
+        _ => Ok(()),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Which session takes a new stream, and when another one is opened. Pure.
+//! Which session takes a new stream, and when another one is opened. Pure. [`slots`](super::slots) decides for sessions that
+//! lead to different endpoints.
 //!
 //! A stream that is there opens what is missing: a session that nobody needs yet would cost its application a connection on
 //! which nothing is said. While one opens a session, the others go on by those that there are.
@@ -25,6 +26,21 @@ pub(crate) struct Seen {
     pub(crate) is_proven: bool,
     /// Whether one of its streams is a bulk transfer, behind which others would wait.
     pub(crate) has_bulk: bool,
+    /// Whether it has stopped answering new streams.
+    pub(crate) is_stalled: bool,
+}
+
+impl Seen {
+    /// Whether it takes a new stream.
+    pub(crate) fn is_usable(&self, life: Duration) -> bool {
+        let has_room = self.streams < self.most.min(STREAMS);
+        self.is_proven && !self.has_bulk && !self.is_stalled && has_room && !is_over(self.age, life)
+    }
+
+    /// Whether it is in the last fifth of its life, and needs a successor.
+    pub(crate) fn is_expiring(&self, life: Duration) -> bool {
+        self.age >= life / 5 * 4
+    }
 }
 
 /// What holds for the sessions to one place.
@@ -32,8 +48,8 @@ pub(crate) struct Seen {
 pub(crate) struct Rules {
     /// How long a session takes new streams.
     pub(crate) life: Duration,
-    /// How many sessions there should be.
-    pub(crate) wanted: usize,
+    /// How many endpoints the gateway assigns slots to; `None` if sessions have no slots.
+    pub(crate) endpoints: Option<u32>,
 }
 
 /// What a new stream does.
@@ -45,21 +61,11 @@ pub(crate) enum Choice {
     Open,
 }
 
-/// Chooses for a new stream: of the sessions that have room the one that answers soonest, by what it has to do now. Where all lead
-/// to the same place, the fullest: its streams share their packets, and sessions that are not needed end.
-pub(crate) fn choose(seen: &[Seen], rules: Rules, is_opening: bool) -> Choice {
-    let has_room = |s: &Seen| s.streams < s.most.min(STREAMS);
-    let usable = |s: &Seen| s.is_proven && !s.has_bulk && has_room(s) && !is_over(s.age, rules.life);
-    // In the last fifth of its life it has a successor.
-    let lasts = |s: &Seen| usable(s) && s.age < rules.life / 5 * 4;
-    let enough = seen.iter().filter(|s| lasts(s)).count() >= rules.wanted;
-    let cost = |s: &Seen| match rules.wanted {
-        1 => (u64::from(!lasts(s)), u64::from(STREAMS - s.streams)),
-        _ => (0, (u64::from(s.streams) + 1) * u64::from(s.answers.max(1))),
-    };
-    let best = seen.iter().enumerate().filter(|(_, s)| usable(s)).min_by_key(|(_, s)| cost(s));
-    match best {
-        Some((at, _)) if enough || is_opening => Choice::Take(at),
+/// Chooses the fullest session that has room: its streams share their packets, and sessions that are not needed end.
+pub(crate) fn choose(seen: &[Seen], life: Duration, is_opening: bool) -> Choice {
+    let usable = seen.iter().enumerate().filter(|(_, s)| s.is_usable(life));
+    match usable.min_by_key(|(_, s)| (s.is_expiring(life), STREAMS - s.streams)) {
+        Some((at, best)) if !best.is_expiring(life) || is_opening => Choice::Take(at),
         _ => Choice::Open,
     }
 }
@@ -88,7 +94,7 @@ mod tests {
 
     fn session(streams: u32, age: u64, answers: u32) -> Seen {
         let age = Duration::from_secs(age);
-        Seen { streams, most: u32::MAX, age, answers, is_proven: true, has_bulk: false }
+        Seen { streams, most: u32::MAX, age, answers, is_proven: true, has_bulk: false, is_stalled: false }
     }
 
     #[test]
@@ -97,25 +103,23 @@ mod tests {
         let full = session(STREAMS, 1, 100);
         let unproven = Seen { is_proven: false, ..fresh };
         let busy = Seen { has_bulk: true, ..fresh };
-        for (name, seen, wanted, is_opening, expected) in [
-            ("none", vec![], 1, false, Choice::Open),
-            ("none, and one is opened", vec![], 1, true, Choice::Open),
-            ("one", vec![fresh], 1, false, Choice::Take(0)),
-            ("full", vec![full], 1, true, Choice::Open),
-            ("full for its far end", vec![Seen { most: 3, ..session(3, 1, 100) }], 1, true, Choice::Open),
-            ("unproven", vec![unproven], 1, true, Choice::Open),
-            ("a bulk transfer", vec![busy], 1, true, Choice::Open),
-            ("one without a bulk transfer", vec![busy, session(9, 1, 900)], 1, false, Choice::Take(1)),
-            ("over", vec![session(0, 15, 100)], 1, true, Choice::Open),
-            ("soon over", vec![session(0, 13, 100)], 1, false, Choice::Open),
-            ("soon over, and one is opened", vec![session(0, 13, 100)], 1, true, Choice::Take(0)),
-            ("too few", vec![fresh], 2, false, Choice::Open),
-            ("the fuller of one place", vec![fresh, session(3, 1, 900)], 1, false, Choice::Take(1)),
-            ("the successor", vec![session(3, 13, 100), fresh], 1, false, Choice::Take(1)),
-            ("the less loaded", vec![session(3, 1, 100), session(2, 1, 100)], 2, false, Choice::Take(1)),
-            ("the faster", vec![session(0, 1, 900), session(3, 1, 100)], 2, false, Choice::Take(1)),
+        for (name, seen, is_opening, expected) in [
+            ("none", vec![], false, Choice::Open),
+            ("none, and one is opened", vec![], true, Choice::Open),
+            ("one", vec![fresh], false, Choice::Take(0)),
+            ("full", vec![full], true, Choice::Open),
+            ("full for its far end", vec![Seen { most: 3, ..session(3, 1, 100) }], true, Choice::Open),
+            ("unproven", vec![unproven], true, Choice::Open),
+            ("stalled", vec![Seen { is_stalled: true, ..fresh }], true, Choice::Open),
+            ("a bulk transfer", vec![busy], true, Choice::Open),
+            ("one without a bulk transfer", vec![busy, session(9, 1, 900)], false, Choice::Take(1)),
+            ("over", vec![session(0, 15, 100)], true, Choice::Open),
+            ("soon over", vec![session(0, 13, 100)], false, Choice::Open),
+            ("soon over, and one is opened", vec![session(0, 13, 100)], true, Choice::Take(0)),
+            ("the fuller of one place", vec![fresh, session(3, 1, 900)], false, Choice::Take(1)),
+            ("the successor", vec![session(3, 13, 100), fresh], false, Choice::Take(1)),
         ] {
-            assert_eq!(choose(&seen, Rules { life: LIFE, wanted }, is_opening), expected, "{name}");
+            assert_eq!(choose(&seen, LIFE, is_opening), expected, "{name}");
         }
     }
 
@@ -138,7 +142,6 @@ mod tests {
         #[test]
         fn no_stream_goes_where_it_may_not(
             seen in proptest::collection::vec((0..STREAMS + 8, 0u64..20, 0u32..9_999, any::<bool>(), any::<bool>()), 0..9),
-            wanted in 1usize..5,
             is_opening: bool,
         ) {
             let seen: Vec<Seen> = seen
@@ -150,7 +153,7 @@ mod tests {
                 })
                 .collect();
             let may = |s: &Seen| s.is_proven && !s.has_bulk && s.streams < STREAMS && s.age < LIFE;
-            match choose(&seen, Rules { life: LIFE, wanted }, is_opening) {
+            match choose(&seen, LIFE, is_opening) {
                 Choice::Take(at) => prop_assert!(may(&seen[at])),
                 Choice::Open => prop_assert!(!is_opening || !seen.iter().any(may)),
             }

@@ -8,10 +8,13 @@ use super::choice::{Choice, Rules, Seen, choose, is_over, learn};
 use super::frames::Frames;
 use super::held::Holder;
 use super::life::Life;
+use super::slots::{self, SlotDecision, SlotSession, SlotState};
 use super::tunnel::Tunnel;
 use super::windows::Windows;
 use super::{IDLE, TUNNEL};
+use crate::balance::addresses::AddressHealth;
 use crate::balance::now_ms;
+use crate::balance::timeouts::{CANDIDATE_TIMEOUT, FALLBACK_TIMEOUT, MIN_STALL_TIMEOUT, STREAM_TIMEOUT};
 use crate::drain::Drain;
 use crate::on_call::on_call;
 use crate::telemetry::{Direction, Metrics};
@@ -26,6 +29,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::sni::Slot;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -36,7 +40,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// The most sessions that one caller keeps on a shelf. Streams beyond them have connections of their own.
-pub(crate) const MOST: usize = if cfg!(test) { 4 } else { 64 };
+pub(crate) const MOST: usize = if cfg!(test) { 6 } else { 64 };
 /// The same of all callers, which are many only where a gateway calls for pods.
 const OF_ALL: usize = 512;
 /// How long a place is asked by its plain name that did not know slots, in milliseconds.
@@ -48,6 +52,12 @@ const BESIDE: Duration = Duration::from_millis(20);
 
 /// How long a session is kept that has no stream while the proxy drains: its application may call again at once.
 const PARTING: Duration = Duration::from_millis(100);
+
+/// On a fast link, a stream sends early data only if the session answered another stream within this many answer times. Early data
+/// that a frozen peer holds cannot be retried. Waiting for the answer instead costs at most a twentieth of the idle time.
+const EARLY_DATA_WINDOW: u32 = 20;
+/// The lower bound of that window, well above the resolution of the clock.
+const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
 /// For whom a session is: nobody else's streams go by it.
 #[derive(Clone)]
@@ -104,6 +114,12 @@ pub(crate) struct Session {
     is_lost: AtomicBool,
     /// When its last stream ended, or it began.
     rests_since: AtomicU64,
+    /// Its streams that wait for their answer.
+    unanswered: AtomicU32,
+    /// When it last answered a stream.
+    answered_at: AtomicU64,
+    /// Since when it has had unanswered streams.
+    waiting_since: AtomicU64,
 }
 
 /// One session as people see it.
@@ -146,6 +162,9 @@ pub(crate) async fn begin(
         is_proven: AtomicBool::new(false),
         is_lost: AtomicBool::new(false),
         rests_since: AtomicU64::new(now_ms()),
+        unanswered: AtomicU32::new(0),
+        answered_at: AtomicU64::new(0),
+        waiting_since: AtomicU64::new(0),
     };
     Ok((Arc::new(session), connection))
 }
@@ -154,7 +173,32 @@ impl Session {
     /// A place for one more stream; for the first one with the word that others need not open a session meanwhile.
     pub(crate) fn seat(self: &Arc<Self>, opening: Option<Opening>) -> Seat {
         self.streams.fetch_add(1, Ordering::Relaxed);
-        Seat { session: Arc::clone(self), opening, is_bulk: false }
+        if self.unanswered.load(Ordering::Relaxed) == 0 {
+            self.waiting_since.store(now_ms(), Ordering::Relaxed);
+        }
+        self.unanswered.fetch_add(1, Ordering::Relaxed);
+        Seat { session: Arc::clone(self), opening, is_bulk: false, is_answered: false }
+    }
+
+    fn answer_time(&self) -> Duration {
+        Duration::from_micros(self.answers.load(Ordering::Relaxed).into())
+    }
+
+    /// How long it may leave new streams unanswered before it counts as stalled.
+    pub(crate) fn stall_timeout(&self) -> Duration {
+        (4 * self.answer_time()).clamp(MIN_STALL_TIMEOUT, FALLBACK_TIMEOUT)
+    }
+
+    fn is_stalled(&self) -> bool {
+        let progress =
+            || self.waiting_since.load(Ordering::Relaxed).max(self.answered_at.load(Ordering::Relaxed));
+        self.unanswered.load(Ordering::Relaxed) > 0 && elapsed_since(progress()) >= self.stall_timeout()
+    }
+
+    /// Whether a new stream may send the application's first bytes before it is answered.
+    pub(crate) fn allows_early_data(&self) -> bool {
+        let window = (EARLY_DATA_WINDOW * self.answer_time()).max(MIN_EARLY_DATA_WINDOW);
+        !self.told.pace.is_quick() || elapsed_since(self.answered_at.load(Ordering::Relaxed)) <= window
     }
 
     /// Who is at its other end.
@@ -171,6 +215,7 @@ impl Session {
             is_proven: self.is_proven.load(Ordering::Relaxed),
             // On a slow link it keeps a pace until it has left, and another session would cost a new stream more round trips.
             has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.told.pace.is_quick(),
+            is_stalled: self.is_stalled(),
         }
     }
 
@@ -180,6 +225,10 @@ impl Session {
     }
 }
 
+fn elapsed_since(ms: u64) -> Duration {
+    Duration::from_millis(now_ms().saturating_sub(ms))
+}
+
 /// One stream's place in a session, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Seat {
@@ -187,6 +236,7 @@ pub(crate) struct Seat {
     /// Until the first stream was taken.
     opening: Option<Opening>,
     is_bulk: bool,
+    is_answered: bool,
 }
 
 impl Seat {
@@ -206,6 +256,11 @@ impl Seat {
         Ok(Tunnel::asked(asked, self, told, holder))
     }
 
+    /// How long to wait for the stream's answer. The first stream of a session is not refused while its application is busy.
+    pub(crate) fn answer_timeout(&self) -> Duration {
+        if self.session.is_proven.load(Ordering::Relaxed) { STREAM_TIMEOUT } else { CANDIDATE_TIMEOUT }
+    }
+
     /// The far end took the stream after so long, with this answer.
     pub(crate) fn answered(&mut self, took: Duration, answer: &HeaderMap) {
         let (session, took) = (&self.session, u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
@@ -213,9 +268,13 @@ impl Seat {
         session.answers.store(learn(believed, took), Ordering::Relaxed);
         let most = u32::try_from(session.requests.current_max_send_streams()).unwrap_or(u32::MAX);
         session.most.store(most, Ordering::Relaxed);
+        session.answered_at.store(now_ms(), Ordering::Relaxed);
         session.is_proven.store(true, Ordering::Relaxed);
+        if !std::mem::replace(&mut self.is_answered, true) {
+            session.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
         if let Some(opening) = self.opening.take() {
-            opening.0.life.hear(answer);
+            opening.shelf.life.hear(answer);
         }
     }
 
@@ -242,6 +301,12 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
+        if !self.is_answered {
+            if self.session.is_stalled() {
+                self.lose();
+            }
+            self.session.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
         self.session.rests_since.store(now_ms(), Ordering::Relaxed);
         self.session.streams.fetch_sub(1, Ordering::Relaxed);
         if self.is_bulk {
@@ -279,16 +344,68 @@ pub(crate) struct Shelf {
     plain_until: AtomicU64,
     /// How long its sessions take new streams where a gateway is between.
     pub(crate) life: Life,
+    /// The use of each slot, by origin and slot number. Lock it after `kept`.
+    slots: Mutex<SlotTable>,
+    /// The health of the addresses, if the place is a DNS name.
+    pub(crate) addresses: Arc<AddressHealth>,
+}
+
+type SlotTable = BTreeMap<(Option<IpAddr>, u16), Arc<SlotUsage>>;
+
+#[derive(Debug, Default)]
+struct SlotUsage {
+    connections: AtomicU32,
+    openings: AtomicU32,
+}
+
+/// Counts one connection against its slot until it is dropped.
+#[derive(Debug)]
+pub(crate) struct SlotLease {
+    /// The slot.
+    pub(crate) slot: Slot,
+    usage: Arc<SlotUsage>,
+}
+
+impl Drop for SlotLease {
+    fn drop(&mut self) {
+        self.usage.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// What a new connection gets from the pool.
+#[derive(Debug)]
+pub(crate) struct Checkout {
+    /// A place in a session, or the task of opening one.
+    pub(crate) seat: Result<Seat, Opening>,
+    /// Its slot, if sessions have slots.
+    pub(crate) lease: Option<SlotLease>,
+}
+
+/// Whether a connection may use the pool's sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reuse {
+    /// Also one that is being opened.
+    OrWait,
+    /// Only one that is ready.
+    IfReady,
+    /// It needs a new connection.
+    Never,
 }
 
 /// Opening a session. While this lives, others need not.
 #[derive(Debug)]
-pub(crate) struct Opening(Arc<Shelf>);
+pub(crate) struct Opening {
+    shelf: Arc<Shelf>,
+    slot: Option<Arc<SlotUsage>>,
+}
 
 impl Drop for Opening {
     fn drop(&mut self) {
-        self.0.is_opening.store(false, Ordering::Relaxed);
-        self.0.opened.notify_waiters();
+        if let Some(slot) = &self.slot {
+            slot.openings.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.shelf.is_opening.store(false, Ordering::Relaxed);
+        self.shelf.opened.notify_waiters();
     }
 }
 
@@ -298,29 +415,49 @@ impl Shelf {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place in a session that is there, or will be in a moment.
-    ///
-    /// # Errors
-    /// When the stream has to open one.
-    pub(crate) async fn take(self: &Arc<Self>, whose: &Whose, rules: Rules) -> Result<Seat, Opening> {
-        if let Some(taken) = self.look(whose, rules) {
+    fn slot_table(&self) -> MutexGuard<'_, SlotTable> {
+        // No update under this lock can be left half done.
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A place in a session that is there or will be in a moment, or else the task of opening one.
+    pub(crate) async fn take(self: &Arc<Self>, whose: &Whose, rules: Rules) -> Checkout {
+        if let Some(taken) = self.look(whose, rules, Reuse::OrWait) {
             return taken;
         }
         let waiting = async {
             loop {
                 let opened = self.opened.notified();
-                match self.look(whose, rules) {
+                match self.look(whose, rules, Reuse::OrWait) {
                     Some(taken) => return taken,
                     None => opened.await,
                 }
             }
         };
         // Apart: most streams never need the room for it.
-        Box::pin(timeout(BESIDE, waiting)).await.unwrap_or_else(|_| Err(Opening(Arc::clone(self))))
+        let taken = Box::pin(timeout(BESIDE, waiting)).await.ok();
+        taken.or_else(|| self.look(whose, rules, Reuse::IfReady)).unwrap_or_else(|| self.open(None))
     }
 
-    /// The same at once; `None` while another stream opens what may be the session for this one.
-    fn look(self: &Arc<Self>, whose: &Whose, rules: Rules) -> Option<Result<Seat, Opening>> {
+    /// The task of opening a new connection, whatever sessions there are: in this slot, or else in the least loaded one.
+    pub(crate) fn take_new(self: &Arc<Self>, whose: &Whose, rules: Rules, slot: Option<Slot>) -> Checkout {
+        match slot.filter(|_| rules.endpoints.is_some()) {
+            Some(slot) => self.open(Some(lease(&mut self.slot_table(), whose, slot))),
+            None => self.look(whose, rules, Reuse::Never).unwrap_or_else(|| self.open(None)),
+        }
+    }
+
+    fn open(self: &Arc<Self>, lease: Option<SlotLease>) -> Checkout {
+        self.is_opening.store(true, Ordering::Relaxed);
+        let slot = lease.as_ref().map(|lease| Arc::clone(&lease.usage));
+        if let Some(slot) = &slot {
+            slot.openings.fetch_add(1, Ordering::Relaxed);
+        }
+        Checkout { seat: Err(Opening { shelf: Arc::clone(self), slot }), lease }
+    }
+
+    /// Decides at once; `None` while another stream opens what may be the session for this one.
+    fn look(self: &Arc<Self>, whose: &Whose, rules: Rules, reuse: Reuse) -> Option<Checkout> {
         let now = clock::now();
         let mut kept = self.kept();
         kept.retain(|kept| {
@@ -328,17 +465,29 @@ impl Shelf {
                 && !is_over(kept.session.began.elapsed(), rules.life)
                 && now <= kept.session.holds_until
         });
-        let own: Vec<&Kept> = kept.iter().filter(|kept| kept.whose == *whose).collect();
-        let seen: Vec<Seen> = own.iter().map(|kept| kept.session.seen()).collect();
-        let is_opening = self.is_opening.load(Ordering::Relaxed);
-        let would_share = !rules.life.is_zero() && !self.is_single.load(Ordering::Relaxed);
-        match choose(&seen, rules, is_opening) {
-            Choice::Take(at) => Some(Ok(own[at].session.seat(None))),
-            Choice::Open if is_opening && would_share => None,
-            Choice::Open => {
-                self.is_opening.store(true, Ordering::Relaxed);
-                Some(Err(Opening(Arc::clone(self))))
+        let own = kept.iter().filter(|kept| reuse != Reuse::Never && kept.whose == *whose);
+        let own: Vec<&Arc<Session>> = own.map(|kept| &kept.session).collect();
+        let may_wait =
+            reuse == Reuse::OrWait && !rules.life.is_zero() && !self.is_single.load(Ordering::Relaxed);
+        let Some(endpoints) = rules.endpoints else {
+            let seen: Vec<Seen> = own.iter().map(|session| session.seen()).collect();
+            let is_opening = self.is_opening.load(Ordering::Relaxed);
+            return match choose(&seen, rules.life, is_opening) {
+                Choice::Take(at) => Some(Checkout { seat: Ok(own[at].seat(None)), lease: None }),
+                Choice::Open if is_opening && may_wait => None,
+                Choice::Open => Some(self.open(None)),
+            };
+        };
+        let of = u16::try_from(endpoints).unwrap_or(Slot::MOST).min(Slot::MOST);
+        let mut table = self.slot_table();
+        let states = slot_states(&table, whose, of, &own, rules.life);
+        let mut lease = |at: usize| Some(lease(&mut table, whose, Slot::new(u16::try_from(at).ok()?, of)?));
+        match slots::choose(&states, usize::from(rand::random::<u16>()))? {
+            SlotDecision::Reuse(at, session) => {
+                Some(Checkout { seat: Ok(own[session.index].seat(None)), lease: lease(at) })
             }
+            SlotDecision::Wait(_) if may_wait => None,
+            SlotDecision::Open(at) | SlotDecision::Wait(at) => Some(self.open(lease(at))),
         }
     }
 
@@ -364,13 +513,6 @@ impl Shelf {
         self.kept().retain(|kept| !Arc::ptr_eq(&kept.session, session));
     }
 
-    /// The slots that a caller's sessions have.
-    pub(crate) fn slots(&self, whose: &Whose) -> Vec<Slot> {
-        let kept = self.kept();
-        let own = kept.iter().filter(|kept| kept.whose == *whose);
-        own.filter_map(|kept| kept.session.reached.slot).collect()
-    }
-
     /// Whether the place is to be asked by its plain name.
     pub(crate) fn is_plain(&self) -> bool {
         now_ms() < self.plain_until.load(Ordering::Relaxed)
@@ -391,6 +533,42 @@ impl Shelf {
         };
         self.kept().iter().map(shown).collect()
     }
+}
+
+fn lease(table: &mut SlotTable, whose: &Whose, slot: Slot) -> SlotLease {
+    let key = (whose.origin, slot.number());
+    if !table.contains_key(&key) && table.len() >= usize::from(Slot::MOST) {
+        table.retain(|_, usage| Arc::strong_count(usage) > 1);
+    }
+    let usage = Arc::clone(table.entry(key).or_default());
+    usage.connections.fetch_add(1, Ordering::Relaxed);
+    SlotLease { slot, usage }
+}
+
+/// The state of each of a caller's `of` slots.
+fn slot_states(
+    table: &SlotTable,
+    whose: &Whose,
+    of: u16,
+    sessions: &[&Arc<Session>],
+    life: Duration,
+) -> Vec<SlotState> {
+    let mut states = vec![SlotState::default(); of.into()];
+    for ((_, number), usage) in table.range((whose.origin, 0)..(whose.origin, of)) {
+        let state = &mut states[usize::from(*number)];
+        state.connections = usage.connections.load(Ordering::Relaxed);
+        state.is_opening = usage.openings.load(Ordering::Relaxed) > 0;
+    }
+    for (index, session) in sessions.iter().enumerate() {
+        let state = session.reached.slot.and_then(|slot| states.get_mut(usize::from(slot.number())));
+        let seen = session.seen();
+        if let Some(state) = state.filter(|_| seen.is_usable(life)) {
+            let session =
+                SlotSession { is_expiring: seen.is_expiring(life), latency_us: seen.answers, index };
+            state.session = Some(state.session.map_or(session, |other| other.min(session)));
+        }
+    }
+    states
 }
 
 fn has_room(kept: &[Kept], whose: &Whose) -> bool {
@@ -462,7 +640,8 @@ mod tests {
     #[tokio::test]
     async fn a_stream_waits_a_moment_for_the_session_that_another_one_opens() {
         let shown = Chain::to(nobody().await).await.client.context.identity.certified();
-        let (whose, rules) = (Whose { origin: None, shown }, Rules { life: crate::session::LIFE, wanted: 1 });
+        let (whose, rules) =
+            (Whose { origin: None, shown }, Rules { life: crate::session::LIFE, endpoints: None });
         let shelf = Arc::<Shelf>::default();
         tokio::time::pause();
         let first = shelf.take(&whose, rules).now_or_never().expect("nobody opens one");
@@ -470,7 +649,7 @@ mod tests {
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);
         let _second = second.now_or_never().expect("it takes the place of the first");
-        assert!(shelf.take(&whose, rules).await.is_err(), "it does not wait for ever");
+        assert!(shelf.take(&whose, rules).await.seat.is_err(), "it does not wait for ever");
 
         let _third = shelf.take(&whose, rules).await;
         shelf.carries(Carries::Single);

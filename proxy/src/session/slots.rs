@@ -4,8 +4,45 @@
 //! has one before any has two, and an endpoint that comes or goes moves few slots but its own. The caller's n only says what
 //! it believed; a slot keeps its endpoint when that number changes.
 
+use super::SLOTS;
 use crate::pick::stir;
 use sealane_core::sni::Slot;
+
+/// The most slots with a session at a time. With their successors, they fill a caller's pool.
+const MAX_ACTIVE_SLOTS: usize = 32;
+
+/// One slot as a caller sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct SlotState {
+    /// The caller's connections through it, also those in expired sessions or outside sessions.
+    pub(crate) connections: u32,
+    /// Whether a session is being opened for it.
+    pub(crate) is_opening: bool,
+    /// Its best session that takes new streams.
+    pub(crate) session: Option<SlotSession>,
+}
+
+/// A session of a slot. The smaller one is preferred.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SlotSession {
+    /// Whether it needs a successor.
+    pub(crate) is_expiring: bool,
+    /// How long it takes to answer a new stream, in microseconds.
+    pub(crate) latency_us: u32,
+    /// Its index in the pool.
+    pub(crate) index: usize,
+}
+
+/// What a new connection does, and in which slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlotDecision {
+    /// Use the slot's session.
+    Reuse(usize, SlotSession),
+    /// Open a session.
+    Open(usize),
+    /// Wait briefly for the session that is being opened, and open another one if it takes longer.
+    Wait(usize),
+}
 
 /// Which of these endpoints has a slot, by their marks; their order does not matter.
 ///
@@ -24,13 +61,37 @@ pub(crate) fn holder(slot: Slot, marks: &[u64]) -> Option<usize> {
     holder
 }
 
-/// A slot for one more session: one that no other session has, where there is such one.
-pub(crate) fn next(endpoints: u32, held: &[Slot], roll: u64) -> Option<Slot> {
-    let of = u16::try_from(endpoints).unwrap_or(Slot::MOST).min(Slot::MOST);
-    let start = u16::try_from(roll.checked_rem(of.into())?).ok()?;
-    let slots = || (start..of).chain(0..start).filter_map(|number| Slot::new(number, of));
-    let is_free = |slot: &Slot| held.iter().all(|held| held.number() != slot.number());
-    slots().find(is_free).or_else(|| slots().next())
+/// Chooses the slot with the fewest connections. Among equals it prefers one with a session, so calls that follow each other
+/// need only [`SLOTS`] sessions.
+pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
+    let start = roll.checked_rem(slots.len())?;
+    let all = || (start..slots.len()).chain(0..start).map(|at| (at, &slots[at]));
+    let active = slots.iter().filter(|slot| slot.session.is_some() || slot.is_opening).count();
+    let vacant = all()
+        .filter(|(_, slot)| slot.session.is_none() && (slot.is_opening || active < MAX_ACTIVE_SLOTS))
+        .min_by_key(|(_, slot)| (slot.connections, slot.is_opening));
+    let pooled = all().filter_map(|(at, slot)| Some((at, slot, slot.session?)));
+    let open = |(at, slot): (usize, &SlotState)| match slot.is_opening {
+        true => SlotDecision::Wait(at),
+        false => SlotDecision::Open(at),
+    };
+    let Some((at, best, session)) = pooled.min_by_key(|(_, slot, session)| (slot.connections, *session))
+    else {
+        return vacant.map(open);
+    };
+    let fresh = slots.iter().filter(|slot| slot.session.is_some_and(|session| !session.is_expiring)).count();
+    let needs_session = fresh < SLOTS && !slots.iter().any(|slot| slot.is_opening);
+    Some(match vacant {
+        // An imbalance of one is not worth a wait.
+        Some(vacant) if vacant.1.connections + u32::from(vacant.1.is_opening) < best.connections => {
+            open(vacant)
+        }
+        Some(vacant) if needs_session && vacant.1.connections <= best.connections => open(vacant),
+        _ if session.is_expiring && !best.is_opening && (needs_session || best.connections > 0) => {
+            SlotDecision::Open(at)
+        }
+        _ => SlotDecision::Reuse(at, session),
+    })
 }
 
 #[cfg(test)]
@@ -50,7 +111,36 @@ mod tests {
     #[test]
     fn nobody_has_no_slot() {
         assert_eq!(holder(slot(0), &[]), None);
-        assert_eq!(next(0, &[], 7), None);
+        assert_eq!(choose(&[], 7), None);
+    }
+
+    fn session(is_expiring: bool, latency_us: u32) -> Option<SlotSession> {
+        Some(SlotSession { is_expiring, latency_us, index: 0 })
+    }
+
+    #[test]
+    fn a_connection_takes_the_least_loaded_slot_and_opens_what_is_missing() {
+        use SlotDecision::{Open, Reuse, Wait};
+        let vacant = |connections| SlotState { connections, ..SlotState::default() };
+        let pooled =
+            |connections, latency| SlotState { session: session(false, latency), ..vacant(connections) };
+        let expiring = |connections| SlotState { session: session(true, 1), ..vacant(connections) };
+        let opening = |slot| SlotState { is_opening: true, ..slot };
+        let reuse = |at, slot: SlotState| Reuse(at, slot.session.unwrap());
+        let (idle, slow) = (pooled(0, 1), pooled(0, 9));
+        for (name, slots, expected) in [
+            ("too few sessions", vec![idle, vacant(0)], Open(1)),
+            ("enough for short calls; the fastest", vec![slow, idle, slow, vacant(0)], reuse(1, idle)),
+            ("load before latency", vec![pooled(1, 1), slow], reuse(1, slow)),
+            ("all busy", vec![pooled(1, 1), pooled(1, 1), pooled(1, 1), vacant(0)], Open(3)),
+            ("connections of expired sessions count", vec![vacant(5), vacant(4)], Open(1)),
+            ("a small imbalance", vec![pooled(2, 1), opening(vacant(1))], reuse(0, pooled(2, 1))),
+            ("a burst", vec![pooled(3, 1), opening(vacant(1))], Wait(1)),
+            ("a successor", vec![pooled(3, 1), expiring(2)], Open(1)),
+            ("one successor only", vec![pooled(3, 1), opening(expiring(2))], reuse(1, expiring(2))),
+        ] {
+            assert_eq!(choose(&slots, 0), Some(expected), "{name}");
+        }
     }
 
     #[test]
@@ -91,14 +181,22 @@ mod tests {
         }
 
         #[test]
-        fn a_new_session_takes_a_free_slot(endpoints in 1u32..400, taken in 0usize..20, roll: u64) {
-            let mut held: Vec<Slot> = Vec::new();
-            for _ in 0..taken {
-                let slot = next(endpoints, &held, roll).unwrap();
-                let is_new = held.iter().all(|held| *held != slot);
-                prop_assert!(is_new || held.len() >= endpoints as usize);
-                held.push(slot);
+        fn lasting_connections_spread_evenly(
+            endpoints in 2..=MAX_ACTIVE_SLOTS,
+            steps in proptest::collection::vec((any::<usize>(), 0u32..9_999, 0u8..20), 1..200),
+        ) {
+            let mut slots = vec![SlotState::default(); endpoints];
+            for (roll, latency_us, expiry) in steps {
+                if expiry == 0 {
+                    slots.iter_mut().for_each(|slot| slot.session = None);
+                }
+                let (SlotDecision::Reuse(at, _) | SlotDecision::Open(at) | SlotDecision::Wait(at)) =
+                    choose(&slots, roll).unwrap();
+                slots[at].connections += 1;
+                slots[at].session = session(false, latency_us);
             }
+            let counts = || slots.iter().map(|slot| slot.connections);
+            prop_assert!(counts().max().unwrap() - counts().min().unwrap() <= 1, "{slots:?}");
         }
     }
 }

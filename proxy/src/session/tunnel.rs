@@ -13,7 +13,6 @@ use super::refusal::{Ending, Refusal};
 use super::shelf::{Reached, Seat};
 use super::stock::{self, Stock};
 use super::{MAX_ABORTED_STREAMS, UNSENT};
-use crate::tls::HANDSHAKE;
 use crate::wire::{Far, poll_read_filled};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
@@ -90,7 +89,7 @@ impl Tunnel {
         told: Arc<Told>,
         holder: Holder,
     ) -> Self {
-        let patience = Box::pin(sleep(HANDSHAKE));
+        let patience = Box::pin(sleep(seat.answer_timeout()));
         let answer = Answer::Awaited { response, since: Instant::now(), patience };
         Tunnel::new(answer, send, told, holder, Some(seat))
     }

@@ -1,30 +1,35 @@
 //! The side that dials: connected means that the handshake finished with one of exactly the identities expected.
 
+use crate::balance::addresses::AddressHealth;
+use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use crate::balance::timeouts::{ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, PROXY_CONNECT_TIMEOUT};
+use crate::balance::{Health, now_ms, reprobe};
 use crate::blame;
 use crate::tls::answerer::Answerer;
 use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, ClientStream, HANDSHAKE, alert_of, why};
 use crate::way;
 use crate::wire::Wire;
+use futures::future::BoxFuture;
 use rustix::io::Errno;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, is_of_machine};
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
 use sealane_trust::bundle::Bundle;
+use sealane_trust::egress::DnsCache;
 use sealane_trust::tls::{FederationPeers, Identity};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long a TCP connection may take.
-const CONNECT: Duration = Duration::from_secs(2);
 /// Why nobody is dialled where each local port has a connection to that address already.
 const NO_PORT: &str = "all local ports for connections to it are in use: widen net.ipv4.ip_local_port_range";
 /// The most addresses of a gateway's DNS name that are tried.
-const MAX_RESOLVED: usize = 4;
+const MAX_RESOLVED: usize = 32;
 
 /// A configuration that accepts one of these identities, by the roots of their trust domain, and nobody else.
 pub(crate) fn config(
@@ -105,24 +110,29 @@ impl DialError {
     }
 }
 
-/// Opens a TCP connection, marked as the proxy's own.
+/// Opens a TCP connection, marked as the proxy's own. Only the kernel's timeout applies, as it does without the mesh.
 ///
 /// # Errors
-/// When nobody answers in 2 s.
+/// When the connection is refused, or the kernel gives up.
 pub(crate) async fn connect(address: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
-    let connect = async {
-        let socket = match address {
-            SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4(),
-            SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6(),
-        }?;
-        if let Some(mark) = mark {
-            socket2::SockRef::from(&socket).set_mark(mark)?;
-        }
-        let stream = socket.connect(address).await.map_err(|error| told_apart(address, error))?;
-        crate::wire::tune(&stream)?;
-        Ok(stream)
-    };
-    timeout(CONNECT, connect).await?
+    let socket = match address {
+        SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4(),
+        SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6(),
+    }?;
+    if let Some(mark) = mark {
+        socket2::SockRef::from(&socket).set_mark(mark)?;
+    }
+    let stream = socket.connect(address).await.map_err(|error| told_apart(address, error))?;
+    crate::wire::tune(&stream)?;
+    Ok(stream)
+}
+
+/// Opens a TCP connection to another proxy.
+///
+/// # Errors
+/// When the connection is refused, or after [`PROXY_CONNECT_TIMEOUT`].
+pub(crate) async fn connect_to_proxy(address: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
+    timeout(PROXY_CONNECT_TIMEOUT, connect(address, mark)).await?
 }
 
 /// Of an address that no way leads to (IPv6 on a machine without it) the kernel says the same as of local ports that are used up.
@@ -137,8 +147,10 @@ fn told_apart(address: SocketAddr, error: io::Error) -> io::Error {
     }
 }
 
-/// Dials, asks for a name and shakes hands: with the dial's own configuration, or with one that [`as_whom`] made of it. Gives the
-/// address, too, and how long its TCP connection took.
+/// A finished handshake, the address that answered, and how long its TCP connection took.
+pub(crate) type Connected = (ClientStream, SocketAddr, Duration);
+
+/// Dials once, without earlier knowledge of the addresses.
 ///
 /// # Errors
 /// When that fails or takes more than 5 s in all.
@@ -148,31 +160,142 @@ pub(crate) async fn dial(
     tls: &Arc<rustls::ClientConfig>,
     mark: Option<u32>,
     on_kubernetes: bool,
-) -> Result<(ClientStream, SocketAddr, Duration), DialError> {
-    let addresses = resolve(place, on_kubernetes).await?;
-    let mut last = None;
-    for address in addresses {
-        let attempt = async {
-            let began = Instant::now();
-            let stream =
-                connect(address, mark).await.map_err(|source| DialError::Connect { address, source })?;
-            let connected = began.elapsed();
-            let connector = tokio_rustls::TlsConnector::from(Arc::clone(tls));
-            let handshake = connector.connect(name.clone(), Wire::new(stream)).await;
-            let stream = handshake.map_err(|source| DialError::Handshake { address, source });
-            stream.map(|stream| (stream, connected))
-        };
-        match timeout(HANDSHAKE, attempt).await {
-            Ok(Ok((stream, connected))) => return Ok((stream, address, connected)),
-            Ok(Err(error)) => last = Some(telling(last, error)),
-            Err(_) => {
-                let source = io::ErrorKind::TimedOut.into();
-                last = Some(telling(last, DialError::Handshake { address, source }));
+) -> Result<Connected, DialError> {
+    let dialer =
+        Dialer { name: name.clone(), tls: Arc::clone(tls), mark, on_kubernetes, dns: DnsCache::system() };
+    dialer.dial(place, &AddressHealth::default(), Instant::now() + HANDSHAKE).await
+}
+
+/// The settings for connecting to another proxy and finishing the handshake.
+#[derive(Debug, Clone)]
+pub(crate) struct Dialer {
+    /// The SNI.
+    pub(crate) name: rustls::pki_types::ServerName<'static>,
+    /// The TLS configuration.
+    pub(crate) tls: Arc<rustls::ClientConfig>,
+    /// The mark of the socket.
+    pub(crate) mark: Option<u32>,
+    /// Whether addresses of this machine in DNS answers are ignored.
+    pub(crate) on_kubernetes: bool,
+    /// Resolves the names of gateways.
+    pub(crate) dns: &'static DnsCache,
+}
+
+type AddressAttempt = Attempt<(SocketAddr, Arc<Health>)>;
+
+impl Dialer {
+    /// Dials an address, or all addresses of a name.
+    ///
+    /// # Errors
+    /// When no handshake has succeeded by the deadline.
+    pub(crate) async fn dial(
+        &self,
+        place: &GatewayAddress,
+        health: &AddressHealth,
+        deadline: Instant,
+    ) -> Result<Connected, DialError> {
+        match &place.host {
+            GatewayHost::Ip(ip) => self.handshake(SocketAddr::new(*ip, place.port), deadline).await,
+            GatewayHost::Dns(name) => {
+                Box::pin(self.dial_name(name.as_str(), place.port, health, deadline)).await
             }
         }
     }
-    let none = || io::Error::new(io::ErrorKind::NotFound, "DNS has no address for this name");
-    Err(last.unwrap_or_else(|| DialError::Resolve { address: place.to_string(), source: none() }))
+
+    /// Hedges over the cached addresses, and then over those that a refresh has added.
+    async fn dial_name(
+        &self,
+        host: &str,
+        port: u16,
+        health: &AddressHealth,
+        deadline: Instant,
+    ) -> Result<Connected, DialError> {
+        let cached = lookup(self.dns, (host, port), self.on_kubernetes, deadline).await?;
+        let (mut waiting, mut is_refreshed) = (health.order(&cached).into_iter(), false);
+        let (mut attempts, mut last) = (HedgedAttempts::new(), None);
+        loop {
+            if waiting.len() == 0 && !std::mem::replace(&mut is_refreshed, true) {
+                let fresh = self.dns.resolve_fresh(host, port).await;
+                if let Ok(fresh) = fresh.and_then(|fresh| elsewhere(fresh.into_iter(), self.on_kubernetes)) {
+                    let mut added = health.order(&fresh);
+                    added.retain(|(address, _)| !cached.contains(address));
+                    waiting = added.into_iter();
+                }
+            }
+            if let Some(key) = waiting.next().filter(|_| Instant::now() < deadline) {
+                let handshake = self.handshake(key.0, deadline);
+                attempts.start(key, ADDRESS_HEDGE_DELAY, handshake);
+            }
+            match attempts.next().await {
+                HedgeEvent::Slow => {}
+                HedgeEvent::Finished(winner, Ok(connected)) => {
+                    winner.key.1.served();
+                    attempts
+                        .cancel()
+                        .filter(|loser| loser.is_overtaken_by(&winner))
+                        .for_each(|loser| self.eject(&loser));
+                    return Ok(connected);
+                }
+                HedgeEvent::Finished(attempt, Err(error)) => {
+                    if !error.is_ours() && !error.is_unrecognized() {
+                        self.eject(&attempt);
+                    }
+                    last = Some(telling(last, error));
+                }
+                HedgeEvent::Exhausted => {
+                    let source = io::ErrorKind::TimedOut.into();
+                    return Err(last.unwrap_or(DialError::Resolve { address: host.to_owned(), source }));
+                }
+            }
+        }
+    }
+
+    fn eject(&self, attempt: &AddressAttempt) {
+        let (address, health) = &attempt.key;
+        health.failed(attempt.started_ms, now_ms());
+        if attempt.is_slow() {
+            let place = GatewayAddress { host: GatewayHost::Ip(address.ip()), port: address.port() };
+            self.reprobe(health, ADDRESS_HEDGE_DELAY, place, Arc::default());
+        }
+    }
+
+    /// Probes a silent gateway or sidecar in the background, until it answers a handshake.
+    pub(crate) fn reprobe(
+        &self,
+        health: &Arc<Health>,
+        hedge_delay: Duration,
+        place: GatewayAddress,
+        addresses: Arc<AddressHealth>,
+    ) {
+        let target = Arc::new((Dialer { tls: single(&self.tls), ..self.clone() }, place, addresses));
+        reprobe::spawn(health, hedge_delay, move || Dialer::probe(Arc::clone(&target)));
+    }
+
+    /// Boxed, because a probe of a name can start probes of its addresses.
+    fn probe(target: Arc<(Dialer, GatewayAddress, Arc<AddressHealth>)>) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            let (dialer, place, addresses) = &*target;
+            let dialled = dialer.dial(place, addresses, Instant::now() + CANDIDATE_TIMEOUT).await;
+            let Ok((mut stream, ..)) = dialled else { return false };
+            // The handshake was the answer. An orderly close only keeps the peer from recording a broken connection.
+            let _ = timeout(HANDSHAKE, stream.shutdown()).await;
+            true
+        })
+    }
+
+    async fn handshake(&self, address: SocketAddr, deadline: Instant) -> Result<Connected, DialError> {
+        let attempt = async {
+            let began = Instant::now();
+            let connecting = connect_to_proxy(address, self.mark);
+            let stream = connecting.await.map_err(|source| DialError::Connect { address, source })?;
+            let connected = began.elapsed();
+            let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.tls));
+            let handshake = connector.connect(self.name.clone(), Wire::new(stream)).await;
+            Ok((handshake.map_err(|source| DialError::Handshake { address, source })?, address, connected))
+        };
+        let timed_out = |_| DialError::Handshake { address, source: io::ErrorKind::TimedOut.into() };
+        timeout_at(deadline, attempt).await.map_err(timed_out)?
+    }
 }
 
 /// What says more of a gateway with several addresses: one that does not know the name, rather than one that nobody reaches.
@@ -183,7 +306,7 @@ fn telling(before: Option<DialError>, error: DialError) -> DialError {
 /// The addresses of a gateway.
 ///
 /// # Errors
-/// When its DNS name does not resolve within 2 s, or leads nowhere but to this machine.
+/// When its DNS name has never resolved, or leads nowhere but to this machine.
 pub(crate) async fn resolve(
     address: &GatewayAddress,
     on_kubernetes: bool,
@@ -191,12 +314,23 @@ pub(crate) async fn resolve(
     match &address.host {
         GatewayHost::Ip(ip) => Ok(vec![SocketAddr::new(*ip, address.port)]),
         GatewayHost::Dns(name) => {
-            let failed = |source| DialError::Resolve { address: name.to_string(), source };
-            let lookup = timeout(CONNECT, tokio::net::lookup_host((name.as_str(), address.port)));
-            let found = lookup.await.map_err(|e| failed(e.into()))?.map_err(failed)?;
-            elsewhere(found, on_kubernetes).map_err(failed)
+            let deadline = Instant::now() + DNS_TIMEOUT;
+            lookup(DnsCache::system(), (name.as_str(), address.port), on_kubernetes, deadline).await
         }
     }
+}
+
+/// The cached addresses of a name. It waits only if the name has never resolved.
+async fn lookup(
+    dns: &DnsCache,
+    (host, port): (&str, u16),
+    on_kubernetes: bool,
+    deadline: Instant,
+) -> Result<Vec<SocketAddr>, DialError> {
+    let failed = |source| DialError::Resolve { address: host.to_owned(), source };
+    let found = timeout_at(deadline.min(Instant::now() + DNS_TIMEOUT), dns.resolve(host, port)).await;
+    let found = found.map_err(|elapsed| failed(elapsed.into()))?.map_err(failed)?;
+    elsewhere(found.into_iter(), on_kubernetes).map_err(failed)
 }
 
 /// Those addresses of a name that may be dialled. Whoever owns the name says what it leads to, and on Kubernetes a loopback or

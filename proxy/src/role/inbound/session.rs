@@ -6,12 +6,13 @@
 
 use super::{Dialled, Undialled, dial, heard, refused};
 use crate::authorize::hearing::Hearing;
-use crate::balance::{Caller, now_ms};
+use crate::balance::now_ms;
 use crate::connections::{Connection, Over};
 use crate::experience::Failure;
 use crate::gate::{Gate, Pass};
 use crate::on_call::on_call;
 use crate::role::Context;
+use crate::role::tries::Fallback;
 use crate::route::{Lost, Probes, Routed, route};
 use crate::session::carrier::{Carrier, Told};
 use crate::session::conduct::{Conduct, Consequence};
@@ -53,9 +54,6 @@ const LOOK: Duration = Duration::from_secs(60);
 
 /// How long a caller whose session ends may take to hear that. One that reads nothing would keep its place here.
 const LAST_WORD: Duration = Duration::from_secs(5);
-
-/// How long it may take to lead a stream to an application. The caller waits a little longer.
-const LEAD: Duration = Duration::from_secs(4);
 
 /// Why a stream was not led on that its caller took back.
 const TAKEN_BACK: &str = "the caller went away before the application took the connection";
@@ -299,9 +297,9 @@ impl Session {
             return Err(Barred::Denied(format!("{caller} may not call {} any more", service.service)));
         }
         let dialled = match Hearing::new(service, places) {
-            None => dial(context, places, connection, Caller::Proven).await,
+            None => dial(context, places, connection, Fallback::CallerRetry, None).await,
             Some(hearing) if hearing.hears(caller) => {
-                heard(context, service, &hearing, None, connection).await
+                heard(context, service, &hearing, None, connection, Fallback::CallerRetry).await
             }
             Some(hearing) => {
                 let why = refused(context, service, &hearing);
@@ -334,8 +332,6 @@ enum Barred {
     Denied(String),
     /// None answers.
     Dead(Undialled),
-    /// None answered in time.
-    Late,
 }
 
 /// A stream that was opened just now.
@@ -456,7 +452,7 @@ async fn next(
         Err(_) => Poll::Ready(()),
     });
     let led = tokio::select! {
-        led = timeout(LEAD, session.lead(context, &service, &places, &connection)) => led,
+        led = session.lead(context, &service, &places, &connection) => led,
         () = taken_back => {
             connection.end(Verdict::Closed, TAKEN_BACK);
             return None;
@@ -467,13 +463,8 @@ async fn next(
             return None;
         }
     };
-    match led.unwrap_or(Err(Barred::Late)) {
+    match led {
         Ok(dialled) => return Some(First { connection, dialled }),
-        Err(Barred::Late) => {
-            refuse(respond, Refusal::Application);
-            let why = "no application took the connection within 4 s";
-            connection.fail(Verdict::Failed, why, &[Failure::new(Cause::ApplicationHangs, why)]);
-        }
         Err(Barred::Denied(why)) => {
             refuse(respond, Refusal::Denied);
             let failure = Failure::new(Cause::NotAllowed, &why);

@@ -7,7 +7,8 @@
 //! Where the peer keeps sessions, a connection is a stream of one. It goes on at once, and before the peer has taken it no more
 //! is read from the client than can be said again elsewhere.
 //!
-//! What failed counts against its candidate, unless the fault is ours, or a kept session had just ended.
+//! A slow attempt keeps running while the next candidate is tried. What failed or was overtaken counts against its candidate,
+//! unless the fault is ours, or it was a stream of a kept session.
 //!
 //! A gateway that is called by pods without a proxy leads their connections the same way, under certificates that name their
 //! workloads.
@@ -16,6 +17,10 @@ mod line;
 mod moves;
 pub(crate) mod trial;
 
+use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use crate::balance::timeouts::{
+    CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILENT_CANDIDATE_TIMEOUT,
+};
 use crate::balance::{Standing, now_ms};
 use crate::blame::{Broke, Taken, Then, judge};
 use crate::connections::{Connection, Over};
@@ -31,22 +36,22 @@ use crate::snapshot::{Choice, Dial, Via};
 use crate::tcp::{Opening, Side, relay, reset_on_drop};
 use crate::telemetry::{Direction, Route, Verdict};
 use crate::tls;
+use crate::tls::client::DialError;
 use crate::wire::Far;
-use line::{Line, Opened};
+use line::{Line, Opened, PoolPolicy, Prepared};
 use sealane_core::service::SessionAffinity;
 use sealane_core::summary::Reason;
 use sealane_trust::clock;
 use sealane_trust::tls::Identity;
 use std::fmt::Write as _;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// All attempts of one connection together.
-const ALL_ATTEMPTS: Duration = Duration::from_secs(15);
 /// The most candidates that one connection tries.
 const MAX_ATTEMPTS: usize = 8;
 
@@ -160,8 +165,9 @@ pub(crate) async fn opaque(
     loop {
         // The connection keeps only the address of what it reached.
         let next = attempts.next(context, &connection).await;
-        let next = next.map(|(opened, choice, dial)| (opened.line, opened.reached.address, choice, dial));
-        let Some((line, address, choice, dial)) = next else {
+        let next = next
+            .map(|(opened, choice, dial)| (opened.line, opened.lease, opened.reached.address, choice, dial));
+        let Some((line, _lease, address, choice, dial)) = next else {
             reset_on_drop(&client);
             return connection.fail(Verdict::Refused, attempts.reasons, &attempts.failures);
         };
@@ -273,9 +279,11 @@ struct Attempts<'a> {
     call: &'a Call<'a>,
     tried: Vec<bool>,
     count: usize,
-    /// When the last one began.
+    /// When the attempt began that connected last.
     began: u64,
     deadline: Instant,
+    /// The limit for one candidate.
+    candidate_timeout: Duration,
     reasons: String,
     failures: Vec<Failure>,
     /// The first that was not reached, for whoever asks how far a call comes.
@@ -290,9 +298,34 @@ struct Attempts<'a> {
 struct Missed<'a> {
     choice: &'a Choice,
     dial: &'a Dial,
-    error: tls::client::DialError,
+    error: DialError,
     took: Duration,
 }
+
+/// A candidate that can be dialled.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    index: usize,
+    choice: &'a Choice,
+    dial: &'a Dial,
+}
+
+/// What an attempt waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AttemptKind {
+    /// The answer to a stream of a pooled session.
+    Stream,
+    /// The handshake of a new connection.
+    Handshake,
+}
+
+/// Why an attempt failed.
+enum AttemptError {
+    Stream(io::Error),
+    Handshake(DialError),
+}
+
+type CandidateAttempt<'a> = Attempt<(Candidate<'a>, AttemptKind)>;
 
 impl<'a> Attempts<'a> {
     fn new(call: &'a Call<'a>) -> Self {
@@ -315,7 +348,8 @@ impl<'a> Attempts<'a> {
             tried,
             count: 0,
             began: 0,
-            deadline: Instant::now() + ALL_ATTEMPTS,
+            deadline: Instant::now() + CALL_TIMEOUT,
+            candidate_timeout: CANDIDATE_TIMEOUT,
             reasons,
             failures,
             first: None,
@@ -330,51 +364,139 @@ impl<'a> Attempts<'a> {
         context: &Context,
         connection: &Connection,
     ) -> Option<(Opened, &'a Choice, &'a Dial)> {
-        while self.count < MAX_ATTEMPTS {
-            let choice = self.choose()?;
-            let Ok(dial) = &choice.dial else { continue };
-            self.count += 1;
-            let opening = line::open(context, self.call, connection, (choice, dial), self.opens);
-            match timeout_at(self.deadline, opening).await {
-                Ok(Ok(opened)) => {
-                    self.connected = opened.connected;
-                    connected(connection, choice, self.call.identity(context), &opened.reached);
-                    if opened.line.is_taken() {
-                        served(choice, connection);
-                    }
-                    return Some((opened, choice, dial));
-                }
-                Ok(Err(error)) => {
-                    let hint = if error.is_unrecognized() {
-                        " (the service is not exported there, or no longer)"
-                    } else {
-                        ""
-                    };
-                    let why = format!("{error}{hint}");
-                    let failure = Failure { said: why.clone(), ..Failure::dialling(&error) };
-                    match error.is_ours() {
-                        true => self.missed(choice, &why, failure),
-                        false => self.failed(context, choice, &why, failure),
-                    }
-                    let took = Duration::from_millis(now_ms().saturating_sub(self.began));
-                    self.first.get_or_insert_with(|| Box::new(Missed { choice, dial, error, took }));
-                }
-                Err(_) => {
-                    let why = "there was no time left for it";
-                    let failure = Failure::new(Reason::PlaceUnreachable, why).at(&dial.address);
-                    // Unless it had as much as each has, the others took it.
-                    match Duration::from_millis(now_ms().saturating_sub(self.began)) < tls::HANDSHAKE {
-                        true => self.missed(choice, why, failure),
-                        false => self.failed(context, choice, why, failure),
-                    }
-                    return None;
-                }
-            }
+        let (candidate, prepared) = self.prepare(context, connection, None).await?;
+        let (opened, Candidate { choice, dial, .. }) = match prepared {
+            Prepared::Ready(opened) => (opened, candidate),
+            // Boxed: a connection must not keep room for its attempts.
+            prepared => Box::pin(self.race(context, connection, (candidate, prepared))).await?,
+        };
+        self.connected = opened.connected;
+        connected(connection, choice, self.call.identity(context), &opened.reached);
+        if opened.line.is_taken() {
+            served(choice, connection);
         }
-        None
+        Some((opened, choice, dial))
     }
 
-    fn choose(&mut self) -> Option<&'a Choice> {
+    /// Prepares the next attempt: the given one, or one with the next candidate. `None` when no attempt or no time is left.
+    async fn prepare(
+        &mut self,
+        context: &Context,
+        connection: &Connection,
+        given: Option<(Candidate<'a>, PoolPolicy)>,
+    ) -> Option<(Candidate<'a>, Prepared)> {
+        if self.count >= MAX_ATTEMPTS || Instant::now() >= self.deadline {
+            return None;
+        }
+        let policy = if self.opens { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
+        let (candidate, policy) = given.or_else(|| Some((self.choose()?, policy)))?;
+        self.count += 1;
+        let prepared =
+            line::prepare(context, self.call, connection, (candidate.choice, candidate.dial), policy).await;
+        Some((candidate, prepared))
+    }
+
+    /// Runs hedged attempts until one connects, beginning with the prepared one.
+    async fn race(
+        &mut self,
+        context: &Context,
+        connection: &Connection,
+        first: (Candidate<'a>, Prepared),
+    ) -> Option<(Opened, Candidate<'a>)> {
+        let (call, mut attempts, mut next) = (self.call, HedgedAttempts::new(), Some(first));
+        // A stalled stream is hedged by a new connection to the same candidate and slot. That shows whether the candidate is
+        // silent or only an endpoint behind it, and lets a gateway eject that endpoint.
+        let mut reconnect = None;
+        loop {
+            match next.take() {
+                Some((candidate, Prepared::Ready(opened))) => {
+                    let key = (candidate, AttemptKind::Stream);
+                    attempts.start(key, CALLER_HEDGE_DELAY, std::future::ready(Ok(opened)));
+                }
+                Some((candidate, Prepared::Unconfirmed(mut opened, stall_timeout))) => {
+                    reconnect = Some((candidate, PoolPolicy::Bypass(opened.reached.slot)));
+                    attempts.start((candidate, AttemptKind::Stream), stall_timeout, async move {
+                        opened.line.taken().await.map(|()| opened).map_err(AttemptError::Stream)
+                    });
+                }
+                Some((candidate @ Candidate { choice, dial, .. }, Prepared::Connect(plan))) => {
+                    let deadline = self.deadline_for(choice);
+                    attempts.start((candidate, AttemptKind::Handshake), CALLER_HEDGE_DELAY, async move {
+                        let connecting =
+                            line::connect(context, call, connection, (choice, dial), plan, deadline);
+                        connecting.await.map_err(AttemptError::Handshake)
+                    });
+                }
+                None => {}
+            }
+            match attempts.next().await {
+                HedgeEvent::Slow => {}
+                HedgeEvent::Exhausted => return None,
+                HedgeEvent::Finished(winner, Ok(opened)) => {
+                    attempts.cancel().for_each(|loser| self.cancelled(context, &loser, &winner));
+                    self.began = winner.started_ms;
+                    return Some((opened, winner.key.0));
+                }
+                HedgeEvent::Finished(attempt, Err(AttemptError::Stream(error))) => {
+                    let failed = attempt.key.0;
+                    if reconnect.take_if(|(candidate, _)| candidate.index == failed.index).is_some() {
+                        self.again(failed.choice, &tls::why(&error));
+                    }
+                }
+                HedgeEvent::Finished(attempt, Err(AttemptError::Handshake(error))) => {
+                    self.dial_failed(context, &attempt, error);
+                }
+            }
+            next = self.prepare(context, connection, reconnect.take()).await;
+        }
+    }
+
+    fn deadline_for(&self, choice: &Choice) -> Instant {
+        let timeout =
+            if choice.health.is_silent() { SILENT_CANDIDATE_TIMEOUT } else { self.candidate_timeout };
+        self.deadline.min(Instant::now() + timeout)
+    }
+
+    /// An attempt lost to another. Its candidate can be tried again if the winner fails after all.
+    fn cancelled(&mut self, context: &Context, loser: &CandidateAttempt<'a>, winner: &CandidateAttempt<'a>) {
+        let (Candidate { index, choice, dial }, kind) = loser.key;
+        self.tried[index] = index == winner.key.0.index;
+        if kind == AttemptKind::Handshake && loser.is_overtaken_by(winner) {
+            let why = "it did not answer before another candidate did";
+            self.eject(context, loser, why);
+            self.missed(choice, why, Failure::new(Reason::PlaceUnreachable, why).at(&dial.address));
+        }
+    }
+
+    fn dial_failed(&mut self, context: &Context, attempt: &CandidateAttempt<'a>, error: DialError) {
+        let Candidate { choice, dial, .. } = attempt.key.0;
+        let hint =
+            if error.is_unrecognized() { " (the service is not exported there, or no longer)" } else { "" };
+        let why = format!("{error}{hint}");
+        let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
+        if !error.is_ours() && !had_no_time {
+            self.eject(context, attempt, &why);
+        }
+        self.missed(choice, &why, Failure { said: why.clone(), ..Failure::dialling(&error) });
+        self.first.get_or_insert_with(|| Box::new(Missed { choice, dial, error, took: attempt.elapsed() }));
+    }
+
+    /// Ejects the candidate of a failed attempt. If the attempt was slow, only a background probe tries the candidate again.
+    fn eject(&self, context: &Context, attempt: &CandidateAttempt<'a>, why: &str) {
+        let Candidate { choice, dial, .. } = attempt.key.0;
+        eject(context, choice, attempt.started_ms, why);
+        if attempt.is_slow() {
+            let (address, addresses) = (dial.address.clone(), Arc::clone(&dial.shelf.addresses));
+            line::dialer(context, self.call, dial).reprobe(
+                &choice.health,
+                CALLER_HEDGE_DELAY,
+                address,
+                addresses,
+            );
+        }
+    }
+
+    fn choose(&mut self) -> Option<Candidate<'a>> {
         loop {
             let now = now_ms();
             let seen: Vec<Seen> = (self.call.choices.iter().zip(&self.tried))
@@ -393,16 +515,14 @@ impl<'a> Attempts<'a> {
                 continue;
             }
             (self.tried[at], self.began) = (true, now);
-            return Some(choice);
+            if let Ok(dial) = &choice.dial {
+                return Some(Candidate { index: at, choice, dial });
+            }
         }
     }
 
     fn failed(&mut self, context: &Context, choice: &Choice, why: &str, failure: Failure) {
-        if choice.health.failed(self.began, now_ms()) {
-            context.metrics.ejections.inc();
-            tracing::info!(cluster = %choice.cluster, via = %choice.via, why, "not using a candidate for a while, \
-                                                                               because it failed");
-        }
+        eject(context, choice, self.began, why);
         self.missed(choice, why, failure);
     }
 
@@ -420,6 +540,14 @@ impl<'a> Attempts<'a> {
     fn missed(&mut self, choice: &Choice, why: &str, failure: Failure) {
         note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.failures.push(failure.of(&choice.cluster));
+    }
+}
+
+fn eject(context: &Context, choice: &Choice, began: u64, why: &str) {
+    if choice.health.failed(began, now_ms()) {
+        context.metrics.ejections.inc();
+        tracing::info!(cluster = %choice.cluster, via = %choice.via, why, "not using a candidate for a while, \
+                                                                           because it failed");
     }
 }
 

@@ -8,16 +8,17 @@ use crate::connections::Connection;
 use crate::role::Context;
 use crate::session::held::Holder;
 use crate::session::moving::{Movable, Wish};
-use crate::session::shelf::{self, Reached, Session, Whose};
+use crate::session::shelf::{self, Checkout, Reached, Session, SlotLease, Whose};
 use crate::session::windows::Windows;
-use crate::session::{LIFE, Rules, SLOTS, slots};
-use crate::snapshot::{Choice, Dial, Via, tls_name};
+use crate::session::{LIFE, Rules};
+use crate::snapshot::{Choice, Dial, SHARE, Via, tls_name};
 use crate::telemetry::Direction;
-use crate::tls::client::{self, DialError};
+use crate::tls::client::{self, DialError, Dialer};
 use crate::tls::server::Carries;
 use crate::tls::{ClientStream, HANDSHAKE};
 use crate::wire::Far;
 use sealane_core::sni::{ServerName, Slot, Target, Wanted};
+use sealane_trust::egress::DnsCache;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -43,6 +44,35 @@ pub(super) struct Opened {
     pub(super) reached: Reached,
     /// How long the TCP connection took; nothing where there was one.
     pub(super) connected: Duration,
+    /// Keep it for as long as the connection is open.
+    pub(super) lease: Option<SlotLease>,
+}
+
+/// Whether a connection may use a pooled session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PoolPolicy {
+    /// It may.
+    Reuse,
+    /// It needs a new connection, in this slot if one is given.
+    Bypass(Option<Slot>),
+}
+
+/// The next step towards a line.
+pub(super) enum Prepared {
+    /// A stream that can send at once.
+    Ready(Opened),
+    /// A stream of an idle session, which must be answered before it sends. The session is stalled if that takes this long.
+    Unconfirmed(Opened, Duration),
+    /// A new connection is needed.
+    Connect(ConnectPlan),
+}
+
+/// What [`connect`] needs.
+pub(super) struct ConnectPlan {
+    sharing: Sharing,
+    whose: Whose,
+    opening: shelf::Opening,
+    lease: Option<SlotLease>,
 }
 
 /// How the sessions with a place are shared.
@@ -65,7 +95,8 @@ impl Sharing {
         // A cluster's gateways share the weight of its endpoints, and each of them leads to all.
         let gateways =
             all.iter().filter(|other| other.via == Via::Gateway && other.cluster == choice.cluster);
-        match gateways.map(|gateway| gateway.weight()).sum() {
+        let shares = gateways.fold(0, |sum: u32, gateway| sum.saturating_add(gateway.share));
+        match shares.saturating_add(SHARE / 2) / SHARE {
             0 | 1 => Sharing::Whole,
             _ if dial.shelf.is_plain() => Sharing::Never,
             endpoints => Sharing::Slots(endpoints),
@@ -74,46 +105,62 @@ impl Sharing {
 
     fn rules(self, choice: &Choice, dial: &Dial) -> Rules {
         let life = if matches!(choice.via, Via::Direct(_)) { LIFE } else { dial.shelf.life.get() };
-        let wanted = match self {
-            Sharing::Slots(endpoints) => SLOTS.min(endpoints as usize),
-            Sharing::Whole | Sharing::Never => 1,
+        let endpoints = match self {
+            Sharing::Slots(endpoints) => Some(endpoints),
+            Sharing::Whole | Sharing::Never => None,
         };
-        Rules { life, wanted }
+        Rules { life, endpoints }
     }
 }
 
-/// Opens a line to a place, by a session that is kept unless the caller wants a new one.
-///
-/// # Errors
-/// When the place is not reached. Whether it takes the connection is known only once the line [is taken](Far::is_taken).
-pub(super) async fn open(
+/// Opens a stream in a pooled session, or plans a new connection. Whether the place takes the connection is known only once the
+/// line [is taken](Far::is_taken).
+pub(super) async fn prepare(
     context: &Context,
     call: &Call<'_>,
     connection: &Connection,
     (choice, dial): (&Choice, &Dial),
-    is_new: bool,
-) -> Result<Opened, DialError> {
+    policy: PoolPolicy,
+) -> Prepared {
     let whose = call.whose(context);
     let sharing = Sharing::of(choice, dial, call.choices);
-    let opening = loop {
-        if is_new || sharing == Sharing::Never || context.held.is_much_of_ours() {
-            break None;
-        }
-        match dial.shelf.take(&whose, sharing.rules(choice, dial)).await {
-            Err(opening) => break Some(opening),
-            Ok(seat) => {
-                let (reached, holder) =
-                    (seat.session().reached.clone(), holder(context, connection, seat.session()));
-                // One that has just ended is taken off the shelf, and the next is tried.
-                if let Ok(tunnel) = seat.open(holder) {
-                    let line = Line::Shared(Box::new(Movable::new(tunnel)));
-                    return Ok(Opened { line, reached, connected: Duration::ZERO });
-                }
+    let rules = sharing.rules(choice, dial);
+    loop {
+        let Checkout { seat, lease } = match policy {
+            PoolPolicy::Bypass(slot) => dial.shelf.take_new(&whose, rules, slot),
+            PoolPolicy::Reuse if sharing == Sharing::Never || context.held.is_much_of_ours() => {
+                dial.shelf.take_new(&whose, rules, None)
             }
+            PoolPolicy::Reuse => dial.shelf.take(&whose, rules).await,
+        };
+        let seat = match seat {
+            Ok(seat) => seat,
+            Err(opening) => return Prepared::Connect(ConnectPlan { sharing, whose, opening, lease }),
+        };
+        let session = seat.session();
+        let (reached, holder) = (session.reached.clone(), holder(context, connection, session));
+        let (allows_early_data, stall_timeout) = (session.allows_early_data(), session.stall_timeout());
+        // One that has just ended is taken off the shelf, and the next is tried.
+        if let Ok(tunnel) = seat.open(holder) {
+            let line = Line::Shared(Box::new(Movable::new(tunnel)));
+            let opened = Opened { line, reached, connected: Duration::ZERO, lease };
+            return match allows_early_data && opened.line.is_heard() {
+                true => Prepared::Ready(opened),
+                false => Prepared::Unconfirmed(opened, stall_timeout),
+            };
         }
-    };
-    // Apart: a connection must not keep room for its handshake.
-    Box::pin(connect(context, call, connection, (choice, dial), (sharing, whose, opening))).await
+    }
+}
+
+/// The settings for dialling a place by its plain name.
+pub(super) fn dialer(context: &Context, call: &Call<'_>, dial: &Dial) -> Dialer {
+    Dialer {
+        name: dial.server_name.clone(),
+        tls: call.tls(dial),
+        mark: context.mark,
+        on_kubernetes: context.current.load().on_kubernetes,
+        dns: DnsCache::system(),
+    }
 }
 
 /// Counts what a stream of ours holds, and ends its connection when that is too much.
@@ -122,19 +169,25 @@ fn holder(context: &Context, connection: &Connection, session: &Session) -> Hold
 }
 
 /// Opens a new connection to a place. Where that becomes a session, it is kept if others may share it.
-async fn connect(
+///
+/// # Errors
+/// When the place is not reached by the deadline.
+pub(super) async fn connect(
     context: &Context,
     call: &Call<'_>,
     connection: &Connection,
     (choice, dial): (&Choice, &Dial),
-    (sharing, whose, opening): (Sharing, Whose, Option<shelf::Opening>),
+    plan: ConnectPlan,
+    deadline: tokio::time::Instant,
 ) -> Result<Opened, DialError> {
+    let ConnectPlan { sharing, whose, opening, lease } = plan;
+    let slot = lease.as_ref().map(|lease| lease.slot);
     let began = Instant::now();
-    let (stream, reached, connected) = reach(context, call, sharing, dial).await?;
+    let (stream, reached, connected) = reach(context, call, dial, slot, deadline).await?;
     let carries = if client::is_session(&stream) { Carries::Sessions } else { Carries::Single };
     dial.shelf.carries(carries);
     if carries == Carries::Single {
-        return Ok(Opened { line: Line::Own(Box::new(stream)), reached, connected });
+        return Ok(Opened { line: Line::Own(Box::new(stream)), reached, connected, lease });
     }
     let address = reached.address;
     let broken = |source| DialError::Handshake { address, source };
@@ -142,7 +195,7 @@ async fn connect(
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
     // Before the session is driven: its far end may say at once that it takes no others.
-    let tunnel = session.seat(opening).open(holder(context, connection, &session));
+    let tunnel = session.seat(Some(opening)).open(holder(context, connection, &session));
     let tunnel = tunnel.map_err(|error| broken(io::Error::other(error)))?;
     let driving = shelf::drive(
         driven,
@@ -157,31 +210,27 @@ async fn connect(
     if is_lasting && (sharing == Sharing::Whole || reached.slot.is_some()) {
         dial.shelf.keep(whose, &session);
     }
-    Ok(Opened { line: Line::Shared(Box::new(Movable::new(tunnel))), reached, connected })
+    Ok(Opened { line: Line::Shared(Box::new(Movable::new(tunnel))), reached, connected, lease })
 }
 
 /// Connects to a place, by a slot where it knows them.
 async fn reach(
     context: &Context,
     call: &Call<'_>,
-    sharing: Sharing,
     dial: &Dial,
+    slot: Option<Slot>,
+    deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, Reached, Duration), DialError> {
-    let tls = call.tls(dial);
+    let mut dialer = dialer(context, call, dial);
     // A session that is not kept would take much more memory than a connection by itself.
-    let is_alone = context.held.is_much_of_ours() || !dial.shelf.has_room(&call.whose(context));
-    let tls = if is_alone { client::single(&tls) } else { tls };
-    let on_kubernetes = context.current.load().on_kubernetes;
-    let slot = match sharing {
-        Sharing::Slots(endpoints) => {
-            slots::next(endpoints, &dial.shelf.slots(&call.whose(context)), rand::random())
-        }
-        Sharing::Whole | Sharing::Never => None,
-    };
+    if context.held.is_much_of_ours() || !dial.shelf.has_room(&call.whose(context)) {
+        dialer.tls = client::single(&dialer.tls);
+    }
     if let Some((slot, target)) = slot.map(|slot| (slot, numbered(&dial.target, slot)))
         && let Some(name) = tls_name(&ServerName::Service(target.clone()))
     {
-        match client::dial(&dial.address, &name, &tls, context.mark, on_kubernetes).await {
+        let by_slot = Dialer { name, ..dialer.clone() };
+        match by_slot.dial(&dial.address, &dial.shelf.addresses, deadline).await {
             // It may serve this, and not know slots: that is no failure.
             Err(error) if error.is_unrecognized() => dial.shelf.knows_no_slots(),
             Err(error) => return Err(error),
@@ -191,7 +240,7 @@ async fn reach(
             }
         }
     }
-    let dialled = client::dial(&dial.address, &dial.server_name, &tls, context.mark, on_kubernetes).await;
+    let dialled = dialer.dial(&dial.address, &dial.shelf.addresses, deadline).await;
     let (stream, address, connected) = dialled?;
     let (name, peer) = (dial.target.to_string(), client::peer(&stream));
     Ok((stream, Reached { address, name, slot: None, peer }, connected))

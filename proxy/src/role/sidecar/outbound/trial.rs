@@ -14,7 +14,7 @@ use crate::session::refusal::Ending;
 use crate::snapshot::{Choice, OutboundPort, Snapshot};
 use crate::telemetry::{Direction, Verdict};
 use crate::tls::client::DialError;
-use crate::tls::{self, alert_of, is_refusal};
+use crate::tls::{self, HANDSHAKE, alert_of, is_refusal};
 use crate::wire::Far;
 use rustls::AlertDescription;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -34,6 +34,8 @@ use tokio_util::sync::CancellationToken;
 const SETTLED: Duration = Duration::from_secs(1);
 /// How long an application may take to answer a request.
 const ANSWER: Duration = Duration::from_secs(5);
+/// All attempts together. A person waits for the result, so a check gives up on a busy endpoint sooner than a call does.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the other side may take to close.
 const FAREWELL: Duration = Duration::from_millis(500);
 /// The longest status line that is read.
@@ -191,7 +193,8 @@ async fn reach(
     connection: &Connection,
     trail: &mut Trail,
 ) -> Result<(), Ended> {
-    let mut attempts = Attempts::new(call);
+    let deadline = tokio::time::Instant::now() + CHECK_TIMEOUT;
+    let mut attempts = Attempts { deadline, candidate_timeout: HANDSHAKE, ..Attempts::new(call) };
     // The first that let us in and then sent us away.
     let mut refused: Option<(String, String)> = None;
     loop {
@@ -206,7 +209,8 @@ async fn reach(
         };
         let took = began.elapsed();
         let address = reached.address;
-        let answered = match (line.taken().await, &wanted.http_path) {
+        let accepted = timeout(HANDSHAKE, line.taken()).await.unwrap_or_else(|late| Err(late.into()));
+        let answered = match (accepted, &wanted.http_path) {
             (Err(error), _) => Err(error),
             (Ok(()), None) => settle(&mut line).await.map(|()| None),
             (Ok(()), Some(path)) => get(&mut line, &wanted.service, port, path).await.map(Some),
@@ -294,6 +298,9 @@ fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
         DialError::Handshake { source, .. } if alert_of(source) == Some(AlertDescription::InternalError) => {
             ". The proxy at the other end cannot reach a ready application: see whether it and its sidecar run, and \
              at which port"
+        }
+        DialError::Handshake { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
+            ". A proxy on the path is not responding, or the application's listen queue is full"
         }
         _ => "",
     };

@@ -1,0 +1,129 @@
+//! Hedged attempts: if one is slow, the next starts beside it, and the first success wins.
+//!
+//! Invariant: an attempt sends no application data, so running several never duplicates a request.
+
+use super::now_ms;
+use futures::future::BoxFuture;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The running attempts of one connection. Dropping it cancels them.
+pub(crate) struct HedgedAttempts<'a, K, T> {
+    /// Oldest first.
+    running: Vec<(Attempt<K>, BoxFuture<'a, T>)>,
+    hedge_at: Option<Instant>,
+}
+
+/// One attempt, running or finished.
+#[derive(Debug)]
+pub(crate) struct Attempt<K> {
+    /// What it connects to.
+    pub(crate) key: K,
+    /// Its start on the clock of [`now_ms`].
+    pub(crate) started_ms: u64,
+    started: Instant,
+    hedge_delay: Duration,
+}
+
+/// What happened next.
+#[derive(Debug)]
+pub(crate) enum HedgeEvent<K, T> {
+    /// An attempt finished.
+    Finished(Attempt<K>, T),
+    /// The newest attempt is slow: start another one.
+    Slow,
+    /// No attempt is running.
+    Exhausted,
+}
+
+impl<K> Attempt<K> {
+    /// The time since its start.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Whether it took longer than its hedge delay.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.elapsed() >= self.hedge_delay
+    }
+
+    /// Whether it is slow, and lost to an attempt that started later.
+    pub(crate) fn is_overtaken_by(&self, winner: &Self) -> bool {
+        self.started < winner.started && self.is_slow()
+    }
+}
+
+impl<'a, K, T> HedgedAttempts<'a, K, T> {
+    /// No attempts yet.
+    pub(crate) fn new() -> Self {
+        HedgedAttempts { running: Vec::new(), hedge_at: None }
+    }
+
+    /// Adds an attempt.
+    pub(crate) fn start(
+        &mut self,
+        key: K,
+        hedge_delay: Duration,
+        future: impl Future<Output = T> + Send + 'a,
+    ) {
+        let started = Instant::now();
+        self.hedge_at = Some(started + hedge_delay);
+        self.running.push((Attempt { key, started_ms: now_ms(), started, hedge_delay }, Box::pin(future)));
+    }
+
+    /// Waits for the next event. Of several finished attempts, the oldest comes first.
+    pub(crate) async fn next(&mut self) -> HedgeEvent<K, T> {
+        let HedgedAttempts { running, hedge_at } = self;
+        let finished = poll_fn(|cx| {
+            for at in 0..running.len() {
+                if let Poll::Ready(output) = running[at].1.as_mut().poll(cx) {
+                    return Poll::Ready(HedgeEvent::Finished(running.remove(at).0, output));
+                }
+            }
+            if running.is_empty() { Poll::Ready(HedgeEvent::Exhausted) } else { Poll::Pending }
+        });
+        let Some(deadline) = *hedge_at else { return finished.await };
+        timeout_at(deadline, finished).await.unwrap_or_else(|_| {
+            *hedge_at = None;
+            HedgeEvent::Slow
+        })
+    }
+
+    /// Cancels the running attempts, and returns them.
+    pub(crate) fn cancel(self) -> impl Iterator<Item = Attempt<K>> {
+        self.running.into_iter().map(|(attempt, _)| attempt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    /// Runs attempts that succeed after these seconds, with a hedge delay of 2 s. Returns the winner, when it won, and who was
+    /// overtaken.
+    async fn race(seconds: &[u64]) -> (usize, u64, Vec<usize>) {
+        let (mut attempts, mut waiting) = (HedgedAttempts::new(), seconds.iter().enumerate());
+        let started = Instant::now();
+        loop {
+            if let Some((key, seconds)) = waiting.next() {
+                attempts.start(key, Duration::from_secs(2), sleep(Duration::from_secs(*seconds)));
+            }
+            if let HedgeEvent::Finished(winner, ()) = attempts.next().await {
+                let overtaken = attempts.cancel().filter(|loser| loser.is_overtaken_by(&winner));
+                return (winner.key, started.elapsed().as_secs(), overtaken.map(|loser| loser.key).collect());
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_attempt_keeps_running_and_is_blamed_only_if_a_later_one_wins() {
+        assert_eq!(race(&[1, 0]).await, (0, 1, vec![]));
+        assert_eq!(race(&[99, 1]).await, (1, 3, vec![0]));
+        assert_eq!(race(&[99, 99, 1]).await, (2, 5, vec![0, 1]));
+        assert_eq!(race(&[20, 99]).await, (0, 20, vec![]));
+        assert_eq!(race(&[20]).await, (0, 20, vec![]));
+    }
+}

@@ -1,0 +1,88 @@
+//! Background probes of silent endpoints, so that no call has to wait for one to find out whether it is back.
+//!
+//! A probe repeats the attempt that got no answer, without a call behind it. An application sees one empty connection when
+//! its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it at little cost.
+
+use super::{Health, Standing, now_ms};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause before each probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps an ejected endpoint ejected until `probe` succeeds, or fails faster than `hedge_delay`.
+///
+/// At most one probe runs for each endpoint. It ends when the endpoint leaves the configuration, so it must not hold `health`.
+pub(crate) fn spawn<F>(health: &Arc<Health>, hedge_delay: Duration, probe: impl Fn() -> F + Send + 'static)
+where
+    F: Future<Output = bool> + Send,
+{
+    if !health.start_probing() {
+        return;
+    }
+    let weak = Arc::downgrade(health);
+    tokio::spawn(async move {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if weak.upgrade().is_none_or(|health| health.standing(now_ms()) == Standing::Healthy) {
+                break;
+            }
+            let started = Instant::now();
+            if probe().await {
+                weak.upgrade().inspect(|health| health.served());
+                break;
+            }
+            if started.elapsed() < hedge_delay {
+                break;
+            }
+        }
+        weak.upgrade().inspect(|health| health.stop_probing());
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::watch;
+
+    const HEDGE_DELAY: Duration = Duration::from_secs(1);
+    const LATER: Duration = Duration::from_secs(600);
+
+    /// An ejected endpoint, and what its probes find: `None` is silence.
+    fn ejected() -> (Arc<Health>, watch::Sender<Option<bool>>) {
+        let (health, (answer, answers)) = (Arc::<Health>::default(), watch::channel(None));
+        health.failed(1, 1);
+        spawn(&health, HEDGE_DELAY, move || {
+            let answer = *answers.borrow();
+            async move {
+                if answer.is_none() {
+                    sleep(5 * HEDGE_DELAY).await;
+                }
+                answer == Some(true)
+            }
+        });
+        (health, answer)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_endpoint_gets_no_trial_call_until_it_answers_a_probe() {
+        for (found, expected) in [(true, Standing::Healthy), (false, Standing::HalfOpen)] {
+            let (health, answer) = ejected();
+            sleep(LATER).await;
+            assert_eq!(health.standing(u64::MAX), Standing::Ejected);
+            answer.send_replace(Some(found));
+            sleep(LATER).await;
+            assert_eq!((health.standing(u64::MAX), answer.is_closed()), (expected, true));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn probes_end_when_the_endpoint_is_removed() {
+        let (health, answer) = ejected();
+        sleep(LATER).await;
+        drop(health);
+        sleep(LATER).await;
+        assert!(answer.is_closed());
+    }
+}

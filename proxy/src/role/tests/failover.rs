@@ -1,0 +1,328 @@
+//! Frozen and busy parts of the path, and the spread of connections over endpoints, with sessions on and off.
+
+use super::*;
+use crate::balance::addresses::AddressHealth;
+use crate::balance::{Health, Standing};
+use crate::session::carrier::SILENCE;
+use crate::tls::client::Dialer;
+use futures::future::join_all;
+use sealane_trust::egress::DnsCache;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const MODES: [Carries; 2] = [Carries::Sessions, Carries::Single];
+
+/// A TCP relay that can behave like a stopped process: the kernel accepts connections, and nothing is answered.
+struct Freezer {
+    address: SocketAddr,
+    is_frozen: watch::Sender<bool>,
+}
+
+impl Freezer {
+    async fn before(to: SocketAddr) -> Self {
+        Freezer::on(listener().await.0, to)
+    }
+
+    fn on(listener: TcpListener, to: SocketAddr) -> Self {
+        let (address, (is_frozen, state)) = (listener.local_addr().unwrap(), watch::channel(false));
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                tokio::spawn(Freezer::relay(near, to, state.clone()));
+            }
+        });
+        Freezer { address, is_frozen }
+    }
+
+    async fn relay(mut near: TcpStream, to: SocketAddr, mut state: watch::Receiver<bool>) {
+        let mut copying = std::pin::pin!(async {
+            tokio::io::copy_bidirectional(&mut near, &mut TcpStream::connect(to).await?).await
+        });
+        while state.wait_for(|is_frozen| !is_frozen).await.is_ok() {
+            tokio::select! {
+                biased;
+                changed = state.changed() => if changed.is_err() { return },
+                _ = &mut copying => return,
+            }
+        }
+    }
+
+    /// Freezes it, and waits until sessions through it send no early data.
+    async fn freeze(&self) {
+        self.is_frozen.send_replace(true);
+        sleep(SILENCE).await;
+    }
+
+    fn thaw(&self) {
+        self.is_frozen.send_replace(false);
+    }
+}
+
+/// An application that answers each byte with its own letter.
+async fn application(letter: u8) -> SocketAddr {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                while stream.read_u8().await.is_ok() && stream.write_u8(letter).await.is_ok() {}
+            });
+        }
+    });
+    address
+}
+
+/// Sends a byte. Returns the answer, and the connection, which stays open.
+async fn call(entry: SocketAddr) -> (u8, TcpStream) {
+    let mut stream = TcpStream::connect(entry).await.unwrap();
+    stream.write_u8(b'?').await.unwrap();
+    let answer = timeout(TEST_TIMEOUT, stream.read_u8()).await.expect("an answer in time");
+    (answer.expect("the call is served"), stream)
+}
+
+/// Opens so many lasting connections one after the other, and returns who answered.
+async fn answers(entry: SocketAddr, count: usize) -> Vec<u8> {
+    let mut open = Vec::new();
+    for _ in 0..count {
+        open.push(call(entry).await);
+    }
+    open.into_iter().map(|(letter, _)| letter).collect()
+}
+
+fn endpoint(letter: u8) -> String {
+    format!("e-{}", char::from(letter).to_string().repeat(13))
+}
+
+fn serving(targets: Vec<TargetItem>, carries: Carries) -> Item {
+    let item = inbound(targets, &["east"]);
+    if carries == Carries::Sessions { with_sessions(item) } else { item }
+}
+
+/// Starts a sidecar in west before an application.
+async fn sidecar(chain: &Chain, letter: u8, app: SocketAddr, carries: Carries) -> SocketAddr {
+    let mut proxy = Proxy::new(&chain.west, "ns/shop/sa/cart");
+    proxy.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
+    proxy.tell(vec![serving(vec![target(&endpoint(letter), None, app)], carries)]);
+    proxy.sidecar().await
+}
+
+fn via_gateway(chain: &Chain, tier: Tier, gateway: SocketAddr, endpoints: usize) -> Candidate {
+    let mut via = by_gateway("west", tier, gateway, &[chain.west.id("ns/shop/sa/cart")]);
+    if let Path::Gateway { weights, .. } = &mut via.path {
+        weights.insert(port_name(), endpoints.try_into().unwrap());
+    }
+    via
+}
+
+/// A chain to pods `a`, `b`, ... with these applications, and a freezer before each sidecar.
+async fn pods(apps: &[SocketAddr], carries: Carries) -> (Chain, Vec<Freezer>) {
+    let mut chain = Chain::to(nobody().await).await;
+    let (mut targets, mut freezers) = (Vec::new(), Vec::new());
+    for (letter, app) in (b'a'..).zip(apps) {
+        let freezer = Freezer::before(sidecar(&chain, letter, *app, carries).await).await;
+        targets.push(target(&endpoint(letter), Some(freezer.address), *app));
+        freezers.push(freezer);
+    }
+    chain.gateway.tell(vec![inbound(targets, &["east"])]);
+    let via = via_gateway(&chain, Tier::Remote, chain.gateway_address, apps.len());
+    chain.client.tell(vec![outbound(vec![via])]);
+    (chain, freezers)
+}
+
+async fn applications(count: usize) -> Vec<SocketAddr> {
+    join_all((b'a'..).take(count).map(application)).await
+}
+
+/// Checks that no call will try an endpoint however much time passes, and that it is used again after a thaw.
+async fn is_ejected_until_thawed(health: &Health, freezer: &Freezer) {
+    assert_eq!(health.standing(u64::MAX), Standing::Ejected);
+    freezer.thaw();
+    let recovered = async {
+        while health.standing(u64::MAX) != Standing::Healthy {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, recovered).await.expect("a probe finds it, without any call");
+}
+
+#[tokio::test]
+async fn a_frozen_sidecar_behind_a_gateway_fails_no_call() {
+    join_all(MODES.map(async |carries| {
+        let (chain, freezers) = pods(&applications(3).await, carries).await;
+        answers(chain.entry, 6).await;
+        freezers[0].freeze().await;
+        assert!(!answers(chain.entry, 9).await.contains(&b'a'));
+        assert_eq!(chain.client.context.metrics.ejections.get(), 0, "the gateway is not to blame");
+        let served = chain.gateway.context.current.load().inbound[&service()].clone();
+        is_ejected_until_thawed(&served.ports[&80][0].health, &freezers[0]).await;
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
+    let cases = MODES.into_iter().flat_map(|carries| [(carries, true), (carries, false)]);
+    join_all(cases.map(async |(carries, is_gateway)| {
+        let (mut chain, sidecars) = pods(&applications(1).await, carries).await;
+        let freezer =
+            Freezer::before(if is_gateway { chain.gateway_address } else { sidecars[0].address }).await;
+        let preferred = match is_gateway {
+            true => via_gateway(&chain, Tier::Local, freezer.address, 1),
+            false => {
+                direct("west", Tier::Local, ENDPOINT, freezer.address, Some(chain.west.id("ns/shop/sa/cart")))
+            }
+        };
+        let other = direct(
+            "west",
+            Tier::Remote,
+            ENDPOINT,
+            sidecars[0].address,
+            Some(chain.west.id("ns/shop/sa/cart")),
+        );
+        let other =
+            if is_gateway { other } else { via_gateway(&chain, Tier::Remote, chain.gateway_address, 1) };
+        chain.client.tell(vec![outbound(vec![preferred, other])]);
+        answers(chain.entry, 2).await;
+        freezer.freeze().await;
+        assert_eq!(answers(chain.entry, 4).await, b"aaaa");
+        let import = chain.client.context.current.load().outbound[&service()].clone();
+        is_ejected_until_thawed(&import.ports[&80].choices[0].health, &freezer).await;
+    }))
+    .await;
+}
+
+/// Dials the chain's gateway by a DNS name. Its name server gives these answers, and is silent after the last.
+struct NamedGateway {
+    dialer: Dialer,
+    address: GatewayAddress,
+    health: AddressHealth,
+}
+
+impl NamedGateway {
+    fn new(chain: &Chain, port: u16, answers: Vec<Vec<SocketAddr>>) -> Self {
+        let answers = std::sync::Mutex::new(answers.into_iter());
+        let dns = Box::leak(Box::new(DnsCache::new(move |_| {
+            let answer = answers.lock().unwrap().next();
+            async move {
+                match answer {
+                    Some(answer) => Ok(answer),
+                    None => std::future::pending().await,
+                }
+            }
+        })));
+        let import = chain.client.context.current.load().outbound[&service()].clone();
+        let dial = import.ports[&80].choices[0].dial.as_ref().unwrap();
+        let (name, tls) = (dial.server_name.clone(), Arc::clone(&dial.tls));
+        NamedGateway {
+            dialer: Dialer { name, tls, mark: None, on_kubernetes: false, dns },
+            address: GatewayAddress { host: GatewayHost::Dns("gateway.test".parse().unwrap()), port },
+            health: AddressHealth::default(),
+        }
+    }
+
+    /// The address that answered.
+    async fn dial(&self) -> Option<SocketAddr> {
+        let dialled = self.dialer.dial(&self.address, &self.health, Instant::now() + TEST_TIMEOUT).await;
+        dialled.ok().map(|(_, address, _)| address)
+    }
+}
+
+fn loopback(last: u8, port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, last], port))
+}
+
+#[tokio::test]
+async fn every_address_of_a_name_is_tried_and_a_frozen_one_last() {
+    let chain = Chain::to(application(b'a').await).await;
+    let (working, port) = (chain.gateway_address, chain.gateway_address.port());
+    let frozen = Freezer::on(TcpListener::bind(loopback(2, port)).await.unwrap(), working);
+    frozen.is_frozen.send_replace(true);
+    // The frozen one, five that refuse, and the one that works.
+    let addresses: Vec<_> = (2..8).map(|last| loopback(last, port)).chain([working]).collect();
+    let gateway = NamedGateway::new(&chain, port, vec![addresses.clone()]);
+    assert_eq!(gateway.dial().await, Some(working));
+    let order = gateway.health.order(&[frozen.address, working]);
+    assert_eq!(order[0].0, working);
+    is_ejected_until_thawed(&order[1].1, &frozen).await;
+}
+
+#[tokio::test]
+async fn a_dial_follows_a_changed_name_and_does_not_need_dns_afterwards() {
+    let chain = Chain::to(application(b'a').await).await;
+    let (working, port) = (chain.gateway_address, chain.gateway_address.port());
+    let gateway = NamedGateway::new(&chain, port, vec![vec![loopback(2, port)], vec![working]]);
+    gateway.dialer.dns.resolve("gateway.test", port).await.unwrap();
+    for _ in 0..2 {
+        // Until the next refresh is due.
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(gateway.dial().await, Some(working));
+    }
+}
+
+fn listener_with_backlog(backlog: u32) -> (TcpListener, SocketAddr) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind((LOCALHOST, 0).into()).unwrap();
+    let listener = socket.listen(backlog).unwrap();
+    let address = listener.local_addr().unwrap();
+    (listener, address)
+}
+
+#[tokio::test]
+async fn all_clients_of_a_busy_last_endpoint_are_served() {
+    join_all(MODES.map(async |carries| {
+        let (listener, app) = listener_with_backlog(5);
+        let (chain, _freezers) = pods(&[app], carries).await;
+        tokio::spawn(async move {
+            // One request at a time. The first leaves an established session, and the second outlasts the timeout of a stream.
+            for millis in [0, 2_500].into_iter().chain(std::iter::repeat(5)) {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                sleep(Duration::from_millis(millis)).await;
+                if stream.read_u8().await.is_ok() {
+                    let _ = stream.write_u8(b'a').await;
+                }
+            }
+        });
+        call(chain.entry).await;
+        let served = join_all((0..30).map(|_| call(chain.entry))).await;
+        assert!(served.iter().all(|(letter, _)| *letter == b'a'));
+        assert_eq!(chain.client.context.metrics.ejections.get(), 0);
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_burst_passes_by_an_application_whose_listen_queue_stays_full() {
+    join_all(MODES.map(async |carries| {
+        let (_listener, hung) = listener_with_backlog(0);
+        let _queued = TcpStream::connect(hung).await.unwrap();
+        let (chain, _freezers) = pods(&[hung, application(b'b').await], carries).await;
+        let served = join_all((0..16).map(|_| call(chain.entry))).await;
+        assert!(served.iter().all(|(letter, _)| *letter == b'b'));
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn lasting_connections_spread_over_all_pods_behind_a_gateway() {
+    for (carries, count, is_burst) in [
+        (Carries::Sessions, 6, false),
+        (Carries::Sessions, 5, true),
+        (Carries::Sessions, 2, true),
+        (Carries::Single, 6, false),
+    ] {
+        let (chain, _freezers) = pods(&applications(count).await, carries).await;
+        let letters = match is_burst {
+            true => {
+                join_all((0..60).map(|_| call(chain.entry))).await.iter().map(|(letter, _)| *letter).collect()
+            }
+            false => answers(chain.entry, 60).await,
+        };
+        let of = |pod| letters.iter().filter(|letter| **letter == pod).count();
+        let spread: Vec<usize> = (b'a'..).take(count).map(of).collect();
+        // A machine so slow that the gateway hedges may move connections, but then it also ejects.
+        let is_disturbed = chain.gateway.context.metrics.ejections.get() > 0;
+        assert!(
+            is_disturbed || spread.iter().all(|got| got.abs_diff(60 / count) <= 2),
+            "{carries:?} {spread:?}"
+        );
+    }
+}
