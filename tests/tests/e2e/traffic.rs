@@ -2,11 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
+use sealane::app::Greeting;
 use sealane::demo::console::Console;
 use sealane::demo::{crossing, enrolment, failover, networks, unexport};
 use sealane::local::wait;
 use sealane::local::{Lab, PodSpec, SiteSpec, http, inspect};
 use sealane_tests::{Pair, call, in_lab};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[test]
@@ -164,6 +166,48 @@ fn a_dead_application_behind_its_living_proxy_costs_no_call() {
             ensure!(call(&pair.east, "echo").await?.name == "west/echo-2");
         }
         ensure!(pair.west.ended().is_empty(), "{:?}", pair.west.ended());
+        Ok(())
+    });
+}
+
+/// Opens lasting connections to shop/echo, and counts them by the pod that answers.
+async fn lasting_connections_by_pod(pair: &Pair, count: usize) -> Result<BTreeMap<String, usize>> {
+    let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
+    let (mut open, mut by_pod) = (Vec::new(), BTreeMap::new());
+    for _ in 0..count {
+        let mut connection = http::Lasting::open(entry).await?;
+        *by_pod.entry(connection.ask("lasting").await?.json::<Greeting>()?.name).or_default() += 1;
+        open.push(connection);
+    }
+    Ok(by_pod)
+}
+
+#[test]
+fn lasting_connections_reach_all_pods_and_pass_by_a_frozen_sidecar() {
+    in_lab(async |lab: &Lab| {
+        let mut pair = Pair::new(lab, 1).await?;
+        for number in 2..=6 {
+            let pod =
+                PodSpec::server(&format!("echo-{number}"), "echo", lab.address(9, 9 + number), 8080, 15_008);
+            pair.west.start_pod(pod.of("echo")).await?;
+        }
+        let spread = "60 connections are spread evenly over six pods";
+        wait::until_true(spread, Duration::from_secs(60), async || {
+            let by_pod = lasting_connections_by_pod(&pair, 60).await?;
+            Ok(by_pod.len() == 6 && by_pod.values().all(|count| (8..=12).contains(count)))
+        })
+        .await?;
+        let frozen = pair.west.pod("echo-1")?.sidecar.as_ref().context("no sidecar")?;
+        frozen.signal(Signal::STOP)?;
+        // Until its session is idle: a call that has sent early data cannot be retried.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let by_pod = lasting_connections_by_pod(&pair, 30).await?;
+        ensure!(!by_pod.contains_key("west/echo-1"), "{by_pod:?}");
+        frozen.signal(Signal::CONT)?;
+        wait::until_true("the thawed pod gets calls again", Duration::from_secs(60), async || {
+            Ok(lasting_connections_by_pod(&pair, 30).await?.contains_key("west/echo-1"))
+        })
+        .await?;
         Ok(())
     });
 }
