@@ -43,11 +43,7 @@ fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
-        Cloud::Aws => AmazonS3Builder::from_env()
-            .with_bucket_name(&bucket.name)
-            .with_config(AmazonS3ConfigKey::Client(timeout), PATIENCE)
-            .build()
-            .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
+        Cloud::Aws => open_s3(AmazonS3Builder::from_env(), &bucket.name),
         Cloud::Google => GoogleCloudStorageBuilder::from_env()
             .with_bucket_name(&bucket.name)
             .with_config(GoogleConfigKey::Client(timeout), PATIENCE)
@@ -61,6 +57,15 @@ fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
     };
     opened.with_context(|| format!("cannot use the bucket {}", bucket.name))
+}
+
+fn open_s3(builder: AmazonS3Builder, bucket: &str) -> Result<Arc<dyn ObjectStore>, object_store::Error> {
+    let builder = builder
+        .with_bucket_name(bucket)
+        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE)
+        // Some S3-compatible stores lack DeleteObjects. All have DeleteObject, and backups are pruned one at a time anyway.
+        .with_disable_bulk_delete(true);
+    Ok(Arc::new(builder.build()?))
 }
 
 impl Folder {
@@ -197,6 +202,8 @@ impl Read for Arriving {
 mod tests {
     use super::*;
     use object_store::memory::InMemory;
+    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::net::TcpListener;
     use tokio::task::spawn_blocking;
 
     async fn read(folder: &Folder) -> Vec<u8> {
@@ -206,6 +213,50 @@ mod tests {
             arriving.read_to_end(&mut bytes).map(|_| bytes)
         };
         spawn_blocking(read).await.unwrap().unwrap()
+    }
+
+    /// An S3-compatible store with these objects and without DeleteObjects. Reports the path of each DELETE.
+    async fn serve_s3(listener: TcpListener, keys: [String; 2], deleted: mpsc::Sender<String>) {
+        let contents = keys.map(|key| {
+            format!("<Contents><Key>{key}</Key><Size>1</Size><LastModified>2026-11-21T00:00:00Z</LastModified></Contents>")
+        });
+        let listing = format!("<ListBucketResult>{}</ListBucketResult>", contents.concat());
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+            }
+            let (status, body) = match head.split(' ').collect::<Vec<_>>()[..2] {
+                ["GET", _] => ("200 OK", listing.as_str()),
+                ["DELETE", path] => {
+                    deleted.send(path.to_owned()).await.unwrap();
+                    ("204 No Content", "")
+                }
+                _ => ("405 Method Not Allowed", ""),
+            };
+            let length = body.len();
+            let response =
+                format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn backups_are_pruned_in_an_s3_store_without_delete_objects() {
+        let _ = ring::default_provider().install_default();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let builder = AmazonS3Builder::new()
+            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_allow_http(true)
+            .with_access_key_id("id")
+            .with_secret_access_key("secret");
+        let names = [21, 22].map(|day| format!("sealane-07-202611{day}T000000Z.backup"));
+        let (sender, mut deleted) = mpsc::channel(names.len());
+        tokio::spawn(serve_s3(listener, names.clone(), sender));
+        let folder = Folder { store: open_s3(builder, "backups").unwrap(), path: String::new() };
+        assert_eq!(folder.prune("07", 1).await.unwrap(), names[..1]);
+        assert_eq!(deleted.recv().await, Some(format!("/backups/{}", names[0])));
     }
 
     #[tokio::test]
