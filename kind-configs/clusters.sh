@@ -98,10 +98,17 @@ connect() {
 }
 
 clusters_image() {
-  local cluster
+  local cluster archive="$state/image.tar" platform=()
+  # kind imports every platform that an archive names, but Docker's containerd image store has the layers of only one.
+  # Docker 28 is the first that can save one platform.
+  if [[ "$(docker save --help)" == *--platform* ]]; then
+    platform=(--platform "$(docker image inspect --format '{{.Os}}/{{.Architecture}}' "$image")")
+  fi
+  docker save "${platform[@]}" --output "$archive" "$image"
   for cluster in "${clusters[@]}"; do
-    kind load docker-image "$image" --name "sealane-$cluster"
+    kind load image-archive "$archive" --name "sealane-$cluster"
   done
+  rm "$archive"
 }
 
 clusters_run() { env KUBECONFIG="$state/kubeconfig" PATH="$PATH:$state/bin" "$@"; }

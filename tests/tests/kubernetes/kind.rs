@@ -127,6 +127,41 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
     Ok(())
 }
 
+/// With the containerd image store, kind can import only an archive that names one platform.
+#[test]
+fn the_lab_loads_one_platform_of_the_image() -> Result<()> {
+    let stand_ins = r#"
+        docker() {
+          case "$*" in
+            "save --help") echo "$HELP" ;;
+            "image inspect "*) echo linux/arm64 ;;
+            *) echo "docker $*" && touch image.tar ;;
+          esac
+        }
+        kind() { echo "kind $*"; }
+        set -euo pipefail
+        state=. image=sealane:lab clusters=(east west)
+        source "$1" && clusters_image"#;
+    for (help, platform) in [("--output --platform", " --platform linux/arm64"), ("--output", "")] {
+        let folder = tempfile::tempdir()?;
+        let output = std::process::Command::new("bash")
+            .args(["-c", stand_ins, "bash"])
+            .arg(root().join("kind-configs/clusters.sh").canonicalize()?)
+            .current_dir(folder.path())
+            .env("HELP", help)
+            .output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let expected = format!(
+            "docker save{platform} --output ./image.tar sealane:lab\n\
+             kind load image-archive ./image.tar --name sealane-east\n\
+             kind load image-archive ./image.tar --name sealane-west\n"
+        );
+        assert_eq!(String::from_utf8(output.stdout)?, expected);
+        ensure!(std::fs::read_dir(folder.path())?.count() == 0, "the archive is left");
+    }
+    Ok(())
+}
+
 fn script() -> PathBuf {
     root().join("kind-configs/lab")
 }
