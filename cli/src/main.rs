@@ -1,10 +1,19 @@
 //! `sealane`: operator commands, every component, and the demo.
 
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sealane::args::Args;
 use sealane_trust::cause::complain;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    // Nearly every command holds a private key. This turns off core dumps, and keeps other processes of the same user from
+    // reading it by ptrace or through /proc/PID.
+    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+        return complain(
+            "sealane",
+            anyhow::Error::new(error).context("cannot clear the dumpable flag").as_ref(),
+        );
+    }
     if let Err(error) = sealane::local::process::die_with_parent() {
         return complain("sealane", error.as_ref());
     }

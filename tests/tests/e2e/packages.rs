@@ -4,9 +4,12 @@
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
+use sealane::local::wait::until_true;
 use sealane_tests::charts::root;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// What follows a key in a file, where it is also shown in a comment.
 fn setting(file: &str, key: &str) -> Result<String> {
@@ -29,6 +32,65 @@ fn every_unit_starts_what_the_program_understands() -> Result<()> {
         Args::try_parse_from(line.split_whitespace()).with_context(|| format!("{unit}: {line}"))?;
     }
     Ok(())
+}
+
+#[test]
+fn every_role_has_its_own_user() -> Result<()> {
+    let user = |unit: &str| setting(&format!("systemd/sealane-{unit}.service"), "User=");
+    assert_eq!(
+        [user("server")?, user("agent")?, user("proxy@")?],
+        ["sealane", "sealane-agent", "sealane-proxy"]
+    );
+    Ok(())
+}
+
+#[test]
+fn an_upgrade_isolates_the_roles_and_a_downgrade_restores_their_state() -> Result<()> {
+    let isolated = || {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--propagation=private"]);
+        command
+    };
+    if !isolated().args(["dpkg-deb", "--version"]).output().is_ok_and(|output| output.status.success()) {
+        sealane_tests::skip(
+            "an_upgrade_isolates_the_roles_and_a_downgrade_restores_their_state",
+            "needs root, unshare and dpkg-deb",
+        );
+        return Ok(());
+    }
+    let folder = tempfile::tempdir()?;
+    package(folder.path(), "022")?;
+    let script = root().join("tests/packages/upgrade.sh");
+    let output = isolated().arg(script).arg(folder.path().join("sealane.deb")).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+/// The kernel gives the files in /proc/PID of a process that is not dumpable to root:root.
+#[test]
+fn a_process_that_holds_keys_is_not_dumpable() {
+    sealane_tests::in_lab(async |lab| {
+        let directory = lab.directory("proxy")?;
+        let mut command = Command::new(lab.launcher().binary());
+        command
+            .args(["proxy", "--role=gateway", "--wait-for-token", "--token-file"])
+            .arg(directory.join("token"));
+        command.arg("--dir").arg(&directory);
+        command.arg(format!("--inbound={}", lab.socket(1, 1, 15443)));
+        command.arg(format!("--admin={}", lab.socket(1, 1, 15100)));
+        if rustix::process::getegid().is_root() {
+            command.gid(65_534);
+        }
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let mut proxy = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
+        let status = format!("/proc/{}/status", proxy.id().context("the proxy has ended")?);
+        until_true("the proxy is not dumpable", sealane_tests::PATIENCE, async || {
+            let runs = std::fs::read_to_string(&status)?.contains("VmRSS:");
+            Ok(runs && std::fs::metadata(&status)?.gid() == 0 && proxy.try_wait()?.is_none())
+        })
+        .await?;
+        Ok(())
+    });
 }
 
 /// A package of something that is no program, made where new files have other rights than usual.
