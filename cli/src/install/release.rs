@@ -25,7 +25,7 @@ pub(super) struct Release<'a> {
 }
 
 impl Release<'_> {
-    /// The values that it has; `None` where it never was installed.
+    /// The values that it has; `None` where it is not installed.
     pub(super) async fn values(&self) -> Result<Option<Value>> {
         let filter = format!("--filter=^{}$", self.chart);
         let releases = self.ask(&["list", &filter, "--output=json"]).await?;
@@ -84,9 +84,12 @@ fn explained(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error 
     )
 }
 
-/// Of what Helm lists: a first installation that failed left nothing that has to be kept.
+/// Of what Helm lists: a first installation that failed left nothing that has to be kept. Helm 4 also lists releases that were
+/// uninstalled with `--keep-history`.
 fn is_installed(release: &Value) -> bool {
-    !release.is_null() && (release["status"] != "failed" || release["revision"] != "1")
+    !release.is_null()
+        && release["status"] != "uninstalled"
+        && (release["status"] != "failed" || release["revision"] != "1")
 }
 
 #[cfg(test)]
@@ -98,6 +101,11 @@ mod tests {
         let list = |status: &str, revision: &str| json!([{"status": status, "revision": revision}]);
         assert!(!is_installed(&json!([])[0]) && !is_installed(&list("failed", "1")[0]));
         assert!(is_installed(&list("deployed", "1")[0]) && is_installed(&list("failed", "2")[0]));
+    }
+
+    #[test]
+    fn an_uninstalled_release_with_kept_history_is_not_installed() {
+        assert!(!is_installed(&json!({"status": "uninstalled", "revision": "3"})));
     }
 
     #[test]
