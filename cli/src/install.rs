@@ -4,6 +4,7 @@
 //! are told is a function of what the cluster says. No secret leaves the cluster that it belongs to.
 
 mod admission;
+mod aws;
 mod belongs;
 mod charts;
 mod cluster;
@@ -12,6 +13,7 @@ mod lanes;
 mod names;
 mod orphans;
 mod overlap;
+mod platform;
 mod reach;
 mod release;
 mod rollout;
@@ -20,6 +22,7 @@ mod uncalled;
 
 pub(crate) use admission::forget;
 pub use cluster::run as cluster;
+pub(crate) use platform::Platform;
 pub use reach::Expose;
 pub(crate) use rollout::selector;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
@@ -27,6 +30,7 @@ pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 use crate::output::{self, Format};
 use crate::programs::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, ensure};
+use aws::Metadata;
 use clap::Args;
 use release::Release;
 use sealane_core::text::visible;
@@ -40,9 +44,9 @@ use std::time::Duration;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// How something is installed.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct Common {
-    /// How clusters elsewhere reach what is installed [default: load-balancer if the nodes belong to a cloud, else
+    /// How clusters elsewhere reach what is installed [default: load-balancer if the cluster runs in a cloud, else
     /// node-port].
     #[arg(long, value_enum, value_name = "HOW", requires = "kube_context")]
     pub expose: Option<Expose>,
@@ -52,6 +56,9 @@ pub struct Common {
     /// Change nothing, and print what would be installed: the chart's values as comments, and the manifests.
     #[arg(long)]
     pub dry_run: bool,
+    /// Install also on a platform that is not supported, such as EKS Fargate or AKS Automatic.
+    #[arg(long, requires = "kube_context")]
+    pub skip_platform_check: bool,
 }
 
 impl Common {
@@ -127,6 +134,9 @@ struct Planned {
     /// What lets the cluster join, if it is applied in the cluster of the servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     admission: Option<Value>,
+    /// The labels that the namespace needs.
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    namespace_labels: Metadata,
     /// The values, for people.
     #[serde(skip)]
     yaml: String,
@@ -139,6 +149,7 @@ async fn plan(
     release: Release<'_>,
     values: Value,
     admission: Option<Value>,
+    namespace_labels: Metadata,
 ) -> Result<()> {
     // Where Helm only renders, a Job installs the CRDs, by the image that the files name.
     let files: &[PathBuf] = if common.can_be_checked() { release.files } else { &[] };
@@ -149,10 +160,12 @@ async fn plan(
     for (release, values) in [(crds, json!({})), (release, values)] {
         let yaml = serde_saphyr::to_string(&values).context("cannot write the values as YAML")?;
         let manifests = release.render(&values).await?;
-        planned.push(Planned { chart: release.chart, values, manifests, admission: None, yaml });
+        let (chart, namespace_labels) = (release.chart, Metadata::new());
+        planned.push(Planned { chart, values, manifests, admission: None, namespace_labels, yaml });
     }
     if let Some(last) = planned.last_mut() {
         last.admission = admission;
+        last.namespace_labels = namespace_labels;
     }
     output::print(format, &planned, |planned| manifests(planned, elsewhere.as_deref()))
 }
@@ -161,6 +174,9 @@ async fn plan(
 fn manifests(planned: &[Planned], elsewhere: Option<&str>) -> String {
     let comment = |yaml: &str| -> String { yaml.lines().map(|line| format!("#   {line}\n")).collect() };
     let mut text = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n");
+    for planned in planned.iter().filter(|planned| !planned.namespace_labels.is_empty()) {
+        text.push_str(&format!("  labels: {}\n", json!(planned.namespace_labels)));
+    }
     for Planned { chart, yaml, manifests, .. } in planned {
         let values = comment(yaml);
         text.push_str(&format!("---\n# The chart {chart} with these values:\n{values}{manifests}"));
@@ -185,7 +201,7 @@ mod tests {
         std::fs::write(&file, "a: 1").unwrap();
         let check = |path: &Path| {
             let url = PathBuf::from("https://example.org/values.yaml");
-            let common = Common { expose: None, values: vec![url, path.to_owned()], dry_run: false };
+            let common = Common { values: vec![url, path.to_owned()], ..Common::default() };
             common.ensure_readable().map_err(|error| format!("{error:#}"))
         };
         assert_eq!(check(&file), Ok(()));
@@ -202,7 +218,7 @@ mod tests {
         std::fs::write(&file, "a: 1").unwrap();
         let check = |values: &[&Path]| {
             let values = values.iter().map(|path| path.to_path_buf()).collect();
-            Common { expose: None, values, dry_run: false }.can_be_checked()
+            Common { values, ..Common::default() }.can_be_checked()
         };
         assert!(check(&[&file]) && !check(&[]));
         assert!(!check(&[&file, Path::new("/dev/null")]));
@@ -213,7 +229,15 @@ mod tests {
         let values = json!({"servers": {"replicas": 1}});
         let yaml = serde_saphyr::to_string(&values).unwrap();
         let manifests = "---\n# Source: a\napiVersion: v1\nkind: Secret\n".to_owned();
-        let planned = Planned { chart: "sealane-federation", values, manifests, admission: None, yaml };
+        let namespace_labels = Metadata::from_iter([("a/b".to_owned(), json!("enabled"))]);
+        let planned = Planned {
+            chart: "sealane-federation",
+            values,
+            manifests,
+            admission: None,
+            namespace_labels,
+            yaml,
+        };
         let text = super::manifests(&[planned], Some("kind: Admission\n"));
         let documents: Vec<Value> = text
             .split("---\n")
@@ -222,6 +246,7 @@ mod tests {
             .collect();
         let kinds: Vec<&Value> = documents.iter().map(|d| &d["kind"]).collect();
         assert_eq!(kinds, ["Namespace", "Secret"]);
+        assert_eq!(documents[0]["metadata"]["labels"], json!({"a/b": "enabled"}));
         assert!(text.contains("#     replicas: 1\n"), "{text}");
         assert!(text.ends_with("servers:\n#   kind: Admission\n"), "{text}");
     }

@@ -75,6 +75,7 @@ pub struct Shape {
     place: u8,
     controllers: bool,
     own_issuer: bool,
+    issuer: &'static str,
     arguments: Vec<String>,
 }
 
@@ -82,7 +83,14 @@ impl Shape {
     /// etcd and an API server; its context bears the name, and the places of a lab (1 to 200) are different ones.
     #[must_use]
     pub fn new(name: &str, place: u8) -> Self {
-        Shape { name: name.to_owned(), place, controllers: false, own_issuer: false, arguments: Vec::new() }
+        Shape {
+            name: name.to_owned(),
+            place,
+            controllers: false,
+            own_issuer: false,
+            issuer: arguments::ISSUER,
+            arguments: Vec::new(),
+        }
     }
 
     /// With the controller manager: namespaces end, owners take what they own with them, ServiceAccounts exist.
@@ -95,6 +103,12 @@ impl Shape {
     #[must_use]
     pub fn issuing_under_its_address(self) -> Self {
         Shape { own_issuer: true, ..self }
+    }
+
+    /// Whose tokens name this issuer.
+    #[must_use]
+    pub fn with_issuer(self, issuer: &'static str) -> Self {
+        Shape { issuer, ..self }
     }
 
     /// With a further argument of the API server, `--etcd-compaction-interval=1s`.
@@ -333,7 +347,7 @@ fn server_words(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
     more.extend_from_slice(&shape.arguments);
     let issuer = format!("https://{}", SocketAddr::new(address, arguments::PORT));
     let server = arguments::ApiServer {
-        issuer: if shape.own_issuer { &issuer } else { arguments::ISSUER },
+        issuer: if shape.own_issuer { &issuer } else { shape.issuer },
         bind: address,
         advertise: address,
         etcd: address,

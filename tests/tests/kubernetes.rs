@@ -45,6 +45,8 @@ mod member;
 mod modules;
 #[path = "kubernetes/outage.rs"]
 mod outage;
+#[path = "kubernetes/platforms.rs"]
+mod platforms;
 #[path = "kubernetes/power.rs"]
 mod power;
 #[path = "kubernetes/pressure.rs"]

@@ -50,7 +50,8 @@ pub struct AddArgs {
     /// The cluster's name in the federation.
     pub name: ClusterName,
     /// The kubeconfig context of the cluster. With it, the command also installs the CRDs, the agent and gateways in the
-    /// cluster, and waits until they work. If you give no issuer, it reads the issuer's keys from the cluster.
+    /// cluster, and waits until they work. If you give no issuer, it reads the issuer's keys from the cluster;
+    /// for EKS, which rotates them, the servers fetch them from the cluster's issuer.
     #[arg(long, value_name = "CONTEXT")]
     pub kube_context: Option<String>,
     /// The issuer that the cluster's tokens name. Without --jwks this must be an https URL where the servers can fetch
@@ -177,7 +178,11 @@ fn words(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8
     words.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
     words.extend(args.exports.iter().map(|pattern| format!("--exports={pattern}")));
     words.extend(args.imports.iter().map(|pattern| format!("--imports={pattern}")));
-    words.extend(args.oidc_issuer.iter().map(|issuer| format!("--oidc-issuer={issuer}")));
+    let name = match issuer {
+        Issuer::Keys(given) => &given.name,
+        Issuer::Discovery(discovery) => &discovery.url,
+    };
+    words.extend((!name.is_empty()).then(|| format!("--oidc-issuer={name}")));
     words.extend(dry_run.then(|| "--dry-run".to_owned()));
     let input = match issuer {
         Issuer::Keys(given) => {
@@ -318,6 +323,11 @@ mod tests {
         assert!(told.ends_with(&["--oidc-issuer=https://a.example".to_owned(), "--oidc-ca=-".to_owned()]));
         assert!(input.starts_with(b"-----BEGIN CERTIFICATE-----\nAQID\n"));
         assert!(words(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
+
+        // An issuer that was detected in the cluster.
+        let detected = Discovery { url: "https://b.example".to_owned(), authorities: Vec::new() };
+        let (told, _) = words(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
+        assert_eq!(told.last().unwrap(), "--oidc-issuer=https://b.example");
     }
 
     #[test]

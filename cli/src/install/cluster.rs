@@ -1,21 +1,24 @@
 //! `sealane cluster add --kube-context`: adds a cluster to the federation, and installs in it what it needs to be a member.
 
+use super::aws::{self, Metadata};
 use super::belongs::Standing;
 use super::charts::Charts;
-use super::reach::{self, Expose, Nodes};
+use super::platform::Platform;
+use super::reach::{self, Expose};
 use super::release::Release;
 use super::uncalled::{self, Uncalled};
-use super::{admission, crds, lanes, names, orphans, overlap, plan, prepare, rollout, step};
+use super::{Common, admission, crds, lanes, names, orphans, overlap, plan, prepare, rollout, say, step};
 use crate::commands::add::{self, AddArgs, Added};
 use crate::hub::Servers;
 use crate::output::{self, Format};
 use crate::programs::Cluster;
 use anyhow::{Context, Result, bail};
 use sealane_core::name::NetworkName;
-use sealane_proto::federation::v1::add_cluster_request::{GivenKeys, Issuer};
+use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_trust::oidc;
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const CHART: &str = "sealane-cluster";
 
@@ -41,15 +44,19 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     args.common.ensure_readable()?;
     let (cluster, charts) = (Cluster::new(context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
-    let known = step("look at the cluster", release.values()).await?.unwrap_or_else(|| json!({}));
+    let known = step("look at the cluster", release.values()).await?;
+    let platform = step("detect the platform", Platform::of(&cluster)).await?;
+    platform.ensure_supported(&args.common, known.is_some())?;
+    let known = known.unwrap_or_else(|| json!({}));
     let standing = Standing::of(servers, &cluster);
     let standing = step("find out whether the cluster is a member already", standing).await?;
     // Outside of the step, which did find it out.
     standing.ensure_free(&cluster, &args.name)?;
-    let issuer = step("read the keys of the cluster's tokens", issuer(&cluster, args)).await?;
+    let issuer = step("read the keys of the cluster's tokens", issuer(&cluster, args, &platform)).await?;
     admission::ensure_followed(servers, args, &issuer).await?;
     let mut values =
-        step("find out how other clusters reach the gateways", exposed(&cluster, known, args)).await?;
+        step("find out how other clusters reach the gateways", exposed(&cluster, known, args, &platform))
+            .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
         overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
     }
@@ -60,12 +67,14 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     };
     let added = step(what, add::admit(servers, args, issuer.clone())).await?;
     lay(joining(&added, args), &mut values);
+    let labels = configure_load_balancer(&release, &args.common, &platform, &mut values).await?;
     if args.common.dry_run {
         let admission = admission::planned(servers, args, &issuer).await?;
-        return plan(format, &args.common, release, values, admission).await;
+        return plan(format, &args.common, release, values, admission, labels).await;
     }
     step("install the CRDs", async {
         prepare(&cluster).await?;
+        aws::label_namespace(&cluster, &labels).await?;
         crds::beside(&release).install(&json!({})).await
     })
     .await?;
@@ -75,7 +84,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     })
     .await?;
     admission::write(servers, args, &issuer).await?;
-    step("start the agent", rollout::ready(&cluster, "agent")).await?;
+    step("start the agent", rollout::ready(&cluster, "agent", Duration::ZERO)).await?;
     if !orphans.is_empty() {
         step(
             "replace the gateways that have the cluster's former root",
@@ -85,20 +94,8 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     }
     // Early: a DNS server may take two minutes to read what it is told.
     step("let the cluster's DNS server know clusterset.local", names::resolve(&cluster, context)).await?;
-    let gateways = rollout::workloads(&cluster, &rollout::selector("gateway")).await?;
-    let (reached, uncalled) = if gateways.is_empty() {
-        (Vec::new(), None)
-    } else {
-        step("start the gateways", rollout::ready(&cluster, "gateway")).await?;
-        if args.common.expose != Some(Expose::None) {
-            step("find the gateways' load balancer, if they have one", reach::balanced_gateways(&cluster))
-                .await?;
-        }
-        let uncalled = uncalled::find(servers, &cluster, &added.cluster);
-        let uncalled = step("find out whether other clusters can call this one", uncalled).await?;
-        let test = lanes::open(servers, &cluster, &added.cluster, uncalled);
-        (step("test the way to other clusters", test).await?, uncalled)
-    };
+    let (reached, uncalled) =
+        start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
     let same = overlap::find(servers, &added.cluster, args.network.as_ref());
     if let Some(problem) =
         step("look for other clusters of the same network with equal pod addresses", same).await?
@@ -107,6 +104,47 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     }
     let Added { cluster, federation, trust_domain, .. } = added;
     output::print(format, &Joined { cluster, federation, trust_domain, reached, uncalled }, text)
+}
+
+/// Waits for the gateways, if there are any. Gives the clusters that they reach, and why others cannot call this one.
+async fn start_gateways(
+    servers: Servers<'_>,
+    cluster: &Cluster,
+    args: &AddArgs,
+    registration_timeout: Duration,
+) -> Result<(Vec<String>, Option<Uncalled>)> {
+    if rollout::workloads(cluster, &rollout::selector("gateway")).await?.is_empty() {
+        return Ok((Vec::new(), None));
+    }
+    step("start the gateways", rollout::ready(cluster, "gateway", registration_timeout)).await?;
+    if args.common.expose != Some(Expose::None) {
+        step("find the gateways' load balancer, if they have one", reach::balanced_gateways(cluster)).await?;
+    }
+    let uncalled = uncalled::find(servers, cluster, args.name.as_str());
+    let uncalled = step("find out whether other clusters can call this one", uncalled).await?;
+    let test = lanes::open(servers, cluster, args.name.as_str(), uncalled, registration_timeout);
+    Ok((step("test the way to other clusters", test).await?, uncalled))
+}
+
+/// Adds what the platform's load balancer needs to the values. Gives the labels that the namespace needs.
+async fn configure_load_balancer(
+    release: &Release<'_>,
+    common: &Common,
+    platform: &Platform,
+    values: &mut Value,
+) -> Result<Metadata> {
+    let Some(aws) = platform.aws.filter(|_| common.expose != Some(Expose::None)) else {
+        return Ok(Metadata::new());
+    };
+    let annotations = aws.annotations(release, values);
+    let Some(annotations) = step("configure the gateways' load balancer", annotations).await? else {
+        return Ok(Metadata::new());
+    };
+    lay(json!({"gateway": {"service": {"annotations": annotations}}}), values);
+    if values["gateway"]["lingerSeconds"].is_null() {
+        values["gateway"]["lingerSeconds"] = json!(aws::GATEWAY_LINGER_SECONDS);
+    }
+    Ok(aws.readiness_gate_labels())
 }
 
 /// The network that the cluster is to be in, if somebody states one. The files of `--values` win, so they are tried here if they
@@ -141,9 +179,15 @@ fn rendered_network(manifests: &str) -> Option<&str> {
 }
 
 /// Who issues the cluster's tokens: the cluster itself says it, where nobody else does.
-async fn issuer(cluster: &Cluster, args: &AddArgs) -> Result<Issuer> {
+async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Result<Issuer> {
     if args.jwks.is_some() || args.oidc_issuer.is_some() {
         return add::issuer(args);
+    }
+    if let Some(url) = &platform.rotating_issuer {
+        say(&format!(
+            "  EKS rotates its signing keys, so the servers fetch them from {url}. If they cannot reach it, give --jwks"
+        ));
+        return Ok(Issuer::Discovery(Discovery { url: url.clone(), authorities: Vec::new() }));
     }
     let jwks = cluster.kubectl(&["get", "--raw", "/openid/v1/jwks"], b"").await?.into_bytes();
     oidc::keys(&jwks).context("what the API server answers")?;
@@ -151,13 +195,18 @@ async fn issuer(cluster: &Cluster, args: &AddArgs) -> Result<Issuer> {
 }
 
 /// The values that the release has, with gateways. Those that it has stay, unless somebody says how they are exposed.
-async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs) -> Result<Value> {
+async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: &Platform) -> Result<Value> {
     let expose = match args.common.expose {
         Some(Expose::None) => return Ok(known),
         None if has_gateways(&known) => return Ok(known),
         Some(expose) => expose,
-        None => Nodes::of(cluster).await?.usual(),
+        None => reach::default_expose(cluster, platform).await?,
     };
+    if expose == Expose::NodePort
+        && let Some(service) = known.pointer_mut("/gateway/service")
+    {
+        aws::clear_load_balancer_type(service);
+    }
     lay(reach::gateway(expose), &mut known);
     Ok(known)
 }

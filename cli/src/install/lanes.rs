@@ -4,6 +4,7 @@
 //! Clusters that share no service are not told of each other's gateways, and do not probe them. So the new one exports an
 //! empty Service until the answer is there.
 
+use super::aws;
 use super::uncalled::Uncalled;
 use crate::hub::Servers;
 use crate::programs::Cluster;
@@ -51,8 +52,9 @@ pub(super) async fn open(
     cluster: &Cluster,
     name: &str,
     uncalled: Option<Uncalled>,
+    registration_timeout: Duration,
 ) -> Result<Vec<String>> {
-    let reached = meet(servers, cluster, name, uncalled).await;
+    let reached = meet(servers, cluster, name, uncalled, registration_timeout).await;
     // Also what an earlier run left that was interrupted.
     let parted = part(cluster).await;
     let reached = reached?;
@@ -64,6 +66,7 @@ async fn meet(
     cluster: &Cluster,
     name: &str,
     uncalled: Option<Uncalled>,
+    registration_timeout: Duration,
 ) -> Result<Vec<String>> {
     match look(servers, name, uncalled).await? {
         Ways::Alone => return Ok(Vec::new()),
@@ -73,7 +76,8 @@ async fn meet(
     if uncalled != Some(Uncalled::NoExports) {
         greet(cluster).await?;
     }
-    wait(servers, name, uncalled).await
+    let timeout = probe_timeout(&servers.clusters().await?.clusters, registration_timeout);
+    wait(servers, name, uncalled, timeout).await
 }
 
 /// Takes the export back. What others made under this name stays.
@@ -110,8 +114,22 @@ async fn look(servers: Servers<'_>, name: &str, uncalled: Option<Uncalled>) -> R
     Ok(ways(&servers.clusters().await?.clusters, name, uncalled))
 }
 
-async fn wait(servers: Servers<'_>, name: &str, uncalled: Option<Uncalled>) -> Result<Vec<String>> {
-    let deadline = Instant::now() + PATIENCE;
+/// How long to wait for probes. Another cluster's load balancer may be as new as that of this cluster.
+fn probe_timeout(members: &[Member], registration_timeout: Duration) -> Duration {
+    let mut gateways = members.iter().flat_map(|member| &member.gateways);
+    if gateways.any(|gateway| aws::is_load_balancer_address(&gateway.address)) {
+        return PATIENCE + registration_timeout.max(aws::REGISTRATION_TIMEOUT);
+    }
+    PATIENCE + registration_timeout
+}
+
+async fn wait(
+    servers: Servers<'_>,
+    name: &str,
+    uncalled: Option<Uncalled>,
+    timeout: Duration,
+) -> Result<Vec<String>> {
+    let deadline = Instant::now() + timeout;
     loop {
         match look(servers, name, uncalled).await? {
             Ways::Alone => return Ok(Vec::new()),
@@ -123,7 +141,7 @@ async fn wait(servers: Servers<'_>, name: &str, uncalled: Option<Uncalled>) -> R
                     bail!(
                         "no probe passes {needed} after {} s: {why}. Check that the clusters reach each other's gateways at \
                          the addresses that `sealane clusters NAME` shows",
-                        PATIENCE.as_secs()
+                        timeout.as_secs()
                     );
                 }
                 let unshared = match uncalled {
@@ -230,6 +248,16 @@ pub(super) mod tests {
 
     fn shut(why: &[&str], probes: Probes) -> Ways {
         Ways::Shut { why: why.iter().map(|text| (*text).to_owned()).collect(), probes }
+    }
+
+    #[test]
+    fn probes_wait_for_a_new_aws_load_balancer_on_either_side() {
+        let mut members = [member("east", &[]), member("west", &[])];
+        let on_aws = PATIENCE + aws::REGISTRATION_TIMEOUT;
+        assert_eq!(probe_timeout(&members, Duration::ZERO), PATIENCE);
+        assert_eq!(probe_timeout(&members, aws::REGISTRATION_TIMEOUT), on_aws);
+        members[0].gateways[0].address = "k8s-sealane-0a.elb.eu-west-1.amazonaws.com:15443".to_owned();
+        assert_eq!(probe_timeout(&members, Duration::ZERO), on_aws);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Where clusters elsewhere reach what runs in this one. Servers tell their addresses to each other, so these are found before
 //! anything is installed. Those of gateways are found by the agent.
 
+use super::platform::Platform;
 use super::release::Release;
 use crate::programs::Cluster;
 use anyhow::{Context, Result, ensure};
@@ -49,7 +50,11 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) async fn of(cluster: &Cluster) -> Result<Self> {
         let nodes = Self::read(&cluster.get(&["nodes"]).await?);
-        ensure!(!nodes.hosts.is_empty(), "no node of the cluster is ready and has an address");
+        ensure!(
+            !nodes.hosts.is_empty(),
+            "no node of the cluster is ready and has an address. If the cluster starts nodes on demand, give --expose \
+             load-balancer"
+        );
         Ok(nodes)
     }
 
@@ -69,7 +74,7 @@ impl Nodes {
     }
 
     /// What suits them where nobody says it.
-    pub(super) fn usual(&self) -> Expose {
+    fn usual(&self) -> Expose {
         if self.balanced { Expose::LoadBalancer } else { Expose::NodePort }
     }
 
@@ -77,6 +82,14 @@ impl Nodes {
     pub(super) fn hosts(&self) -> &[String] {
         &self.hosts[..self.hosts.len().min(NODES)]
     }
+}
+
+/// How to expose something if the user does not say. A managed cluster may have no node yet.
+pub(super) async fn default_expose(cluster: &Cluster, platform: &Platform) -> Result<Expose> {
+    if platform.is_managed || platform.aws.is_some() {
+        return Ok(Expose::LoadBalancer);
+    }
+    Ok(Nodes::of(cluster).await?.usual())
 }
 
 /// Where a node is dialled: from outside if it says so.
@@ -149,7 +162,7 @@ pub(super) fn pending(count: u8) -> Vec<String> {
 /// Makes the Services of a release that load balancers stand before, and gives the hosts by which these are dialled. The
 /// release takes the Services over when it is installed.
 pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Vec<String>> {
-    let services = services(&release.render(values).await?, release.chart)?;
+    let services = load_balancer_services(&release.render(values).await?, release.chart)?;
     for service in &services {
         // By the name that Helm has there: it goes on with what is its own.
         release.cluster.apply("helm", service).await?;
@@ -163,7 +176,7 @@ pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Ve
 }
 
 /// The Services of a render that get a load balancer, marked as Helm marks what belongs to a release.
-fn services(rendered: &str, release: &str) -> Result<Vec<Value>> {
+pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Vec<Value>> {
     let mut found = Vec::new();
     for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
         let mut object: Value = serde_saphyr::from_str(document.trim_start_matches("---\n"))
@@ -260,7 +273,7 @@ mod tests {
         let rendered = "---\n# Source: a\napiVersion: v1\nkind: Service\nmetadata:\n  name: a\nspec:\n  type: LoadBalancer\n\
                         ---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  type: ClusterIP\n\
                         ---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: c\n";
-        let found = services(rendered, "sealane-cluster").unwrap();
+        let found = load_balancer_services(rendered, "sealane-cluster").unwrap();
         assert_eq!(found.len(), 1);
         let marks = json!({
             "meta.helm.sh/release-name": "sealane-cluster",

@@ -21,14 +21,21 @@ pub(crate) fn selector(component: &str) -> String {
     format!("--selector=app.kubernetes.io/name=sealane,app.kubernetes.io/component={component}")
 }
 
-/// Waits until all workloads of a component are ready.
-pub(super) async fn ready(cluster: &Cluster, component: &str) -> Result<()> {
+/// Waits until all workloads of a component are ready. Behind a load balancer, each pod may take `registration_timeout` longer.
+pub(super) async fn ready(cluster: &Cluster, component: &str, registration_timeout: Duration) -> Result<()> {
     let selector = selector(component);
     replace_imageless(cluster, &selector).await?;
     for workload in workloads(cluster, &selector).await? {
-        roll_out(cluster, &workload, &selector).await?;
+        let timeout = rollout_timeout(&cluster.get(&[&workload]).await?, registration_timeout);
+        roll_out(cluster, &workload, &selector, timeout).await?;
     }
     Ok(())
+}
+
+/// Pods are replaced one after the other, and each waits for its readiness gate.
+fn rollout_timeout(workload: &Value, registration_timeout: Duration) -> Duration {
+    let replicas = workload["spec"]["replicas"].as_u64().and_then(|replicas| u32::try_from(replicas).ok());
+    PATIENCE + registration_timeout * replicas.unwrap_or(1)
 }
 
 /// Deletes pods that have waited for an image since an earlier run. Their nodes look for it again only after a minute or more,
@@ -66,7 +73,7 @@ async fn is_ready_within(cluster: &Cluster, workload: &str, seconds: u8) -> bool
     cluster.kubectl(&["rollout", "status", workload, &limit], b"").await.is_ok()
 }
 
-async fn roll_out(cluster: &Cluster, workload: &str, selector: &str) -> Result<()> {
+async fn roll_out(cluster: &Cluster, workload: &str, selector: &str, timeout: Duration) -> Result<()> {
     let begun = Instant::now();
     let mut without_image: Option<Instant> = None;
     let mut said = String::new();
@@ -81,7 +88,7 @@ async fn roll_out(cluster: &Cluster, workload: &str, selector: &str) -> Result<(
         said = now;
         let missing = waiting.iter().find_map(|pod| pod.missing.as_ref());
         without_image = missing.map(|_| without_image.unwrap_or_else(Instant::now));
-        let is_late = begun.elapsed() > PATIENCE;
+        let is_late = begun.elapsed() > timeout;
         let was_tried = without_image.is_some_and(|since| since.elapsed() > IMAGE);
         if let Some(missing) = missing.filter(|missing| missing.is_final || was_tried || is_late) {
             bail!(no_image(&missing.image));
@@ -178,6 +185,12 @@ fn state(pod: &Value) -> Waiting {
     if let Some(refused) = condition(pod, "PodScheduled").filter(|c| c["status"] == "False") {
         words.push(text(&refused["message"]));
     }
+    let gates = pod["spec"]["readinessGates"].as_array().into_iter().flatten();
+    for gate in gates.filter_map(|gate| gate["conditionType"].as_str()) {
+        if condition(pod, gate).is_none_or(|c| c["status"] != "True") {
+            words.push(format!("waits for the readiness gate {gate}"));
+        }
+    }
     let missing = imageless.first().map(|container| Missing {
         image: text(&container["image"]),
         is_final: FINAL.iter().any(|reason| container["state"]["waiting"]["reason"] == *reason),
@@ -202,6 +215,16 @@ mod tests {
         assert_eq!(staying(&both), ["deployment.apps/sealane-gateway"]);
         let others = "statefulset.apps/sealane-agent\ndeployment.apps/sealane-gateway\n";
         assert_eq!(staying(others), ["statefulset.apps/sealane-agent", "deployment.apps/sealane-gateway"]);
+    }
+
+    #[test]
+    fn a_rollout_waits_for_the_readiness_gate_of_each_pod() {
+        let workload = json!({"spec": {"replicas": 3}});
+        assert_eq!(rollout_timeout(&workload, Duration::ZERO), PATIENCE);
+        assert_eq!(rollout_timeout(&workload, Duration::from_secs(100)), PATIENCE + Duration::from_secs(300));
+        let pod =
+            json!({"spec": {"readinessGates": [{"conditionType": "a/b"}]}, "status": {"phase": "Running"}});
+        assert_eq!(state(&pod).state, "Running, waits for the readiness gate a/b");
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! `sealane federation install`.
 
+use super::aws::{self, Metadata};
 use super::charts::Charts;
+use super::platform::Platform;
 use super::reach::{self, Expose, Nodes};
 use super::release::Release;
-use super::{Common, belongs, crds, plan, prepare, rollout, step};
+use super::{Common, belongs, crds, plan, prepare, rollout, say, step};
 use crate::hub::Hub;
 use crate::output::{self, Format};
 use crate::programs::Cluster;
@@ -11,8 +13,12 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 const CHART: &str = "sealane-federation";
+/// The delay before servers behind a new load balancer are asked again.
+const STATUS_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How many servers there are where nobody says it.
 const SERVERS: u8 = 3;
 /// What the chart says if there are more or fewer addresses than servers.
@@ -80,24 +86,35 @@ async fn install(args: InstallArgs) -> Result<()> {
     let (cluster, charts) = (Cluster::new(&args.kube_context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
     let known = step("look for servers that are installed", release.values()).await?;
+    let platform = step("detect the platform", Platform::of(&cluster)).await?;
+    platform.ensure_supported(&args.common, known.is_some())?;
     let values = match known {
         Some(known) => {
             agree(&known, &args)?;
             known
         }
-        None => step("find out where other clusters reach the servers", values(&release, &args)).await?,
+        None => {
+            step("find out where other clusters reach the servers", values(&release, &args, &platform))
+                .await?
+        }
+    };
+    let labels = match platform.aws {
+        Some(aws) if exposure(&values) == Expose::LoadBalancer => aws.readiness_gate_labels(),
+        _ => Metadata::new(),
     };
     if args.common.dry_run {
-        return plan(args.output, &args.common, release, values, None).await;
+        return plan(args.output, &args.common, release, values, None, labels).await;
     }
     step("install the CRDs", async {
         prepare(&cluster).await?;
+        aws::label_namespace(&cluster, &labels).await?;
         crds::for_servers(&release).await
     })
     .await?;
     step("install the servers", release.install(&values)).await?;
-    step("start the servers", rollout::ready(&cluster, "federation")).await?;
-    let mut installed = step("ask the servers", ask(&args.kube_context)).await?;
+    let timeout = platform.registration_timeout();
+    step("start the servers", rollout::ready(&cluster, "federation", timeout)).await?;
+    let mut installed = step("ask the servers", ask_with_retries(&args.kube_context, timeout)).await?;
     // Who may install servers may not see it, and needs it only to be told.
     let member_of = belongs::federation(&cluster).await.ok().flatten();
     installed.member_of = member_of.filter(|other| *other != installed.federation);
@@ -117,31 +134,45 @@ fn explained(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// The values of a first installation.
-async fn values(release: &Release<'_>, args: &InstallArgs) -> Result<Value> {
+async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) -> Result<Value> {
     let count = args.servers.unwrap_or(SERVERS);
-    if args.common.expose == Some(Expose::None) {
-        return Ok(reach::servers(Expose::None, &[], count));
-    }
-    let nodes = Nodes::of(release.cluster).await?;
-    let expose = args.common.expose.unwrap_or_else(|| nodes.usual());
-    if expose == Expose::NodePort {
-        return Ok(reach::servers(expose, nodes.hosts(), count));
+    let expose = match args.common.expose {
+        Some(expose) => expose,
+        None => reach::default_expose(release.cluster, platform).await?,
+    };
+    match expose {
+        Expose::None => return Ok(reach::servers(expose, &[], count)),
+        Expose::NodePort => {
+            return Ok(reach::servers(expose, Nodes::of(release.cluster).await?.hosts(), count));
+        }
+        Expose::LoadBalancer => {}
     }
     args.common.ensure_balanced("servers.addresses")?;
     prepare(release.cluster).await?;
-    let before = reach::servers(expose, &reach::pending(count), count);
-    let hosts = reach::balanced(release, &before).await?;
-    Ok(reach::servers(expose, &hosts, count))
+    let mut values = reach::servers(expose, &reach::pending(count), count);
+    if let Some(aws) = platform.aws
+        && let Some(annotations) = aws.annotations(release, &values).await?
+    {
+        values["external"]["annotations"] = annotations.into();
+    }
+    let hosts = reach::balanced(release, &values).await?;
+    values["servers"] = reach::servers(expose, &hosts, count)["servers"].take();
+    Ok(values)
+}
+
+/// How these values expose the servers.
+fn exposure(values: &Value) -> Expose {
+    match (&values["external"]["enabled"], values["external"]["type"].as_str()) {
+        (Value::Bool(true), Some("NodePort")) => Expose::NodePort,
+        (Value::Bool(true), _) => Expose::LoadBalancer,
+        _ => Expose::None,
+    }
 }
 
 /// Refuses what would change servers that are there: they recorded their addresses when they joined.
 fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
     let count = known["servers"]["replicas"].as_u64().unwrap_or(SERVERS.into());
-    let expose = match (&known["external"]["enabled"], known["external"]["type"].as_str()) {
-        (Value::Bool(true), Some("NodePort")) => Expose::NodePort,
-        (Value::Bool(true), _) => Expose::LoadBalancer,
-        _ => Expose::None,
-    };
+    let expose = exposure(known);
     ensure!(
         args.servers.is_none_or(|servers| u64::from(servers) == count)
             && args.common.expose.is_none_or(|given| given == expose),
@@ -149,6 +180,18 @@ fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
          docs/kubernetes/servers.md says how to add servers and how to change their addresses"
     );
     Ok(())
+}
+
+/// The request goes to the servers' own addresses, and a new load balancer may not forward yet.
+async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match ask(context).await {
+            Err(error) if Instant::now() < deadline => say(&format!("  retrying: {error:#}")),
+            result => return result,
+        }
+        sleep(STATUS_RETRY_DELAY).await;
+    }
 }
 
 /// What the servers say of themselves.

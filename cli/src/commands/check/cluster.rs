@@ -1,8 +1,10 @@
 //! `sealane check --pre --kube-context`: whether Sealane can be installed in a Kubernetes cluster, and by whoever asks.
 
-use super::report::{Check, Group};
+use super::report::{Check, Group, Outcome};
+use crate::install::Platform;
 use crate::kubernetes::{Access, in_time};
 use crate::programs::NAMESPACE;
+use anyhow::anyhow;
 use http::{HeaderMap, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;
 use k8s_openapi::api::authorization::v1::{
@@ -63,6 +65,7 @@ pub(super) async fn groups(access: &Access) -> Vec<Group> {
     let mut cluster = vec![age(&version)];
     cluster.extend(time(&client).await.map(|theirs| apart("the API server", theirs, clock::now())));
     cluster.push(dns(&client).await);
+    cluster.extend(platform(&client).await);
     vec![group("cluster", cluster), group("rights", vec![rights(&client).await])]
 }
 
@@ -132,6 +135,29 @@ async fn dns(client: &Client) -> Check {
     }
 }
 
+/// What does not work on the cluster's platform.
+async fn platform(client: &Client) -> Vec<Check> {
+    let detected = Platform::detect(async |path| {
+        match in_time(client.request::<Value>(Request::get(path).body(Vec::new())?)).await? {
+            Ok(response) => Ok(Some(response)),
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+            Err(error) => Err(anyhow!(why(&error))),
+        }
+    });
+    let limitations = match detected.await {
+        Ok(platform) => platform.limitations,
+        Err(error) => return vec![Check::warning(format!("cannot detect the platform: {error:#}"), "")],
+    };
+    if limitations.is_empty() {
+        return vec![Check::passed("the platform has no known limitation")];
+    }
+    let checks = limitations.into_iter().map(|limitation| {
+        let outcome = if limitation.blocks_install() { Outcome::Failed } else { Outcome::Warning };
+        Check::of(outcome, limitation.cause(), limitation.remedy())
+    });
+    checks.collect()
+}
+
 /// What the charts create and whoever asks may not.
 async fn rights(client: &Client) -> Check {
     let reviews: Api<SelfSubjectAccessReview> = Api::all(client.clone());
@@ -172,7 +198,6 @@ fn review(group: &str, resource: &str, namespaced: bool) -> SelfSubjectAccessRev
 
 #[cfg(test)]
 mod tests {
-    use super::super::report::Outcome;
     use super::*;
     use http::HeaderValue;
 

@@ -1,0 +1,211 @@
+//! Load balancers on AWS: their annotations, readiness gates and timeouts.
+//!
+//! Only a new load balancer gets our defaults. A change of the scheme or the type would make the controller replace an existing
+//! one under a new host name, and could make an internal one public.
+
+use super::belongs::found;
+use super::reach::load_balancer_services;
+use super::release::Release;
+use super::say;
+use crate::programs::{Cluster, NAMESPACE, Refused};
+use anyhow::Result;
+use serde_json::{Map, Value, json};
+use std::time::Duration;
+
+/// How long a load balancer may take to be provisioned and to register a target. AWS states 3 to 5 minutes.
+pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(8 * 60);
+/// A deregistered target gets new connections for about 2 minutes.
+pub(super) const GATEWAY_LINGER_SECONDS: u32 = 150;
+
+const ANNOTATION_PREFIX: &str = "service.beta.kubernetes.io/aws-load-balancer-";
+const SCHEME: &str = "service.beta.kubernetes.io/aws-load-balancer-scheme";
+/// The deprecated form of [`SCHEME`]. The controller ignores it if both are set.
+const INTERNAL: &str = "service.beta.kubernetes.io/aws-load-balancer-internal";
+const TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-type";
+const TARGET_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-nlb-target-type";
+const TARGET_GROUP_ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balancer-target-group-attributes";
+const ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balancer-attributes";
+const IP_ADDRESS_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-ip-address-type";
+
+/// Namespace labels that turn on readiness gates. Auto Mode ignores that of the controller.
+const CONTROLLER_GATE_LABEL: &str = "elbv2.k8s.aws/pod-readiness-gate-inject";
+const AUTO_MODE_GATE_LABEL: &str = "eks.amazonaws.com/pod-readiness-gate-inject";
+
+/// Annotations or labels.
+pub(super) type Metadata = Map<String, Value>;
+
+/// A cluster on AWS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Aws {
+    /// Whether EKS Auto Mode manages load balancers.
+    pub(super) auto_mode: bool,
+    /// Whether the AWS Load Balancer Controller runs.
+    pub(super) controller: bool,
+    /// Whether Services get IPv6 addresses.
+    pub(super) ipv6: bool,
+}
+
+impl Aws {
+    pub(super) fn has_nlb_controller(self) -> bool {
+        self.auto_mode || self.controller
+    }
+
+    /// The annotations to add to these values for the release's load balancers; `None` if it has none.
+    pub(super) async fn annotations(self, release: &Release<'_>, values: &Value) -> Result<Option<Metadata>> {
+        let rendered = load_balancer_services(&release.render(values).await?, release.chart)?;
+        let Some(first) = rendered.first() else { return Ok(None) };
+        for service in rendered.iter().filter_map(|service| service["metadata"]["name"].as_str()) {
+            let live = found(release.cluster, &["service", service]).await?;
+            let Some(live) = live.filter(|live| live["spec"]["type"] == "LoadBalancer") else { continue };
+            let kept = aws_annotations(&live);
+            if self.has_nlb_controller() && kept.get(TARGET_TYPE).is_none_or(|kind| kind != "ip") {
+                say(&format!(
+                    "  warning: the load balancer of {service} exists and keeps its settings. It may be internal, and has no \
+                     readiness gates: see \"Amazon EKS\" in docs/kubernetes/install.md"
+                ));
+            }
+            return Ok(Some(kept));
+        }
+        let added = self.defaults(&aws_annotations(first));
+        if added.contains_key(SCHEME) {
+            say(&format!(
+                "  new load balancers are internet-facing. For internal ones, set the annotation {SCHEME}"
+            ));
+        }
+        Ok(Some(added))
+    }
+
+    /// The annotations of a new load balancer, beside those that the user states.
+    fn defaults(self, stated: &Metadata) -> Metadata {
+        let has_nlb = self.has_nlb_controller();
+        // With a type of the user's choice, the legacy controller may be in charge. It rejects some of our annotations.
+        let has_nlb = has_nlb && stated.get(TYPE).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
+        let defaults = [
+            (SCHEME, "internet-facing", !stated.contains_key(INTERNAL)),
+            // Readiness gates need pods as targets.
+            (TARGET_TYPE, "ip", true),
+            // The controller's Service webhook may be turned off.
+            (TYPE, "external", self.controller),
+            // With the client's address, a connection that returns to the client's own node or pod times out.
+            (TARGET_GROUP_ATTRIBUTES, "preserve_client_ip.enabled=false", has_nlb),
+            // A server is one pod in one zone.
+            (ATTRIBUTES, "load_balancing.cross_zone.enabled=true", has_nlb),
+            (IP_ADDRESS_TYPE, "dualstack", self.ipv6),
+        ];
+        let missing = defaults.into_iter().filter(|(key, _, applies)| *applies && !stated.contains_key(*key));
+        missing.map(|(key, value, _)| (key.to_owned(), json!(value))).collect()
+    }
+
+    /// The namespace labels by which a new pod is ready only when its load balancer finds it healthy.
+    pub(super) fn readiness_gate_labels(self) -> Metadata {
+        let labels = [
+            (CONTROLLER_GATE_LABEL, self.controller || !self.auto_mode),
+            (AUTO_MODE_GATE_LABEL, self.auto_mode),
+        ];
+        labels
+            .into_iter()
+            .filter(|(_, applies)| *applies)
+            .map(|(key, _)| (key.to_owned(), json!("enabled")))
+            .collect()
+    }
+}
+
+fn aws_annotations(service: &Value) -> Metadata {
+    let annotations = service["metadata"]["annotations"].as_object().into_iter().flatten();
+    annotations
+        .filter(|(key, value)| key.starts_with(ANNOTATION_PREFIX) && *value != "")
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .collect()
+}
+
+/// Empties the type annotation in the values of a LoadBalancer Service that is to become a NodePort. With the type `external`, the
+/// controller would keep its load balancer.
+pub(super) fn clear_load_balancer_type(service: &mut Value) {
+    if service["type"] == "LoadBalancer" && service["annotations"][TYPE] == "external" {
+        service["annotations"][TYPE] = json!("");
+    }
+}
+
+/// Whether `HOST:PORT` names a load balancer of AWS.
+pub(super) fn is_load_balancer_address(address: &str) -> bool {
+    address.contains(".elb.") && address.contains(".amazonaws.com")
+}
+
+/// Adds the labels that our namespace lacks. Only warns if the user may not: the installation works without them.
+pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Result<()> {
+    if labels.is_empty() {
+        return Ok(());
+    }
+    let namespace = cluster.get(&["namespace", NAMESPACE]).await?;
+    for (key, value) in
+        labels.iter().filter(|(key, _)| namespace["metadata"]["labels"][key.as_str()].is_null())
+    {
+        let label = format!("{key}={}", value.as_str().unwrap_or_default());
+        match cluster.kubectl(&["label", "namespace", NAMESPACE, &label], b"").await {
+            Err(error) if error.downcast_ref::<Refused>().is_some_and(|e| e.said.contains("(Forbidden)")) => {
+                say(&format!(
+                    "  warning: you may not label the namespace {NAMESPACE} with {label}. Until an administrator does, \
+                     upgrades interrupt calls"
+                ));
+            }
+            labelled => drop(labelled?),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONTROLLER: Aws = Aws { auto_mode: false, controller: true, ipv6: false };
+    const AUTO_MODE: Aws = Aws { auto_mode: true, controller: false, ipv6: true };
+    const CLASSIC: Aws = Aws { auto_mode: false, controller: false, ipv6: false };
+
+    fn defaults(aws: Aws, stated: &Value) -> Value {
+        aws.defaults(stated.as_object().unwrap()).into()
+    }
+
+    #[test]
+    fn a_new_load_balancer_is_public_and_targets_pods() {
+        let (client_ip, cross_zone) =
+            ("preserve_client_ip.enabled=false", "load_balancing.cross_zone.enabled=true");
+        let expected = json!({
+            SCHEME: "internet-facing", TARGET_TYPE: "ip", TYPE: "external",
+            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES: cross_zone,
+        });
+        assert_eq!(defaults(CONTROLLER, &json!({})), expected);
+        let expected = json!({
+            SCHEME: "internet-facing", TARGET_TYPE: "ip", IP_ADDRESS_TYPE: "dualstack",
+            TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES: cross_zone,
+        });
+        assert_eq!(defaults(AUTO_MODE, &json!({})), expected);
+        // With the type `external`, nobody would create a load balancer.
+        assert_eq!(defaults(CLASSIC, &json!({})), json!({SCHEME: "internet-facing", TARGET_TYPE: "ip"}));
+    }
+
+    #[test]
+    fn a_load_balancer_that_the_user_wants_internal_stays_internal() {
+        for stated in [json!({SCHEME: "internal", TYPE: "nlb"}), json!({INTERNAL: "true", TYPE: "nlb"})] {
+            assert_eq!(defaults(CONTROLLER, &stated), json!({TARGET_TYPE: "ip"}));
+        }
+    }
+
+    #[test]
+    fn a_change_to_node_ports_removes_the_load_balancer() {
+        let service = |kind: &str, annotation: &str| json!({"type": kind, "annotations": {TYPE: annotation}});
+        for (kind, expected) in [("LoadBalancer", ""), ("NodePort", "external")] {
+            let mut values = service(kind, "external");
+            clear_load_balancer_type(&mut values);
+            assert_eq!(values, service(kind, expected));
+        }
+    }
+
+    #[test]
+    fn each_controller_has_its_own_readiness_gate_label() {
+        let labels = |aws: Aws| aws.readiness_gate_labels().keys().cloned().collect::<Vec<_>>();
+        assert_eq!(labels(CONTROLLER), [CONTROLLER_GATE_LABEL]);
+        assert_eq!(labels(AUTO_MODE), [AUTO_MODE_GATE_LABEL]);
+        assert_eq!(labels(Aws { controller: true, ..AUTO_MODE }).len(), 2);
+    }
+}
