@@ -16,7 +16,7 @@ use crate::news;
 use crate::source::Reading;
 use crate::view::Held;
 use sealane_core::name::{Namespace, NetworkName};
-use sealane_core::summary::{Experience, Failure, Side, Summary, Totals, short};
+use sealane_core::summary::{Experience, Failure, Side, SidecarFault, Summary, Totals, short};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
 use sealane_trust::clock;
@@ -46,6 +46,8 @@ pub struct Experiences {
     totals: Arc<Mutex<Totals>>,
     /// How often something began to fail.
     began: watch::Sender<u64>,
+    /// The result of the last sidecar audit.
+    sidecar_faults: watch::Sender<Vec<SidecarFault>>,
 }
 
 impl Experiences {
@@ -72,6 +74,11 @@ impl Experiences {
             sleep(Duration::from_millis(window::GRACE)).await;
             began.send_modify(|count| *count += 1);
         });
+    }
+
+    /// Sets the sidecar faults that the next summaries report.
+    pub(crate) fn set_sidecar_faults(&self, faults: Vec<SidecarFault>) {
+        self.sidecar_faults.send_replace(faults);
     }
 
     /// All counts since this process began.
@@ -138,9 +145,10 @@ impl Sources {
         // It may have come since, and a headless one without endpoints has no name.
         unknown.retain(|asked| held.import(&asked.service).is_none());
         let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
+        let sidecar_faults = self.experiences.sidecar_faults.borrow().clone();
         let mut window = self.experiences.window();
         window.see(&proxies, |proxy| self.has_ended(proxy), now);
-        sum_up(&mut window, Besides { clock: clock::now(), unread, unknown, pod_ranges }, now)
+        sum_up(&mut window, Besides { clock: clock::now(), unread, unknown, pod_ranges, sidecar_faults }, now)
     }
 
     /// Whether the pod of a proxy is gone, as far as the agent sees: then nobody misses the proxy.

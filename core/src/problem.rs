@@ -178,6 +178,12 @@ codes! {
     ProxyCertificateExpired = "proxy-certificate-expired",
     /// A proxy is not connected to its agent, or does not apply its configuration.
     ProxyOutdated = "proxy-outdated",
+    /// A pod asks for a sidecar and has none.
+    SidecarMissing = "sidecar-missing",
+    /// Connections of a pod bypass its sidecar.
+    SidecarBypassed = "sidecar-bypassed",
+    /// The sidecar of a ready pod is connected to no replica of the agent.
+    SidecarDisconnected = "sidecar-disconnected",
     /// The sidecar of a ready endpoint takes no connections.
     SidecarUnreachable = "sidecar-unreachable",
     /// Nothing listens at an application's address.

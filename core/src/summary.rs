@@ -63,6 +63,30 @@ pub struct Summary {
     pub unknown: Vec<Unknown>,
     /// Where the pods of the cluster's own network have their addresses; empty where the agent does not know it.
     pub pod_ranges: Vec<Cidr>,
+    /// Pods whose sidecar is missing, bypassed or disconnected.
+    pub sidecar_faults: Vec<SidecarFault>,
+}
+
+/// A pod that asks for a sidecar and is not protected by one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SidecarFault {
+    /// The pod as `namespace/name`.
+    pub pod: String,
+    /// What is wrong.
+    pub kind: SidecarFaultKind,
+    /// The cause; empty if the agent does not know it.
+    pub reason: String,
+}
+
+/// What is wrong with the sidecar of a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SidecarFaultKind {
+    /// The pod has no sidecar.
+    Missing,
+    /// Connections of the pod bypass its sidecar.
+    Bypassed,
+    /// The sidecar is not connected to the reporting replica. It is a fault only if every replica reports it.
+    Disconnected,
 }
 
 /// A proxy of the cluster.

@@ -197,6 +197,39 @@ groups:
           description: >-
             They go on by an older configuration. `sealane status` names their pods, and the next step.
           runbook_url: docs/problems.md#proxy-outdated
+      - alert: SealaneSidecarsMissing
+        expr: >-
+          max(sealane_federation_problems{code="sidecar-missing"}) > 0
+        for: 5m
+        labels: {severity: warning, code: sidecar-missing}
+        annotations:
+          summary: >-
+            {{ $value }} pods ask for a sidecar and have none
+          description: >-
+            No sidecar encrypts their connections or checks their callers. `sealane status` names the pods, and the next step.
+          runbook_url: docs/problems.md#sidecar-missing
+      - alert: SealaneSidecarsBypassed
+        expr: >-
+          max(sealane_federation_problems{code="sidecar-bypassed"}) > 0
+        for: 5m
+        labels: {severity: warning, code: sidecar-bypassed}
+        annotations:
+          summary: >-
+            {{ $value }} pods have connections that bypass their sidecars
+          description: >-
+            These connections are neither encrypted nor checked. `sealane status` names the pods, and the next step.
+          runbook_url: docs/problems.md#sidecar-bypassed
+      - alert: SealaneSidecarsDisconnected
+        expr: >-
+          max(sealane_federation_problems{code="sidecar-disconnected"}) > 0
+        for: 5m
+        labels: {severity: warning, code: sidecar-disconnected}
+        annotations:
+          summary: >-
+            {{ $value }} sidecars are not connected to any agent
+          description: >-
+            They get no configuration or certificate. `sealane status` names the pods, and the next step.
+          runbook_url: docs/problems.md#sidecar-disconnected
       - alert: SealaneSidecarsUnreachable
         expr: >-
           max(sealane_federation_problems{code="sidecar-unreachable"}) > 0

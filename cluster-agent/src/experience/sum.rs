@@ -3,7 +3,9 @@
 use super::Window;
 use prost::Message;
 use sealane_core::cidr::Cidr;
-use sealane_core::summary::{MAX_SUMMARY, Proxy, ProxyRole, Summary, Traffic, Unknown, Unread};
+use sealane_core::summary::{
+    MAX_SUMMARY, Proxy, ProxyRole, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown, Unread,
+};
 use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use std::cmp::Reverse;
@@ -15,6 +17,8 @@ const UNWELL: usize = 16 * 1024;
 const FAILURES: usize = 20 * 1024;
 const UNREAD: usize = 8 * 1024;
 const UNKNOWN: usize = 4 * 1024;
+const SIDECAR_FAULTS: usize = 5 * 1024;
+const DISCONNECTED_SIDECARS: usize = 3 * 1024;
 /// What the pairs leave to the proxies that are well.
 const WELL: usize = 6 * 1024;
 /// The most ranges of addresses. Of more, the lowest count, as in other clusters: so what is the same there is still seen.
@@ -35,12 +39,14 @@ pub struct Besides {
     pub unknown: Vec<Unknown>,
     /// Where the cluster's pods have their addresses, in order.
     pub pod_ranges: Vec<Cidr>,
+    /// Pods whose sidecar is missing, bypassed or disconnected, the most important first.
+    pub sidecar_faults: Vec<SidecarFault>,
 }
 
 /// Sums up a window within [`MAX_SUMMARY`] bytes.
 #[must_use]
 pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
-    let Besides { clock, unread, mut unknown, mut pod_ranges } = besides;
+    let Besides { clock, unread, mut unknown, mut pod_ranges, sidecar_faults } = besides;
     pod_ranges.truncate(RANGES);
     let is_unwell = |proxy: &Proxy| {
         let has_expired = proxy.not_after != Millis(0) && proxy.not_after < clock;
@@ -59,6 +65,11 @@ pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
     let (failures, _) = fill(&mut left, FAILURES, failures);
     let (unread, _) = fill(&mut left, UNREAD, unread);
     let (unknown, _) = fill(&mut left, UNKNOWN, unknown);
+    // With several replicas, most sidecars are disconnected from this one. They must not displace the other faults.
+    let (disconnected, others): (Vec<_>, Vec<_>) =
+        sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
+    let (mut sidecar_faults, _) = fill(&mut left, SIDECAR_FAULTS, others);
+    sidecar_faults.extend(fill(&mut left, DISCONNECTED_SIDECARS, disconnected).0);
     let room = left.saturating_sub(WELL);
     let traffic = busiest(&mut left, room, window.traffic(now).iter().cloned().collect());
     let room = left;
@@ -74,6 +85,7 @@ pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
         unread,
         unknown,
         pod_ranges,
+        sidecar_faults,
     }
 }
 

@@ -153,7 +153,8 @@ fn a_summary_has_room_for_what_is_wrong_and_sums_up_the_rest() {
     let unknown = (0..300).map(|n| Unknown { service: service(&format!("u{n}")), count: n, last_ms: 0 });
     let range = |n: u8| format!("fd00:1234:5678:9abc:def0:1234:{n:x}:0/112").parse::<Cidr>().unwrap();
     let pod_ranges = (0..100).map(range).collect();
-    let besides = Besides { clock: Millis(1), unread, unknown: unknown.collect(), pod_ranges };
+    let besides =
+        Besides { clock: Millis(1), unread, unknown: unknown.collect(), pod_ranges, ..Besides::default() };
     let summary = sum_up(&mut window, besides, 0);
     let bytes = summary.to_wire().encoded_len();
     assert!(bytes <= MAX_SUMMARY, "{bytes}");

@@ -25,6 +25,7 @@ pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     problems.extend(gateways::find(&scene, &mut calls));
     let (unreached, pods) = sidecars::find(&scene, &mut calls);
     problems.extend(unreached);
+    problems.extend(sidecars::find_faults(&scene, &pods));
     problems.extend(certificates::find(&scene, &mut calls, &pods));
     problems.extend(applications::find(&scene, &mut calls));
     let mut survey = Survey::of(&scene);

@@ -1,11 +1,13 @@
 //! Sidecars that take no connections, though their pods are endpoints. Gateways tell of them, and in one network the callers do.
+//!
+//! Also pods whose sidecar is missing, bypassed or disconnected, as their agent reports them.
 
 use super::calls::{Calls, ORDINARY, Told};
 use super::scene::Scene;
 use super::words::{list, told};
 use super::{Code, Problem, Severity, Subject};
 use crate::name::{ClusterName, ServiceKey};
-use crate::summary::Reason;
+use crate::summary::{Reason, SidecarFault, SidecarFaultKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Pods as `namespace/name`, with their clusters.
@@ -48,6 +50,57 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
         }
     };
     (groups.into_iter().map(problem).collect(), pods)
+}
+
+/// One problem for each fault that an agent reports. `unreachable` pods have a problem already.
+pub(super) fn find_faults(scene: &Scene<'_>, unreachable: &Pods<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (cluster, summary, _) in scene.summaries() {
+        // A listed proxy is connected, or is reported as `proxy-outdated`.
+        let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
+        let is_duplicate = |fault: &SidecarFault| {
+            let pod = fault.pod.as_str();
+            fault.kind == SidecarFaultKind::Disconnected
+                && (listed.contains(pod) || unreachable.contains(&(&cluster.name, pod)))
+        };
+        let faults = summary.sidecar_faults.iter().filter(|fault| !is_duplicate(fault));
+        problems.extend(faults.map(|fault| fault_problem(&cluster.name, fault)));
+    }
+    problems
+}
+
+fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
+    let pod = told(&fault.pod);
+    let (code, what, affects, next_step) = match fault.kind {
+        SidecarFaultKind::Missing => (
+            Code::SidecarMissing,
+            format!("pod {pod} in {cluster} asks for a sidecar and has none"),
+            "this pod: no sidecar encrypts its connections or checks its callers",
+            "remove the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/inject=disabled",
+        ),
+        SidecarFaultKind::Bypassed => (
+            Code::SidecarBypassed,
+            format!("connections of pod {pod} in {cluster} bypass its sidecar"),
+            "this pod: its sidecar neither encrypts nor checks these connections",
+            "remove the cause, then replace the pod. If it needs no capture, annotate it sealane.dev/capture=explicit",
+        ),
+        SidecarFaultKind::Disconnected => (
+            Code::SidecarDisconnected,
+            format!("the sidecar of pod {pod} in {cluster} is not connected to any agent"),
+            "this pod: its sidecar gets no configuration or certificate. If the cluster was removed and added again, \
+             calls to and from the pod fail",
+            "check that the chart has injection.enabled=true, then replace the pod",
+        ),
+    };
+    Problem {
+        code,
+        severity: Severity::Warning,
+        subject: Subject::Pod(cluster.clone(), pod),
+        since: None,
+        affects: affects.to_owned(),
+        message: if fault.reason.is_empty() { what } else { format!("{what}: {}", told(&fault.reason)) },
+        next_step: next_step.to_owned(),
+    }
 }
 
 /// Whether the agent that names the called pod also misses its sidecar.

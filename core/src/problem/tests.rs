@@ -6,6 +6,7 @@ mod clusters;
 mod docs;
 mod networks;
 mod services;
+mod sidecars;
 
 use super::*;
 use crate::command::CatalogChange;

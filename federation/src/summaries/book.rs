@@ -4,7 +4,7 @@
 
 use super::merge::Piece;
 use sealane_core::identity::ClusterId;
-use sealane_core::summary::{Failure, Proxy, Summary, Traffic, Unknown, Unread};
+use sealane_core::summary::{Failure, Proxy, SidecarFault, Summary, Traffic, Unknown, Unread};
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,9 +119,11 @@ fn weigh(summary: &Summary) -> usize {
     let failures = summary.failures.iter();
     let failures = failures.map(|f| size_of::<Failure>() + NAMES + f.place.len() + f.said.len());
     let unread = summary.unread.iter().map(|u| size_of::<Unread>() + u.subject.len() + u.why.len());
+    let faults =
+        summary.sidecar_faults.iter().map(|f| size_of::<SidecarFault>() + f.pod.len() + f.reason.len());
     size_of::<Summary>()
         + summary.version.len()
-        + proxies.chain(failures).chain(unread).sum::<usize>()
+        + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
         + summary.traffic.len() * (size_of::<Traffic>() + NAMES)
         + summary.unknown.len() * (size_of::<Unknown>() + NAMES)
         + size_of_val(summary.pod_ranges.as_slice())

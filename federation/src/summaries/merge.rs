@@ -6,10 +6,13 @@
 
 use sealane_core::cidr::{self, Cidr};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::summary::{Failure, Proxy, ProxyRole, Reason, Side, Summary, Traffic, Unknown, Unread};
+use sealane_core::summary::{
+    Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown,
+    Unread,
+};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How much older than the newest a summary may be to count beside it. Replicas speak every ten seconds; who says nothing for
@@ -43,9 +46,27 @@ pub(super) fn merge(mut pieces: Vec<Piece>) -> Option<Piece> {
         let are_known = pieces.iter().enumerate().all(|(other, piece)| other == place || names_all(piece));
         merged.add(&piece.summary, piece.age_ms - newest.age_ms, are_known);
     }
-    let summary =
-        Summary { now: newest.summary.now, version: newest.summary.version.clone(), ..merged.into_summary() };
+    let summary = Summary {
+        now: newest.summary.now,
+        version: newest.summary.version.clone(),
+        sidecar_faults: sidecar_faults(&pieces),
+        ..merged.into_summary()
+    };
     Some(Piece { summary: Arc::new(summary), ..newest })
+}
+
+/// Each fault once. A sidecar connects to one replica, so it is disconnected only if every replica says so.
+fn sidecar_faults(pieces: &[Piece]) -> Vec<SidecarFault> {
+    let mut reports: BTreeMap<_, (&SidecarFault, BTreeSet<usize>)> = BTreeMap::new();
+    for (replica, piece) in pieces.iter().enumerate() {
+        for fault in &piece.summary.sidecar_faults {
+            reports.entry((fault.kind, &fault.pod)).or_insert((fault, BTreeSet::new())).1.insert(replica);
+        }
+    }
+    let confirmed = reports.into_values().filter(|(fault, replicas)| {
+        fault.kind != SidecarFaultKind::Disconnected || replicas.len() == pieces.len()
+    });
+    confirmed.map(|(fault, _)| fault.clone()).collect()
 }
 
 type FailureKey = (ServiceKey, Side, Option<ClusterName>, Reason, String);
@@ -189,6 +210,18 @@ mod tests {
         let one = piece(9, Summary { more_proxies: 7, ..Summary::default() });
         assert_eq!(merge(vec![one.clone()]), Some(one));
         assert_eq!(merge(Vec::new()), None);
+    }
+
+    #[test]
+    fn a_sidecar_is_disconnected_only_if_every_replica_says_so() {
+        let fault = |pod: &str, kind| SidecarFault { pod: pod.to_owned(), kind, reason: String::new() };
+        let missing = fault("shop/bare", SidecarFaultKind::Missing);
+        let [stale, elsewhere] =
+            ["shop/stale", "shop/web"].map(|pod| fault(pod, SidecarFaultKind::Disconnected));
+        let replica = |sidecar_faults| piece(0, Summary { sidecar_faults, ..Summary::default() });
+        let pieces =
+            vec![replica(vec![missing.clone(), stale.clone(), elsewhere]), replica(vec![stale.clone()])];
+        assert_eq!(merge(pieces).unwrap().summary.sidecar_faults, [missing, stale]);
     }
 
     #[test]

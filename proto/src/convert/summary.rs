@@ -9,8 +9,8 @@ use prost::Message;
 use sealane_core::cidr::Cidr;
 use sealane_core::name::ClusterName;
 use sealane_core::summary::{
-    Experience, Failure, MAX_SUMMARY, MAX_TEXT, Proxy, ProxyRole, Reason, Side, Summary, Traffic, Unknown,
-    Unread, WAITED_US,
+    Experience, Failure, MAX_SUMMARY, MAX_TEXT, Proxy, ProxyRole, Reason, Side, SidecarFault,
+    SidecarFaultKind, Summary, Traffic, Unknown, Unread, WAITED_US,
 };
 use sealane_core::time::Millis;
 
@@ -20,6 +20,7 @@ const MAX_EXPERIENCE: usize = 512 * 1024;
 const MOST: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
+wire_enum!(SidecarFaultKind, wire::SidecarFaultKind, [Missing, Bypassed, Disconnected]);
 wire_enum!(Side, wire::Side, [Calling, Called]);
 wire_enum!(
     Reason,
@@ -51,6 +52,7 @@ impl Wire for Summary {
             unread: to_list(&self.unread),
             unknown: to_list(&self.unknown),
             pod_ranges: texts(&self.pod_ranges),
+            sidecar_faults: to_list(&self.sidecar_faults),
         }
     }
 
@@ -59,12 +61,14 @@ impl Wire for Summary {
         m.proxies.retain(|proxy| wire::ProxyRole::try_from(proxy.role).is_ok());
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
+        m.sidecar_faults.retain(|fault| wire::SidecarFaultKind::try_from(fault.kind).is_ok());
         at_most(&m.proxies, MOST, "proxies")?;
         at_most(&m.failures, MOST, "failures")?;
         at_most(&m.traffic, MOST, "traffic")?;
         at_most(&m.unread, MOST, "unread")?;
         at_most(&m.unknown, MOST, "unknown")?;
         at_most(&m.pod_ranges, MOST, "pod_ranges")?;
+        at_most(&m.sidecar_faults, MOST, "sidecar_faults")?;
         Ok(Summary {
             now: Millis(m.now_ms),
             version: text(m.version, "version")?,
@@ -75,6 +79,7 @@ impl Wire for Summary {
             unread: list(m.unread, "unread")?,
             unknown: list(m.unknown, "unknown")?,
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
+            sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
         })
     }
 }
@@ -209,6 +214,22 @@ impl Wire for Unread {
 
     fn from_wire(m: wire::Unread) -> Result<Self, Invalid> {
         Ok(Unread { subject: text(m.subject, "subject")?, why: text(m.why, "why")? })
+    }
+}
+
+impl Wire for SidecarFault {
+    type Message = wire::SidecarFault;
+
+    fn to_wire(&self) -> wire::SidecarFault {
+        wire::SidecarFault { pod: self.pod.clone(), kind: self.kind.to_number(), reason: self.reason.clone() }
+    }
+
+    fn from_wire(m: wire::SidecarFault) -> Result<Self, Invalid> {
+        Ok(SidecarFault {
+            pod: text(m.pod, "pod")?,
+            kind: SidecarFaultKind::from_number(m.kind, "kind")?,
+            reason: text(m.reason, "reason")?,
+        })
     }
 }
 

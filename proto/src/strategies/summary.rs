@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::cidr::Cidr;
 use sealane_core::summary::{
-    Experience, Failure, Proxy, ProxyRole, Reason, Side, Summary, Traffic, Unknown, Unread, WAITED_US,
+    Experience, Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic,
+    Unknown, Unread, WAITED_US,
 };
 use std::net::IpAddr;
 
@@ -85,6 +86,11 @@ fn unknown() -> impl Strategy<Value = Unknown> {
     (service(), counts).prop_map(|(service, (count, last_ms))| Unknown { service, count, last_ms })
 }
 
+fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
+    let kinds = vec![SidecarFaultKind::Missing, SidecarFaultKind::Bypassed, SidecarFaultKind::Disconnected];
+    (text(), select(kinds), text()).prop_map(|(pod, kind, reason)| SidecarFault { pod, kind, reason })
+}
+
 fn range() -> impl Strategy<Value = Cidr> {
     (any::<IpAddr>(), 0u8..=32).prop_map(|(ip, bits)| {
         format!("{ip}/{bits}").parse::<Cidr>().expect("both families have so many bits")
@@ -95,8 +101,15 @@ fn range() -> impl Strategy<Value = Cidr> {
 pub fn summary() -> impl Strategy<Value = Summary> {
     let lists = (vec(failure(), 0..3), vec(traffic(), 0..3), vec(unread(), 0..3), vec(unknown(), 0..3));
     let proxies = (vec(proxy(), 0..3), any::<u32>());
-    (millis(), text(), proxies, lists, vec(range(), 0..3)).prop_map(
-        |(now, version, (proxies, more_proxies), (failures, traffic, unread, unknown), pod_ranges)| Summary {
+    (millis(), text(), proxies, lists, vec(range(), 0..3), vec(sidecar_fault(), 0..3)).prop_map(
+        |(
+            now,
+            version,
+            (proxies, more_proxies),
+            (failures, traffic, unread, unknown),
+            pod_ranges,
+            sidecar_faults,
+        )| Summary {
             now,
             version,
             proxies,
@@ -106,6 +119,7 @@ pub fn summary() -> impl Strategy<Value = Summary> {
             unread,
             unknown,
             pod_ranges,
+            sidecar_faults,
         },
     )
 }
