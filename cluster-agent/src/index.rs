@@ -6,6 +6,7 @@
 mod backing;
 mod endpoints;
 mod export;
+mod injection;
 mod mistake;
 mod namespace;
 mod node;
@@ -21,6 +22,7 @@ mod written;
 
 pub use endpoints::EndpointsPart;
 pub use export::{IMPORTERS, Importers, ServiceExport, ServiceExportObject, ServiceExportSpec};
+pub use injection::Injection;
 pub use namespace::{NamespacePart, Selector};
 pub use node::Node;
 pub use owners::{Owners, Workload};
@@ -28,7 +30,9 @@ pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PastSidecar, Pod, PodKe
 pub use policy::{Policy, PolicyKey};
 pub use sift::Sift;
 pub use slice::{PodRef, SERVICE_LABEL, Slice, SliceEndpoint, SliceKey, SlicePort};
-pub use written::{NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus};
+pub use written::{
+    ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
+};
 
 pub(crate) use mistake::{mistake, other_type, wanted};
 pub(crate) use sift::misfit;

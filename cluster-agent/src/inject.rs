@@ -1,26 +1,36 @@
 //! Sidecars that come by themselves: a webhook of the API server adds one to each pod that asks for it.
 //!
-//! `wish` reads what a pod and its namespace ask for, `inbound` how its sidecar can stand before the application's own ports, `patch`
-//! makes the change to the pod, and `again` what is left to do after another webhook: all four are pure. `trial` asks the API
-//! server what it lets pods of a namespace be. `serve` answers the API server, `hook` lets it know our certificate, and `spread` says
-//! which namespaces need the cluster's roots.
+//! `wish` reads what a pod and its namespace ask for, `sizing` and `uid` fit the sidecar to them, `inbound` plans inbound capture, `plan`
+//! chooses the variant, and `patch` builds it. `again` handles reinvocation, and `strip` the sidecar of a saved pod. All these are pure.
+//! `injector` drives them with the API server's answers from `dry_run`. `serve` is the HTTPS server, `hook` publishes its certificate,
+//! `spread` says which namespaces need the cluster's roots, and `audit` finds pods whose sidecar does not work.
 //!
-//! Law: nobody is kept from starting a pod. What can not be injected is admitted as it is, with the reason in an annotation; where the
-//! reason is ours, the API server gets an error, and the webhook's `failurePolicy` decides.
+//! Law: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted as it is, with the reason in an
+//! annotation. Only with the `failurePolicy` `Fail` is a pod refused, and only while the agent cannot decide.
 
 mod again;
+mod audit;
+mod dry_run;
 mod hook;
 mod inbound;
+mod injector;
 mod patch;
+mod plan;
 mod resources;
 mod serve;
+mod sizing;
 mod spread;
-mod trial;
+mod strip;
+mod uid;
 mod wish;
 
+pub use audit::SidecarAudit;
 pub use patch::PROXY;
 pub use resources::{Amounts, Resources};
 pub use spread::follow as follow_namespaces;
+
+pub(crate) use patch::RULES;
+pub(crate) use uid::PROXY_UID;
 
 use crate::ca::{Ca, CaError, Published};
 use crate::identity::audience;
@@ -44,8 +54,12 @@ pub const LABEL: &str = "sealane.dev/inject";
 pub const STATUS: &str = "sealane.dev/inject-status";
 /// The annotation that marks the mirror of a pod that a node runs by itself: it gets no sidecar.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Who a sidecar runs as: its own connections are known by that. No common image has such a user.
-const USER: u32 = 5678;
+/// The annotation with the fingerprint of the configuration that a sidecar was injected for.
+const INJECTED_BY: &str = "sealane.dev/injected-by";
+/// The annotation with the UID that the capture rules exempt. Without it, that is [`USER`].
+pub(crate) const INJECTED_UID: &str = "sealane.dev/injected-uid";
+/// The sidecar's default UID. No common image has such a user.
+pub(crate) const USER: u32 = 5678;
 /// Where a sidecar listens: for other proxies, for what the kernel redirects, and for probes and metrics.
 const INBOUND: u16 = 15_008;
 const CAPTURE: u16 = 15_001;
@@ -162,14 +176,28 @@ impl Webhook {
                 limits: args.sidecar_limits.clone(),
             },
         });
-        let webhook = serve::Answerer::new(self.client.clone(), settings, self.index, self.ranges);
+        let fails_open = watch::Sender::new(false);
+        let webhook = injector::Injector::new(
+            self.client.clone(),
+            settings,
+            self.index,
+            self.ranges,
+            fails_open.subscribe(),
+        );
         // Before anybody can find the agent ready.
         self.awaited.send_replace(Some(hook::UNTOLD.to_owned()));
         Ok(async move {
             tokio::join!(
                 serve::serve(listener, identity.clone(), webhook, stop.clone()),
                 serve::renew(self.ca, identity, (name, self.life), stop.clone()),
-                hook::keep(self.client, self.bell, self.roots, (self.leadership, self.awaited), stop),
+                hook::keep(
+                    self.client,
+                    self.bell,
+                    self.roots,
+                    (self.leadership, self.awaited),
+                    fails_open,
+                    stop
+                ),
             );
         })
     }

@@ -69,11 +69,15 @@ webhooks:
         - {key: sealane.dev/inject, operator: In, values: [enabled]}
         {{- end }}
     matchConditions:
-      - name: has-no-sidecar-or-captures-inbound
+      # A saved pod may bring along the sidecar of another cluster. A sidecar that its owner added is left alone.
+      - name: has-no-sidecar-or-an-injected-one
         expression: >-
           !has(object.spec.initContainers) || !object.spec.initContainers.exists(c, c.name == 'sealane-proxy')
-          || (has(object.metadata.annotations) && 'sealane.dev/inbound-capture' in object.metadata.annotations
-          && object.metadata.annotations['sealane.dev/inbound-capture'] == 'true')
+          || (has(object.metadata.annotations) && 'sealane.dev/inject-status' in object.metadata.annotations)
+      - name: is-not-a-dry-run-of-the-agent
+        expression: >-
+          !(has(request.dryRun) && request.dryRun
+          && has(object.metadata.annotations) && 'sealane.dev/dry-run' in object.metadata.annotations)
   {{- end }}
 ---
 apiVersion: v1
@@ -101,6 +105,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [create]
+  # Injection: the sidecar's requests and limits must fit those of the namespace.
+  - apiGroups: [""]
+    resources: [limitranges, resourcequotas]
+    verbs: [list]
   # Injection: the certificate by which the API server knows the agent.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]

@@ -4,7 +4,7 @@ use super::place::Place;
 use super::tasks::Tasks;
 use super::{Agent, bind};
 use crate::index::Index;
-use crate::inject::{self, Webhook};
+use crate::inject::{self, SidecarAudit, Webhook};
 use crate::lease::Leadership;
 use crate::service_ranges;
 use anyhow::ensure;
@@ -36,6 +36,9 @@ impl Agent {
         ranges.send_replace(args.service_ranges.clone());
         tasks.spawn(service_ranges::follow(client.clone(), ranges.clone(), stop.clone()));
         let own = kubernetes.namespace.clone();
+        let audit = SidecarAudit::new(own.clone(), args.inject_listen.is_some());
+        let (proxies, summaries) = (self.channels.proxies.subscribe(), self.channels.experiences.clone());
+        tasks.spawn(audit.run(index.clone(), proxies, summaries, stop.clone()));
         let Some(address) = args.inject_listen else {
             return Ok(watch::Sender::new(BTreeSet::from([own])).subscribe());
         };

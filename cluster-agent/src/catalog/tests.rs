@@ -93,6 +93,7 @@ pub(crate) fn pod(uid: Option<&str>) -> Part {
         node: Some("n1".to_owned()),
         inbound_port: Some(15008),
         past_sidecar: Default::default(),
+        injection: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),

@@ -275,6 +275,7 @@ mod tests {
             node: None,
             inbound_port: None,
             past_sidecar: Default::default(),
+            injection: Default::default(),
             network: None,
             labels: Default::default(),
             started: sealane_core::time::Millis(0),

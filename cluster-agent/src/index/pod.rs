@@ -1,7 +1,7 @@
 //! Pods.
 
 use super::policy::PodLabels;
-use super::{FieldError, Flaws, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
+use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{Namespace, NetworkName, ServiceAccount};
@@ -82,6 +82,8 @@ pub struct Pod {
     pub inbound_port: Option<u16>,
     /// What everybody reaches past that, as far as its annotations say.
     pub past_sidecar: PastSidecar,
+    /// Whether it has an injected sidecar.
+    pub injection: Injection,
     /// Its network, where it states one.
     pub network: Option<NetworkName>,
     /// Its labels, by which policies select it.
@@ -109,6 +111,7 @@ impl Pod {
             return Ok(None);
         }
         let spec = object.spec.unwrap_or_default();
+        let injection = Injection::of(&object.metadata, &spec, &status);
         let account = spec.service_account_name.or(spec.service_account).filter(|a| !a.is_empty());
         let mut found = Flaws::new();
         let name = account.as_deref().unwrap_or("default");
@@ -147,6 +150,7 @@ impl Pod {
                 node,
                 inbound_port,
                 past_sidecar,
+                injection,
                 network,
                 labels,
                 started,

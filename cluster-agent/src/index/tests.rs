@@ -37,6 +37,7 @@ pub(super) fn pod(name: &str, ip: &str, node: &str) -> Part {
         node: Some(node.to_owned()),
         inbound_port: None,
         past_sidecar: Default::default(),
+        injection: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),

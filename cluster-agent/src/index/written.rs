@@ -86,6 +86,8 @@ pub struct PodSpec {
     pub service_account: Option<String>,
     /// Whether it has the addresses of its node.
     pub host_network: Option<bool>,
+    /// Its security context, unchecked. Only `runAsUser` is read.
+    pub security_context: serde_json::Value,
 }
 
 /// The status of a Pod.
@@ -104,6 +106,20 @@ pub struct PodStatus {
     /// All its addresses.
     #[serde(rename = "podIPs")]
     pub pod_ips: Option<Vec<core_v1::PodIP>>,
+    /// Its init containers.
+    pub init_container_statuses: Option<Vec<ContainerStatus>>,
+    /// Its other containers.
+    pub container_statuses: Option<Vec<ContainerStatus>>,
+}
+
+/// The status of a container.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(default)]
+pub struct ContainerStatus {
+    /// Its name.
+    pub name: String,
+    /// The user that it runs as, unchecked; null if the container runtime does not report it.
+    pub user: serde_json::Value,
 }
 
 /// Reads an object with fields, as the types of Kubernetes do. A derived type alone would take a list of their values as well.

@@ -4,8 +4,7 @@
 //!
 //! Law: written only while the Lease is held, and nothing but `caBundle`, in the one configuration of our name.
 
-use super::trial::pretend;
-use super::{LABEL, STATUS};
+use super::{LABEL, STATUS, dry_run};
 use crate::ca::Published;
 use crate::desired::MANAGER;
 use crate::kubernetes::{Bell, why};
@@ -58,12 +57,13 @@ enum HookError {
     Anothers,
 }
 
-/// Looks until stopped.
+/// Looks until stopped. Every replica publishes in `fails_open` whether the `failurePolicy` is `Ignore`.
 pub(super) async fn keep(
     client: Client,
     bell: Option<Bell>,
     mut roots: watch::Receiver<Published>,
     (mut leadership, awaited): (Leadership, watch::Sender<Option<String>>),
+    fails_open: watch::Sender<bool>,
     stop: CancellationToken,
 ) {
     let begun = Instant::now();
@@ -80,11 +80,8 @@ pub(super) async fn keep(
         leads = leadership.may_write();
         let is_awaited = awaited.borrow().is_some();
         pause = if is_awaited { SOON } else { LOOK };
-        if !leads && !is_awaited {
-            continue;
-        }
         let bundle = roots_map::text(&roots.borrow_and_update().bundle.roots);
-        let result = set(&client, &bundle, &leadership).await;
+        let result = set(&client, &bundle, &leadership, &fails_open).await;
         if is_awaited {
             awaited.send_replace(unready(&result, leads, begun.elapsed()));
         }
@@ -116,10 +113,17 @@ fn unready(result: &Result<(), HookError>, leads: bool, waited: Duration) -> Opt
 }
 
 /// Writes the roots into the configuration where they are missing, if this replica may.
-async fn set(client: &Client, bundle: &str, leadership: &Leadership) -> Result<(), HookError> {
+async fn set(
+    client: &Client,
+    bundle: &str,
+    leadership: &Leadership,
+    fails_open: &watch::Sender<bool>,
+) -> Result<(), HookError> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
     let found = timeout(WRITE, api.get_opt(CONFIGURATION)).await.map_err(|_| HookError::Silent)?;
     let webhooks = found.map_err(HookError::Call)?.ok_or(HookError::Absent)?.webhooks.unwrap_or_default();
+    fails_open
+        .send_replace(webhooks.iter().all(|webhook| webhook.failure_policy.as_deref() == Some("Ignore")));
     let is_told =
         |given: &Option<k8s_openapi::ByteString>| given.as_ref().is_some_and(|b| b.0 == bundle.as_bytes());
     if webhooks.iter().all(|webhook| is_told(&webhook.client_config.ca_bundle)) {
@@ -155,7 +159,7 @@ async fn unreached(client: &Client) -> Option<String> {
     });
     let pod: DynamicObject = serde_json::from_value(pod).ok()?;
     // Every cluster has this namespace.
-    let made = timeout(WRITE, pretend(client, "default", &pod)).await.ok()?;
+    let made = timeout(WRITE, dry_run::create(client, "default", &pod)).await.ok()?;
     judge(made.map_err(|error| why(&error)))
 }
 
@@ -220,7 +224,8 @@ mod tests {
         let mut told = awaited.subscribe();
         let stop = CancellationToken::new();
         let led = (Leadership::new(standing.subscribe()), awaited);
-        let kept_up = tokio::spawn(keep(client, None, roots.subscribe(), led, stop.clone()));
+        let kept_up =
+            tokio::spawn(keep(client, None, roots.subscribe(), led, watch::Sender::default(), stop.clone()));
 
         let is_anothers =
             |told: &Option<String>| told.as_ref().is_some_and(|why| why.contains("holds the Lease"));

@@ -116,6 +116,31 @@ fn probe_of(argument: &str) -> Option<&str> {
     argument.strip_prefix(PROBE)?.split_once('=').map(|(name, _)| name)
 }
 
+/// The JSON patch that restores the probes that were redirected to this sidecar container.
+pub(super) fn restore_probes(pod: &Value, proxy: &Value) -> Vec<Value> {
+    let original = |name: &str| {
+        let prefix = format!("{PROBE}{name}=");
+        let written = proxy["args"].as_array()?.iter().find_map(|arg| arg.as_str()?.strip_prefix(&prefix))?;
+        let probe: Value = serde_json::from_str(&written.replace("$$", "$")).ok()?;
+        WAYS.into_iter().find_map(|way| Some((way, probe.get(way)?.clone())))
+    };
+    let mut changes = Vec::new();
+    for list in ["initContainers", "containers"] {
+        for (at, container) in pod["spec"][list].as_array().into_iter().flatten().enumerate() {
+            for (field, kind) in
+                KINDS.into_iter().filter(|(field, _)| container[*field]["httpGet"]["port"] == PROBES)
+            {
+                let name = format!("{}/{kind}", container["name"].as_str().unwrap_or_default());
+                let Some((way, handler)) = original(&name) else { continue };
+                let path = format!("/spec/{list}/{at}/{field}");
+                changes.push(json!({"op": "remove", "path": format!("{path}/httpGet")}));
+                changes.push(json!({"op": "add", "path": format!("{path}/{way}"), "value": handler}));
+            }
+        }
+    }
+    changes
+}
+
 /// The ports that are not captured, by what the container is told that writes the rules; `None` where no port is captured.
 pub(super) fn left_out(args: &[String]) -> Option<Vec<NonZeroU16>> {
     let ports = args.iter().filter_map(|arg| arg.strip_prefix(LEFT_OUT)?.parse::<NonZeroU16>().ok());

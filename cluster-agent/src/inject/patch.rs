@@ -5,7 +5,7 @@
 
 use super::inbound::Inbound;
 use super::wish::Wish;
-use super::{ADMIN, CAPTURE, INBOUND, STATUS, Settings, TEST, USER};
+use super::{ADMIN, CAPTURE, INBOUND, INJECTED_UID, STATUS, Settings, TEST, USER};
 use crate::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
 use crate::roots_map;
 use sealane_core::cidr::Cidr;
@@ -15,12 +15,12 @@ use serde_json::{Map, Value, json};
 /// The container of the sidecar, by whose name a pod that has one is known.
 pub const PROXY: &str = "sealane-proxy";
 /// The one that writes the rules.
-pub(super) const RULES: &str = "sealane-capture";
+pub(crate) const RULES: &str = "sealane-capture";
 /// What the sidecar gets its identity with, and where it mounts that.
-const VOLUME: &str = "sealane-identity";
+pub(super) const VOLUME: &str = "sealane-identity";
 const MOUNT: &str = "/var/run/sealane";
 /// Where it keeps its identity and its last configuration, so that it can restart while no agent answers.
-const STATE: &str = "sealane-state";
+pub(super) const STATE: &str = "sealane-state";
 const STATE_MOUNT: &str = "/var/lib/sealane";
 /// The most that may be there, of the memory that the sidecar may take. While a configuration is written, the former one is there too.
 const STATE_SIZE: &str = "64Mi";
@@ -41,8 +41,26 @@ pub(super) enum Capture<'a> {
 
 /// Whether a pod has its sidecar.
 pub(super) fn is_done(pod: &Value) -> bool {
-    let containers = pod["spec"]["initContainers"].as_array();
-    containers.into_iter().flatten().any(|container| container["name"] == PROXY)
+    init_container(pod, PROXY).is_some()
+}
+
+/// The init container with this name.
+pub(super) fn init_container<'a>(pod: &'a Value, name: &str) -> Option<&'a Value> {
+    pod["spec"]["initContainers"].as_array()?.iter().find(|container| container["name"] == name)
+}
+
+/// Applies a JSON patch, as the API server does.
+pub(super) fn apply(pod: &Value, changes: &[Value]) -> Result<Value, String> {
+    let changes: json_patch::Patch =
+        serde_json::from_value(json!(changes)).map_err(|error| error.to_string())?;
+    let mut pod = pod.clone();
+    json_patch::patch(&mut pod, &changes).map_err(|error| error.to_string())?;
+    Ok(pod)
+}
+
+/// The JSON pointer to an annotation.
+pub(super) fn annotation_path(name: &str) -> String {
+    format!("/metadata/annotations/{}", name.replace('~', "~0").replace('/', "~1"))
 }
 
 /// Adds the sidecar. `note` is what its owner should know.
@@ -59,12 +77,19 @@ pub(super) fn inject(
         (INBOUND_CAPTURE, is_inbound.to_string()),
         (STATUS, one_line(status)),
     ];
+    if let (Capture::Redirect(..), Some(uid)) = (capture, wish.uid.0) {
+        marks.push((INJECTED_UID, uid.to_string()));
+    }
     if is_inbound && !wish.open_ports.is_empty() {
         // The namespace may have said it, and policies say of which pods it is so.
         let ports: Vec<String> = wish.open_ports.iter().map(ToString::to_string).collect();
         marks.push((OPEN_PORTS, ports.join(",")));
     }
     let mut changes = annotate(pod, &marks);
+    // The token volume needs an account. The ServiceAccount admission plugin sets this one, unless it is disabled.
+    if pod["spec"]["serviceAccountName"].is_null() {
+        changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
+    }
     // First, while each container is where the pod has it.
     if let Capture::Redirect(_, Some(inbound)) = capture {
         changes.extend(inbound.changes());
@@ -83,9 +108,7 @@ pub(super) fn refuse(pod: &Value, reason: &str) -> Vec<Value> {
 pub(super) fn annotate(pod: &Value, marks: &[(&str, String)]) -> Vec<Value> {
     let add = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
     if pod["metadata"]["annotations"].is_object() {
-        let path =
-            |name: &str| format!("/metadata/annotations/{}", name.replace('~', "~0").replace('/', "~1"));
-        return marks.iter().map(|(name, said)| add(path(name), json!(said))).collect();
+        return marks.iter().map(|(name, said)| add(annotation_path(name), json!(said))).collect();
     }
     let all: Map<String, Value> =
         marks.iter().map(|(name, said)| ((*name).to_owned(), json!(said))).collect();
@@ -127,7 +150,7 @@ fn container(name: &str, args: &[String], wish: &Wish, settings: &Settings) -> V
 fn rules(wish: &Wish, (ranges, inbound): (&[Cidr], Option<&Inbound>), settings: &Settings) -> Value {
     let mut args = vec!["capture".to_owned()];
     args.push(format!("--to-port={CAPTURE}"));
-    args.push(format!("--except-user={USER}"));
+    args.push(format!("--except-user={}", wish.uid.0.unwrap_or(USER)));
     args.push(format!("--test-port={TEST}"));
     args.push(format!("--peer-port={INBOUND}"));
     args.extend(ranges.iter().map(|range| format!("--range={range}")));
@@ -180,8 +203,6 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
         "startupProbe": {"httpGet": asked("/readyz"), "periodSeconds": 1, "failureThreshold": PATIENCE},
         "livenessProbe": {"httpGet": asked("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
         "securityContext": {
-            "runAsUser": USER,
-            "runAsGroup": USER,
             "runAsNonRoot": true,
             "allowPrivilegeEscalation": false,
             "readOnlyRootFilesystem": true,
@@ -195,6 +216,10 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
     });
     if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
         container.extend(more);
+    }
+    if let Some(uid) = wish.uid.0 {
+        container["securityContext"]["runAsUser"] = json!(uid);
+        container["securityContext"]["runAsGroup"] = json!(uid);
     }
     container
 }

@@ -29,28 +29,50 @@ impl FromStr for Amounts {
     }
 }
 
-/// The amount in thousandths of its unit; `None` where it is none.
-fn thousandths(amount: &str) -> Option<u128> {
-    let end = amount.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(amount.len());
-    let (number, unit) = amount.split_at(end);
-    let scale: u128 = match unit {
-        "m" => 1,
-        "" => 1_000,
-        "k" => 1_000_000,
-        "M" => 1_000_000_000,
-        "G" => 1_000_000_000_000,
-        "Ki" => 1_000 << 10,
-        "Mi" => 1_000 << 20,
-        "Gi" => 1_000 << 30,
-        _ => return None,
-    };
-    let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
-    // Longer ones are a slip, and could not be compared.
-    if !(1..=12).contains(&whole.len()) || !(1..=3).contains(&part.len()) {
-        return None;
+impl Amounts {
+    /// The amount of a resource, in thousandths of its unit.
+    pub(super) fn get(&self, kind: &str) -> Option<u128> {
+        quantity(self.0.get(kind)?)
     }
-    let (whole, part): (u128, u128) = (whole.parse().ok()?, format!("{part:0<3}").parse().ok()?);
-    Some((whole * 1_000 + part) * scale / 1_000)
+
+    /// Sets an amount, given in thousandths of its unit.
+    pub(super) fn set(&mut self, kind: &str, amount: Option<u128>) {
+        let Some(amount) = amount else { return };
+        let units = [(1_000 << 30, "Gi"), (1_000 << 20, "Mi"), (1_000 << 10, "Ki"), (1_000, "")];
+        let fits = |(scale, unit): &(u128, &str)| {
+            amount.is_multiple_of(*scale) && (unit.is_empty() || (kind != "cpu" && amount > 0))
+        };
+        let (scale, unit) = units.into_iter().find(fits).unwrap_or((1, "m"));
+        self.0.insert(kind.to_owned(), format!("{}{unit}", amount / scale));
+    }
+}
+
+/// A Kubernetes quantity in thousandths of its unit, rounded up. `None` if it is invalid, negative or too large.
+pub(super) fn quantity(text: &str) -> Option<u128> {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, suffix) = text.split_at(end);
+    let binary =
+        ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip(1u32..).find(|(unit, _)| *unit == suffix);
+    let mut decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"].into_iter().zip(-3i32..);
+    let (shift, exponent) = match (binary, decimal.find(|(unit, _)| *unit == suffix)) {
+        (Some((_, power)), _) => (10 * power, 0),
+        (_, Some((_, power))) => (0, 3 * power),
+        _ => (0, i32::from(suffix.strip_prefix(['e', 'E'])?.parse::<i8>().ok()?)),
+    };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(1 << shift)?;
+    let exponent = exponent + 3 - i32::try_from(fraction.len()).ok()?;
+    let scale = 10u128.checked_pow(exponent.unsigned_abs())?;
+    let amount = if exponent < 0 { digits.div_ceil(scale) } else { digits.checked_mul(scale)? };
+    // Kubernetes caps quantities here. It also leaves room for arithmetic.
+    (amount <= u128::from(u64::MAX) * 1_000).then_some(amount)
+}
+
+/// An amount from an option or annotation, in thousandths of its unit. Very long numbers are taken for typos.
+fn thousandths(amount: &str) -> Option<u128> {
+    let number = amount.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
+    quantity(amount).filter(|_| (1..=12).contains(&whole.len()) && (1..=3).contains(&part.len()))
 }
 
 /// What a container is given, and what it may take.
@@ -116,6 +138,8 @@ mod tests {
         assert_eq!(thousandths("1500m"), Some(1_500));
         assert_eq!(thousandths("1Ki"), thousandths("1024"));
         assert!(thousandths("1Gi") > thousandths("1000M"));
+        let of_api = ["129e6", "1Ti", "1500u", "0", "1e99", "-1"].map(quantity);
+        assert_eq!(of_api, [Some(129_000_000_000), Some(1_000 << 40), Some(2), Some(0), None, None]);
     }
 
     #[test]

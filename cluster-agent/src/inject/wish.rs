@@ -1,6 +1,7 @@
 //! What a pod asks for, by its labels and annotations and those of its namespace. The pod's own word counts first.
 
 use super::resources::{Amounts, Resources};
+use super::uid::{PROXY_UID, ProxyUid};
 use super::{ADMIN, CAPTURE, INBOUND, LABEL, MIRROR, patch};
 use crate::index::{INBOUND_PORT, OPEN_PORTS};
 use sealane_core::cidr::Cidr;
@@ -61,6 +62,7 @@ pub(super) struct Wish {
     pub(super) open_ports: Vec<NonZeroU16>,
     pub(super) excluded_ranges: Vec<Cidr>,
     pub(super) resources: Resources,
+    pub(super) uid: ProxyUid,
 }
 
 impl Wish {
@@ -96,6 +98,7 @@ impl Wish {
             open_ports: list(OPEN_PORTS, say(OPEN_PORTS), port)?,
             excluded_ranges: list(RANGES, say(RANGES), str::parse::<Cidr>)?,
             resources: usual.but(amounts(REQUESTS)?, amounts(LIMITS)?)?,
+            uid: ProxyUid::choose(pod, namespace, say(PROXY_UID))?,
         }))
     }
 }
@@ -219,6 +222,7 @@ mod tests {
             open_ports: vec![NonZeroU16::new(9090).unwrap()],
             excluded_ranges: vec!["10.96.7.0/24".parse().unwrap()],
             resources: Resources::default(),
+            uid: ProxyUid::default(),
         };
         assert_eq!(read(&pod, &namespace), Ok(Some(expected)));
     }

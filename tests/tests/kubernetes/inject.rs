@@ -1,5 +1,8 @@
 //! Sidecars that come by themselves: what a real API server and the real kernel make of what the agent and the pod are told.
 
+#[path = "inject/admission.rs"]
+mod admission;
+
 use super::member::Member;
 use super::rights::{AGENT, grant};
 use anyhow::{Context, Result, ensure};
@@ -68,7 +71,10 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
     }
     with_plane(name, async |lab| {
         let federation = Federation::of(lab, 1).await?;
-        let mut east = Member::enrol(&federation, lab, Shape::new("east", 1), 1).await?;
+        // With aggregator routing, a webhook's Service cannot be an ExternalName.
+        let shape = Shape::new("east", 1).with("--enable-aggregator-routing=false");
+        let mut east = Member::enrol(&federation, lab, shape, 1).await?;
+        admission::prepare(&east.plane).await?;
         grant(&east.plane).await?;
         let rendered = objects(&render("sealane-cluster", None, &[RELEASE, "injection.enabled=true"])?)?;
         let ours: Vec<Value> =
@@ -77,7 +83,9 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": ours}).to_string()).await?;
         let (kubeconfig, webhook) = (east.plane.kubeconfig_of(AGENT, "")?, lab.socket(5, 1, 7452));
         let words = ["--inject-listen", &webhook.to_string(), "--sidecar-image", "sealane:1"];
+        admission::connect(&east.plane, webhook).await?;
         east.start_with("a", Some(&kubeconfig), &words).await?;
+        admission::valid_pods_stay_valid(lab, &east.plane).await?;
 
         until_true("a pod is to have its connections captured", PATIENCE, async || {
             let changes = ask(&east.plane, webhook).await?;
@@ -128,7 +136,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             Err(error) => Ok(format!("{error:#}").contains("only as a trial")),
         })
         .await?;
-        Ok(())
+        admission::status_names_unprotected_pods(&federation).await
     });
 }
 

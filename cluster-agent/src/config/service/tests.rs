@@ -66,6 +66,7 @@ impl Agent {
             node: Some("n1".to_owned()),
             inbound_port: None,
             past_sidecar: Default::default(),
+            injection: Default::default(),
             network: None,
             labels: Default::default(),
             started: sealane_core::time::Millis(0),

@@ -21,27 +21,8 @@ fn wish() -> Wish {
     }
 }
 
-/// Does what a patch says; only what ours say.
 fn patched(pod: &Value, changes: &[Value]) -> Value {
-    let mut pod = pod.clone();
-    for change in changes {
-        let value = match change["op"].as_str().unwrap() {
-            "add" => change["value"].clone(),
-            "move" => {
-                let (above, last) = change["from"].as_str().unwrap().rsplit_once('/').unwrap();
-                pod.pointer_mut(above).unwrap().as_array_mut().unwrap().remove(last.parse().unwrap())
-            }
-            other => panic!("{other} is not what our patches do"),
-        };
-        let (above, last) = change["path"].as_str().unwrap().rsplit_once('/').unwrap();
-        let last = last.replace("~1", "/");
-        match pod.pointer_mut(above).unwrap() {
-            Value::Array(list) => list.insert(last.parse().unwrap(), value),
-            Value::Object(map) => drop(map.insert(last, value)),
-            other => panic!("{change} is added to {other}"),
-        }
-    }
-    pod
+    apply(pod, changes).unwrap()
 }
 
 fn names(pod: &Value, list: &str) -> Vec<String> {

@@ -297,6 +297,7 @@ mod tests {
             node: Some("n1".to_owned()),
             inbound_port: None,
             past_sidecar: Default::default(),
+            injection: Default::default(),
             network: None,
             labels: Default::default(),
             started: Millis(1_000),

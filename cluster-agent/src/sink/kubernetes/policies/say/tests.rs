@@ -14,6 +14,7 @@ pub(in crate::sink::kubernetes::policies) fn pod(name: &str, inbound_port: Optio
         node: None,
         inbound_port,
         past_sidecar: Default::default(),
+        injection: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),

@@ -1,0 +1,226 @@
+//! Pods that a real API server sends through the webhook and then validates. Each case has its own namespace.
+
+use anyhow::{Context, Result, ensure};
+use sealane::local::wait::until_true;
+use sealane::local::{Federation, Lab};
+use sealane_tests::PATIENCE;
+use sealane_tests::control_plane::ControlPlane;
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+
+const LABEL: &str = "sealane.dev/inject";
+const STATUS: &str = "sealane.dev/inject-status";
+const QOS: &str = "/status/qosClass";
+const FIRST: &str = "/spec/initContainers/0/name";
+const SECOND: &str = "/spec/initContainers/1/name";
+
+/// A pod, and what the API server must make of it.
+struct Case {
+    namespace: &'static str,
+    pod: Value,
+    /// Values by JSON pointer in the admitted pod, or a part of the refusal.
+    expected: Result<Value, &'static str>,
+}
+
+fn pod(spec: Value, resources: Value) -> Value {
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec,
+        "metadata": {"generateName": "app-", "labels": {LABEL: "enabled", "team": "a"}}});
+    pod["spec"]["serviceAccountName"] = json!("default");
+    pod["spec"]["containers"] = json!([{"name": "app", "image": "app", "resources": resources}]);
+    pod
+}
+
+fn cases() -> Vec<Case> {
+    let case = |namespace, pod, expected| Case { namespace, pod, expected: Ok(expected) };
+    let captured = |qos: &str| json!({FIRST: "sealane-capture", SECOND: "sealane-proxy", QOS: qos});
+    let amounts = json!({"cpu": "100m", "memory": "128Mi"});
+    let (limits, requests) = (json!({"limits": amounts}), json!({"requests": amounts}));
+    let burstable = json!({"requests": amounts, "limits": {"cpu": "110m", "memory": "128Mi"}});
+    let plain = || pod(json!({}), json!({}));
+    let mut unlabelled = plain();
+    unlabelled["metadata"]["labels"] = json!({LABEL: "enabled"});
+    let uid = |at: usize| format!("/spec/initContainers/{at}/securityContext/runAsUser");
+    let as_user = |uid: u32| pod(json!({"securityContext": {"runAsUser": uid}}), json!({}));
+    vec![
+        case("guaranteed", pod(json!({}), limits.clone()), captured("Guaranteed")),
+        case("pod-requests", pod(json!({"resources": requests}), requests.clone()), captured("Burstable")),
+        case("pod-limits", pod(json!({"resources": limits}), json!({})), captured("Guaranteed")),
+        case("minimum", pod(json!({}), limits.clone()), captured("Guaranteed")),
+        case("ratio", pod(json!({}), burstable.clone()), captured("Burstable")),
+        case("pod-maximum", pod(json!({}), burstable.clone()), captured("Burstable")),
+        case("quota", pod(json!({}), burstable), captured("Burstable")),
+        case("policy", plain(), captured("Burstable")),
+        Case { namespace: "policy", pod: unlabelled, expected: Err("label team") },
+        case(
+            "same-uid",
+            as_user(5678),
+            json!({uid(1): 5679, "/spec/initContainers/0/args/2": "--except-user=5679"}),
+        ),
+        case("openshift", as_user(1_000_110_000), json!({FIRST: "sealane-proxy", uid(0): 1_000_119_999})),
+        case("one-uid", as_user(1_000_110_000), json!({FIRST: "sealane-proxy", uid(0): 1_000_110_000})),
+        case(
+            "fargate",
+            pod(json!({"schedulerName": "fargate-scheduler"}), json!({})),
+            json!({FIRST: "sealane-proxy"}),
+        ),
+    ]
+}
+
+/// The namespaces of the cases with their limits, and a policy that stands in for OpenShift's UID ranges and for a policy engine.
+fn objects() -> Vec<Value> {
+    let mut names: Vec<&str> = cases().iter().map(|case| case.namespace).collect();
+    names.dedup();
+    let namespace = |name: &str| {
+        let range =
+            (name == "openshift").then(|| json!({"openshift.io/sa.scc.uid-range": "1000110000/10000"}));
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "annotations": range.unwrap_or(json!({}))}})
+    };
+    let object = |kind: &str, namespace: &str, spec: Value| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "all", "namespace": namespace}, "spec": spec});
+    let range = |namespace: &str, item: Value| object("LimitRange", namespace, json!({"limits": [item]}));
+    let uids = |namespace: &str, last: u32| {
+        json!({"message": "UID out of range", "expression": format!(
+            "request.namespace != '{namespace}' || !has(object.spec.initContainers) || object.spec.initContainers.all(c, \
+             c.securityContext.runAsUser >= 1000110000 && c.securityContext.runAsUser <= {last})")})
+    };
+    let label = json!({"message": "label team is missing",
+        "expression": "request.namespace != 'policy' || 'team' in object.metadata.labels"});
+    let admission = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "platform"}, "spec": spec});
+    let pods =
+        json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
+    let validations = [uids("openshift", 1_000_119_999), uids("one-uid", 1_000_110_000), label];
+    let rest = [
+        admission(
+            "ValidatingAdmissionPolicy",
+            json!({"matchConstraints": {"resourceRules": [pods]}, "validations": validations}),
+        ),
+        admission(
+            "ValidatingAdmissionPolicyBinding",
+            json!({"policyName": "platform", "validationActions": ["Deny"]}),
+        ),
+        range("minimum", json!({"type": "Container", "min": {"cpu": "100m", "memory": "90Mi"}})),
+        range(
+            "ratio",
+            json!({"type": "Container", "max": {"memory": "200Mi"}, "maxLimitRequestRatio": {"cpu": "1.2", "memory": "3"}}),
+        ),
+        range("pod-maximum", json!({"type": "Pod", "max": {"memory": "200Mi"}})),
+        object("ResourceQuota", "quota", json!({"hard": quota()})),
+    ];
+    names.into_iter().map(namespace).chain(rest).collect()
+}
+
+fn quota() -> Value {
+    json!({"requests.cpu": "105m", "limits.cpu": "1", "limits.memory": "200Mi"})
+}
+
+/// Creates the objects of all cases, and two pods that start before the webhook exists.
+pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
+    let early = |name: &str, annotations: Value| {
+        let mut pod = pod(json!({}), json!({}));
+        pod["metadata"] = json!({"name": name, "namespace": "shop", "labels": {LABEL: "enabled"}, "annotations": annotations});
+        pod
+    };
+    let uncaptured =
+        json!({STATUS: "injected: its connections are not captured", "sealane.dev/inbound-port": "15008"});
+    let items = [objects(), vec![early("early", json!({})), early("uncaptured", uncaptured)]].concat();
+    plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).await?;
+    // This control plane has no quota controller.
+    let used = json!({"requests.cpu": "0", "limits.cpu": "0", "limits.memory": "0"});
+    let patch = format!("--patch={}", json!({"status": {"hard": quota(), "used": used}}));
+    let words =
+        ["patch", "resourcequota/all", "--namespace=quota", "--subresource=status", "--type=merge", &patch];
+    plane.kubectl(&words).await.map(drop)
+}
+
+/// Lets the API server reach the webhook on loopback, which no endpoint may name.
+pub(super) async fn connect(plane: &ControlPlane, webhook: SocketAddr) -> Result<()> {
+    let service = json!({"apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "sealane-webhook", "namespace": "sealane-system"},
+        "spec": {"type": "ExternalName", "externalName": webhook.ip()}});
+    plane.apply(&service.to_string()).await?;
+    let port = |at| json!({"op": "replace", "path": format!("/webhooks/{at}/clientConfig/service/port"), "value": webhook.port()});
+    let patch = format!("--patch={}", json!([port(0), port(1)]));
+    plane
+        .kubectl(&["patch", "mutatingwebhookconfiguration/sealane-injection", "--type=json", &patch])
+        .await
+        .map(drop)
+}
+
+async fn admit(lab: &Lab, plane: &ControlPlane, namespace: &str, pod: &Value) -> Result<Value> {
+    let file = lab.path().join(format!("pod-{namespace}.json"));
+    std::fs::write(&file, pod.to_string())?;
+    let (file, namespace) = (format!("--filename={}", file.display()), format!("--namespace={namespace}"));
+    let words = ["create", "--dry-run=server", "--validate=false", "--output=json", &namespace, &file];
+    Ok(serde_json::from_str(&plane.kubectl(&words).await?)?)
+}
+
+impl Case {
+    async fn check(&self, lab: &Lab, plane: &ControlPlane) -> Result<()> {
+        let admitted = admit(lab, plane, self.namespace, &self.pod).await;
+        match &self.expected {
+            Ok(expected) => {
+                let admitted = admitted?;
+                let status = &admitted["metadata"]["annotations"][STATUS];
+                for (pointer, value) in expected.as_object().into_iter().flatten() {
+                    let found = admitted.pointer(pointer);
+                    ensure!(found == Some(value), "{pointer} is {found:?}, with the status {status}");
+                }
+            }
+            Err(reason) => {
+                let error = format!("{:#}", admitted.err().context("the pod is admitted")?);
+                ensure!(error.contains(reason) && !error.contains("sidecar"), "{error}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A pod as another cluster saved it must get the sidecar that a new pod gets here.
+async fn saved_pod(lab: &Lab, plane: &ControlPlane) -> Result<Case> {
+    let mut admitted = Value::Null;
+    until_true("a plain pod gets a sidecar", PATIENCE, async || {
+        admitted = admit(lab, plane, "shop", &pod(json!({}), json!({}))).await?;
+        let status = &admitted["metadata"]["annotations"][STATUS];
+        ensure!(status == "injected", "its status is {status}");
+        Ok(true)
+    })
+    .await?;
+    let text = admitted.to_string();
+    let mut pod: Value = serde_json::from_str(&text.replace("sealane.dev/east", "sealane.dev/west"))?;
+    ensure!(pod["spec"] != admitted["spec"], "the token's audience does not name the cluster: {text}");
+    pod["metadata"]["annotations"]["sealane.dev/injected-by"] = json!("west");
+    Ok(Case { namespace: "shop", pod, expected: Ok(json!({"/spec": admitted["spec"]})) })
+}
+
+/// Retries the cases that fail: the API server loads policies and limits in the background.
+pub(super) async fn valid_pods_stay_valid(lab: &Lab, plane: &ControlPlane) -> Result<()> {
+    let mut pending = cases();
+    pending.push(saved_pod(lab, plane).await?);
+    until_true("every pod gets a sidecar that fits", PATIENCE, async || {
+        let (mut failures, mut at) = (Vec::new(), 0);
+        while let Some(case) = pending.get(at) {
+            match case.check(lab, plane).await {
+                Ok(()) => drop(pending.remove(at)),
+                Err(error) => {
+                    failures.push(format!("{}: {error:#}", case.namespace));
+                    at += 1;
+                }
+            }
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("\n"));
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
+
+pub(super) async fn status_names_unprotected_pods(federation: &Federation) -> Result<()> {
+    until_true("`sealane status` names the pods", PATIENCE, async || {
+        let status = federation.sealane(&["status"]).await?;
+        let expected =
+            ["pod shop/early in east: sidecar-missing", "pod shop/uncaptured in east: sidecar-bypassed"];
+        ensure!(expected.iter().all(|problem| status.contains(problem)), "{status}");
+        Ok(true)
+    })
+    .await
+    .map(drop)
+}
