@@ -2,7 +2,7 @@
 //!
 //! Law: a revision never goes backwards and the federation never changes under us; whoever sends otherwise is
 //! refused and the last view stands. A deletion takes effect by a delta, or at the `synced` of a resync; until then
-//! everything stays.
+//! everything stays. The trust bundle of a peer never goes back to an older one, also after the servers were restored.
 
 mod changes;
 mod file;
@@ -14,12 +14,13 @@ use imbl::OrdMap;
 use prost::Message;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::time::Revision;
+use sealane_core::time::{Millis, Revision};
 use sealane_core::view::{ExportStatus, Import, Peer, ViewItem, ViewKey};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::watch_reply::Kind;
 use sealane_proto::{Invalid, Wire, hello};
+use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,6 +28,9 @@ use std::sync::Arc;
 const MAX_ITEMS: usize = 1_000_000;
 /// The most bytes of digests that a server is told: it takes no message above 4 MiB. Of a larger view everything is sent anew.
 const MAX_HELD: usize = 3 * 1024 * 1024;
+/// A bundle's sequence number is the time when it was made. One that is further ahead than this came from a wrong clock, and
+/// the servers let a lower one replace it.
+const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 
 /// Where a view came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -53,6 +57,8 @@ pub struct Held {
     pub scope: Vec<u8>,
     /// The items.
     pub items: OrdMap<ViewKey, ViewItem>,
+    /// The latest membership checkpoint. Restored servers learn from it what was revoked after their backup.
+    pub checkpoint: Option<Arc<wire::SignedCheckpoint>>,
 }
 
 impl Held {
@@ -60,7 +66,14 @@ impl Held {
     #[must_use]
     pub fn nothing() -> Self {
         let (revision, changed) = (Revision::default(), Revision::default());
-        Held { origin: Origin::Nothing, revision, changed, scope: Vec::new(), items: OrdMap::new() }
+        Held {
+            origin: Origin::Nothing,
+            revision,
+            changed,
+            scope: Vec::new(),
+            items: OrdMap::new(),
+            checkpoint: None,
+        }
     }
 
     /// The view of a cluster that the federation said goodbye to at this revision: it has nothing, and without a scope no
@@ -162,6 +175,8 @@ pub enum Step {
     Publish(Arc<Held>),
     /// Subscribe again, with digests of what is held.
     Resubscribe(String),
+    /// Send this to a server that was restored.
+    Report(wire::CheckpointReport),
 }
 
 /// The receiving end of one stream. Pure.
@@ -176,6 +191,10 @@ pub struct Receiver {
     resync: bool,
     /// Whether what comes is everything, because nothing was said of what is held.
     anew: bool,
+    /// Received, and stored with the next view.
+    checkpoint: Option<Arc<wire::SignedCheckpoint>>,
+    /// When the stream began.
+    started: Millis,
 }
 
 impl Receiver {
@@ -183,7 +202,18 @@ impl Receiver {
     #[must_use]
     pub fn new(federation: FederationId, cluster: ClusterName, held: Arc<Held>) -> Self {
         let resync = held.origin == Origin::Nothing;
-        Receiver { federation, cluster, held, scope: None, upserts: BTreeMap::new(), resync, anew: false }
+        let (upserts, started) = (BTreeMap::new(), clock::now());
+        Receiver {
+            federation,
+            cluster,
+            held,
+            scope: None,
+            upserts,
+            resync,
+            anew: false,
+            checkpoint: None,
+            started,
+        }
     }
 
     /// The first message of the stream.
@@ -199,6 +229,7 @@ impl Receiver {
 
     fn hello(&self) -> wire::Hello {
         let mut hello = hello::hello(Some(self.federation));
+        hello.features.push(hello::CHECKPOINTS.to_owned());
         hello.features.push(hello::SUMMARIES.to_owned());
         hello
     }
@@ -232,6 +263,11 @@ impl Receiver {
             Kind::ResumeRefused(refused) if !self.resync => Ok(Step::Resubscribe(refused.reason)),
             Kind::ResumeRefused(_) => Err(ViewError::Protocol("a resync was refused")),
             Kind::Delta(delta) => self.on_delta(delta),
+            Kind::Checkpoint(checkpoint) => {
+                self.checkpoint = Some(Arc::new(checkpoint));
+                Ok(Step::Wait)
+            }
+            Kind::CheckpointRequest(_) => Ok(Step::Report(self.checkpoint_report())),
             // It is not about the view.
             Kind::Ask(_) => Ok(Step::Wait),
             Kind::Synced(synced) => {
@@ -241,6 +277,35 @@ impl Receiver {
                 Ok(self.publish(revision))
             }
         }
+    }
+
+    /// The stored checkpoint, with as many of the peers' bundles as fit into one message.
+    fn checkpoint_report(&self) -> wire::CheckpointReport {
+        let checkpoint = self.held.checkpoint.as_deref().cloned();
+        let mut bytes = checkpoint.as_ref().map_or(0, Message::encoded_len);
+        let bundles = self.held.peers().filter_map(|peer| Some(peer.bundle.as_deref()?.to_wire()));
+        let bundles = bundles.take_while(|bundle| {
+            bytes += bundle.encoded_len();
+            bytes <= MAX_HELD
+        });
+        wire::CheckpointReport { checkpoint, bundles: bundles.collect() }
+    }
+
+    /// Keeps the held bundle of a peer if the server sends an older one: that may hold a root that was revoked since.
+    fn without_bundle_rollback(&self, item: ViewItem) -> ViewItem {
+        let ViewItem::Peer(peer) = &item else { return item };
+        let same = self.held.peer(&peer.name).filter(|held| {
+            peer.is_partner() && (held.id, &held.trust_domain) == (peer.id, &peer.trust_domain)
+        });
+        let newer = same.and_then(|held| held.bundle.clone()).filter(|held| {
+            peer.bundle.as_ref().is_some_and(|sent| sent.sequence < held.sequence)
+                && held.sequence <= self.started.0.saturating_add(MAX_SEQUENCE_SKEW_MS)
+        });
+        if newer.is_none() {
+            return item;
+        }
+        tracing::warn!(cluster = %peer.name, "the server sent an outdated trust bundle: keeping the newer one");
+        ViewItem::Peer(Arc::new(Peer { bundle: newer, ..Peer::clone(peer) }))
     }
 
     fn on_subscribed(&mut self, subscribed: wire::Subscribed) -> Result<Step, ViewError> {
@@ -297,10 +362,11 @@ impl Receiver {
         if std::mem::take(&mut self.anew) {
             next.items.clear();
         }
+        next.checkpoint = self.checkpoint.take().or(next.checkpoint);
         next.scope = self.scope.clone().unwrap_or_default();
         for (key, item) in std::mem::take(&mut self.upserts) {
             match item {
-                Some(item) => next.items.insert(key, item),
+                Some(item) => next.items.insert(key, self.without_bundle_rollback(item)),
                 None => next.items.remove(&key),
             };
         }

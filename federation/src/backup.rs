@@ -6,6 +6,7 @@
 //! Law: no secret is in it. The state holds hashes of join tokens and public keys only, and the root's key stays with its owners.
 //! What no server of the federation made, or what was changed since, is refused as a whole: nobody sees a part of it.
 
+pub(crate) mod checkpoint;
 mod passing;
 
 pub use passing::Passing;

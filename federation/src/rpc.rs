@@ -5,6 +5,7 @@
 
 mod admin;
 mod catalog;
+mod checkpoints;
 mod discovery;
 mod enroll;
 mod export;

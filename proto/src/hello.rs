@@ -12,6 +12,8 @@ pub const MAX_PROTOCOL: u32 = 1;
 
 /// The feature of whoever takes cluster names of more than 40 characters. A server has it once its federation does.
 pub const LONG_NAMES: &str = "cluster-names-63";
+/// The feature of an agent that stores membership checkpoints, and returns the latest one to restored servers.
+pub const CHECKPOINTS: &str = "checkpoints";
 /// The feature of a gateway that listens for pods without a proxy, and of whoever serves such gateways.
 pub const GATEWAY_PORTS: &str = "gateway-ports";
 /// The feature of a proxy that enforces access policies. To one without it nobody may come in where a policy is enforced.

@@ -51,6 +51,8 @@ pub mod trouble;
 
 pub use convert::{Invalid, Wire, WireEnum};
 
+/// What the signature of a membership checkpoint is for.
+pub const CHECKPOINT: &str = "sealane checkpoint 1";
 /// What the signature of a goodbye is for.
 pub const GOODBYE: &str = "sealane goodbye 1";
 /// What the signature is for by which a member that is admitted again proves who it is.

@@ -155,7 +155,7 @@ pub(crate) fn held(index: u64, items: Vec<ViewItem>) -> Held {
     };
     let items = items.into_iter().map(|i| (key(&i), i)).collect();
     let revision = Revision { generation: 1, index };
-    Held { origin: Origin::Store, revision, changed: revision, scope: vec![], items }
+    Held { origin: Origin::Store, revision, changed: revision, scope: vec![], items, checkpoint: None }
 }
 
 pub(crate) fn exported(service: &str, importers: &[&str]) -> ViewItem {

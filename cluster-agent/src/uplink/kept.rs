@@ -64,6 +64,7 @@ impl Kept {
         self.view.origin != Origin::Nothing
             && now.items.ptr_eq(&self.view.items)
             && now.scope == self.view.scope
+            && now.checkpoint == self.view.checkpoint
     }
 
     fn keep(mut self, now: Arc<Held>) -> Result<Self, ViewFileError> {

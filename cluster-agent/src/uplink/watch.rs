@@ -232,6 +232,7 @@ impl WatchLoop {
                     self.held.send_replace(held);
                     untold = true;
                 }
+                Ok(Step::Report(report)) => send(&sender, Request::CheckpointReport(report)).await?,
                 Ok(Step::Resubscribe(reason)) => {
                     tracing::info!(
                         reason,

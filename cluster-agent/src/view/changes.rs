@@ -11,12 +11,14 @@ use prost::Message;
 use sealane_core::time::Revision;
 use sealane_core::view::{ViewItem, ViewKey};
 use sealane_proto::convert::field;
+use sealane_proto::federation::v1::SignedCheckpoint;
 use sealane_proto::types::v1 as types;
 use sealane_proto::{Invalid, Wire};
 use sealane_trust::file::{self, Access, FileError};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The largest file that is read.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
@@ -38,6 +40,9 @@ struct Change {
     /// The items that went.
     #[prost(message, repeated, tag = "4")]
     removed: Vec<types::ViewKey>,
+    /// The membership checkpoint, if it changed.
+    #[prost(message, optional, tag = "10")]
+    checkpoint: Option<SignedCheckpoint>,
 }
 
 impl Change {
@@ -47,6 +52,11 @@ impl Change {
             scope: after.scope.clone(),
             put: Vec::new(),
             removed: Vec::new(),
+            checkpoint: after
+                .checkpoint
+                .as_deref()
+                .filter(|_| after.checkpoint != before.checkpoint)
+                .cloned(),
         };
         for key in changed(&before.items, &after.items) {
             match after.items.get(key) {
@@ -69,6 +79,7 @@ impl Change {
             held.changed = revision;
         }
         (held.revision, held.scope) = (revision, self.scope);
+        held.checkpoint = self.checkpoint.map(Arc::new).or(held.checkpoint.take());
         for item in put {
             held.items.insert(key_of(&item), item);
         }

@@ -8,12 +8,14 @@ use sealane_core::identity::FederationId;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewItem;
 use sealane_proto::convert::field;
+use sealane_proto::federation::v1::SignedCheckpoint;
 use sealane_proto::types::v1 as types;
 use sealane_proto::{Invalid, Wire};
 use sealane_trust::file::{self, Access, FileError};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const FORMAT: &[u8] = b"sealane-view 1\n";
 /// The largest file that is read.
@@ -41,6 +43,9 @@ pub struct HeldFile {
     /// The revision at which it last changed, where that is an earlier one.
     #[prost(message, optional, tag = "5")]
     pub changed: Option<types::Revision>,
+    /// The latest membership checkpoint.
+    #[prost(message, optional, tag = "10")]
+    pub checkpoint: Option<SignedCheckpoint>,
 }
 
 /// The view could not be kept or found again.
@@ -73,6 +78,7 @@ pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), Vi
         scope: held.scope.clone(),
         items: field::to_list(held.items.values()),
         changed: (held.changed != held.revision).then(|| held.changed.to_wire()),
+        checkpoint: held.checkpoint.as_deref().cloned(),
     }
     .encode_to_vec();
     let check = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(&body));
@@ -142,5 +148,12 @@ fn held(kept: HeldFile) -> Result<Held, Invalid> {
     let items = items.into_iter().map(|item| (key_of(&item), item)).collect();
     let changed: Option<Revision> = field::optional(kept.changed, "changed")?;
     let changed = changed.unwrap_or(revision);
-    Ok(Held { origin: Origin::Disk, revision, changed, scope: kept.scope, items })
+    Ok(Held {
+        origin: Origin::Disk,
+        revision,
+        changed,
+        scope: kept.scope,
+        items,
+        checkpoint: kept.checkpoint.map(Arc::new),
+    })
 }

@@ -17,7 +17,14 @@ fn at(index: u64) -> Revision {
 
 fn held(index: u64, items: Vec<ViewItem>) -> Arc<Held> {
     let items = items.into_iter().map(|i| (key_of(&i), i)).collect();
-    Arc::new(Held { origin: Origin::Store, revision: at(index), changed: at(index), scope: vec![9], items })
+    Arc::new(Held {
+        origin: Origin::Store,
+        revision: at(index),
+        changed: at(index),
+        scope: vec![9],
+        items,
+        checkpoint: None,
+    })
 }
 
 fn receiver(held: Arc<Held>) -> Receiver {
@@ -53,6 +60,67 @@ fn deltas_are_applied_whole() {
         stream.on(delta(6, &[], std::slice::from_ref(&a), false)),
         Ok(Step::Publish(held(6, vec![b])))
     );
+}
+
+/// The peer `west` with a bundle of this sequence number.
+fn west(sequence: u64) -> ViewItem {
+    let name = ClusterName::parse("west").unwrap();
+    let trust_domain = sealane_core::name::TrustDomain::parse("west.test").unwrap();
+    let roots = vec![sequence.to_be_bytes().to_vec()];
+    let bundle = sealane_core::trust::Bundle {
+        trust_domain: trust_domain.clone(),
+        sequence,
+        refresh_hint_s: 60,
+        roots,
+    };
+    ViewItem::Peer(Arc::new(Peer {
+        id: sealane_core::identity::ClusterId(2),
+        network: sealane_core::name::NetworkName::of_cluster(&name),
+        name,
+        trust_domain,
+        bundle: Some(Arc::new(bundle)),
+        gateways: Arc::default(),
+        probes: Arc::default(),
+        exports_to_us: true,
+        imports_from_us: false,
+        standing: sealane_core::view::Standing::Live,
+    }))
+}
+
+#[test]
+fn a_trust_bundle_never_rolls_back() {
+    // The last one was made by a clock that was far ahead.
+    for (before, sent, after) in [(7, 6, 7), (7, 8, 8), (u64::MAX, 6, 6)] {
+        let mut stream = receiver(held(5, vec![west(before)]));
+        stream.on(subscribed(FEDERATION, "east")).unwrap();
+        assert_eq!(
+            stream.on(delta(6, &[west(sent)], &[], false)),
+            Ok(Step::Publish(held(6, vec![west(after)])))
+        );
+    }
+}
+
+#[test]
+fn a_checkpoint_survives_a_restart_and_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, before) = (directory.path().join("view"), held(5, vec![west(7)]));
+    save(&path, FEDERATION, &before).unwrap();
+    let checkpoint = wire::SignedCheckpoint { checkpoint: vec![1], ..Default::default() };
+    let mut stream = receiver(before.clone());
+    stream.on(subscribed(FEDERATION, "east")).unwrap();
+    stream.on(Kind::Checkpoint(checkpoint.clone())).unwrap();
+    let Ok(Step::Publish(after)) = stream.on(synced(6, false)) else { panic!("no view") };
+    let reported = || {
+        let mut stream = receiver(Arc::new(load(&path, FEDERATION).unwrap().unwrap()));
+        let Ok(Step::Report(report)) = stream.on(Kind::CheckpointRequest(wire::CheckpointRequest {})) else {
+            panic!("no report")
+        };
+        (report.checkpoint, report.bundles.len())
+    };
+    Changes::default().add(&path, &before, &after).unwrap();
+    assert_eq!(reported(), (Some(checkpoint.clone()), 1));
+    save(&path, FEDERATION, &after).unwrap();
+    assert_eq!(reported(), (Some(checkpoint), 1));
 }
 
 #[test]

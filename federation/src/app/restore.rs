@@ -13,10 +13,20 @@ use crate::consensus::restore::begin_with;
 use crate::pki::{Pki, found_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
-use sealane_trust::clock;
 use sealane_trust::issue::Authority;
 use sealane_trust::key::PrivateKey;
+use sealane_trust::{clock, file};
 use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The largest `context.json` that is read.
+const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
+
+/// What a restore cannot know.
+const UNKNOWN_REVOCATIONS: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
+    agent keys and dropped roots are revoked again when an agent that knows of them connects. If no such agent is left, they \
+    count again: check `sealane clusters`, and repeat `sealane cluster remove`. No agent knows of later changes to which \
+    clusters may join by their issuer's tokens: repeat those";
 
 /// Makes a server that begins with what a backup holds.
 ///
@@ -27,7 +37,10 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
     let root = root_of(&args, &backup)?;
     let Backup { mut machine, taken, .. } = backup;
     make_empty(&args.dir, None)?;
-    make_empty(&args.admin_out, None)?;
+    // The administrator's old context usually outlives the servers. It is replaced; any other content is refused.
+    if args.new_identity || !is_context_of(&args.admin_out, machine.state.meta.federation) {
+        make_empty(&args.admin_out, None)?;
+    }
     let (address, status_address) = (args.addresses.address, args.addresses.status_address);
     let server = machine.state.begin_anew(clock::now(), address.clone(), status_address.clone());
     if args.new_identity {
@@ -35,6 +48,7 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
     }
     let meta = &machine.state.meta;
     let (federation, trust_domain, revision) = (meta.federation, meta.trust_domain.clone(), meta.revision);
+    let members = machine.state.by_name.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let pki = Pki::found_under(&args.dir, &root, server)?;
     let identity =
         Identity { federation, trust_domain, server, address, status_address, peers: BTreeMap::new() };
@@ -52,7 +66,17 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
         admin = %args.admin_out.display(),
         "restored the federation: start this server with `run`, and let further ones join"
     );
+    if !args.new_identity {
+        tracing::warn!(taken = clock::rfc3339(taken), members, "{UNKNOWN_REVOCATIONS}");
+    }
     Ok(())
+}
+
+/// Whether a directory holds a context for this federation.
+fn is_context_of(directory: &Path, federation: FederationId) -> bool {
+    let bytes = file::read(&directory.join("context.json"), MAX_CONTEXT_BYTES).unwrap_or_default();
+    let context: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    context["federation"] == federation.to_string()
 }
 
 /// The root under which the new servers are: the backup's own, whose key the caller must have, or that of a clone.

@@ -3,6 +3,7 @@
 //! One delta at a time is on its way into the connection; what a slow client has not taken stays a place in the
 //! channel, where a newer value replaces the older.
 
+use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::streams::Streams;
 use super::{AgentIdentity, Serving, invalid};
 use crate::metrics::{Call, ViewMessage};
@@ -39,13 +40,14 @@ const OTHERS: u64 = 10;
 pub struct DiscoveryService {
     serving: Serving,
     streams: Streams,
+    checkpoints: CheckpointCache,
 }
 
 impl DiscoveryService {
     /// Serves with these parts.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
-        DiscoveryService { serving, streams: Streams::default() }
+        DiscoveryService { serving, streams: Streams::default(), checkpoints: CheckpointCache::default() }
     }
 }
 
@@ -66,6 +68,7 @@ impl Discovery for DiscoveryService {
         let serving = self.serving.clone();
         let guard = serving.metrics.stream(Call::Watch);
         let requests = request.into_inner();
+        let checkpoints = self.checkpoints.clone();
         tokio::spawn(async move {
             let _ends_with_it = (guard, place);
             let cluster = agent.name.clone();
@@ -75,6 +78,7 @@ impl Discovery for DiscoveryService {
                 requests,
                 answers: answers.clone(),
                 takes_long_names: false,
+                checkpoints,
             };
             tokio::select! {
                 ended = watch.run() => {
@@ -99,6 +103,7 @@ struct Watch {
     answers: Answers,
     /// Whether the agent takes cluster names of more than 40 characters.
     takes_long_names: bool,
+    checkpoints: CheckpointCache,
 }
 
 impl Watch {
@@ -123,6 +128,9 @@ impl Watch {
         let message = match &kind {
             Kind::Delta(_) => ViewMessage::Delta,
             Kind::Synced(_) => ViewMessage::Synced,
+            Kind::Checkpoint(_) | Kind::CheckpointRequest(_) => {
+                return Ok(pb::WatchReply { kind: Some(kind) });
+            }
             Kind::Subscribed(_) | Kind::ResumeRefused(_) => ViewMessage::Opening,
             // It has nothing to do with the view.
             Kind::Ask(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
@@ -132,16 +140,26 @@ impl Watch {
         Ok(reply)
     }
 
-    async fn run(mut self) -> Result<(), Status> {
+    async fn read_subscribe(&mut self) -> Result<pb::Subscribe, Status> {
         let late = |_| Status::deadline_exceeded("the client did not send `subscribe` in time");
         let first = timeout(OPENING, self.requests.message()).await.map_err(late)??;
-        let Some(watch_request::Kind::Subscribe(subscribe)) = first.and_then(|m| m.kind) else {
-            return Err(Status::invalid_argument("the first message of a watch must be `subscribe`"));
-        };
+        match first.and_then(|m| m.kind) {
+            Some(watch_request::Kind::Subscribe(subscribe)) => Ok(subscribe),
+            _ => Err(Status::invalid_argument("the first message of a watch must be `subscribe`")),
+        }
+    }
+
+    async fn run(mut self) -> Result<(), Status> {
+        let subscribe = self.read_subscribe().await?;
         let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has(h, feature));
         self.takes_long_names = has(hello::LONG_NAMES);
         let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::SUMMARIES));
         self.serving.has_room()?;
+        let mut checkpoints = CheckpointSender::new(self.checkpoints.clone(), has(hello::CHECKPOINTS));
+        if self.serving.wants_checkpoint(&subscribe) {
+            self.answer(Kind::CheckpointRequest(pb::CheckpointRequest {})).await?;
+            self.serving.replay_revocations(&self.agent, &mut self.requests).await?;
+        }
         let mut watcher = self.watcher().await?;
         self.subscribe(&mut watcher, subscribe).await?;
         let mut progress = tokio::time::interval(PROGRESS);
@@ -172,6 +190,13 @@ impl Watch {
                         permit.send(self.reply(ask));
                         continue;
                     }
+                    // Before the delta, so that the agent stores both together.
+                    if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
+                        permit.send(self.reply(Kind::Checkpoint(checkpoint)));
+                        // If no delta follows, the next progress message makes the agent store it.
+                        looks = OTHERS - 1;
+                        continue;
+                    }
                     match watcher.pull().map_err(|error| self.ended(error))? {
                         Some(kind) => {
                             if let Some(revision) = whole(&kind) {
@@ -184,6 +209,10 @@ impl Watch {
                 }
                 _ = progress.tick(), if !more => {
                     self.serving.has_room()?;
+                    if checkpoints.has_new(&self.serving) {
+                        more = true;
+                        continue;
+                    }
                     looks += 1;
                     let news = if looks.is_multiple_of(OTHERS) { News::Any } else { News::Own };
                     if let Ok(permit) = self.answers.try_reserve()
@@ -203,6 +232,9 @@ impl Watch {
             Some(watch_request::Kind::Applied(applied)) => self.applied(applied)?,
             Some(watch_request::Kind::Summary(summary)) => connection.says(summary),
             Some(watch_request::Kind::Answer(answer)) => connection.answers(answer),
+            Some(watch_request::Kind::CheckpointReport(_)) => {
+                return Err(Status::invalid_argument("checkpoint_report: was not requested"));
+            }
             Some(watch_request::Kind::Subscribe(_)) | None => {
                 return Err(Status::invalid_argument("kind: is missing, or comes from a newer protocol"));
             }

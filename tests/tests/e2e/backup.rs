@@ -3,8 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use sealane::client::is_synced;
 use sealane::local::federation::Server;
-use sealane::local::{Lab, Site, Traffic, inspect, wait};
+use sealane::local::{Lab, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, in_lab};
+use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
@@ -29,8 +30,18 @@ async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
 
 /// Restores one of the lost servers where it was.
 pub(crate) async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key: &Path) -> Result<()> {
+    restore_to(lab, server, backup, root_key, &lab.path().join("restored-admin")).await.map(drop)
+}
+
+/// The same, with the directory for the administrator's context. Returns the command's log.
+async fn restore_to(
+    lab: &Lab,
+    server: &Server,
+    backup: &Path,
+    root_key: &Path,
+    admin: &Path,
+) -> Result<String> {
     let text = |path: &Path| path.display().to_string();
-    let admin = lab.path().join("restored-admin");
     let arguments = [
         "restore".to_owned(),
         text(backup),
@@ -38,9 +49,12 @@ pub(crate) async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key:
         format!("--root-key={}", text(root_key)),
         format!("--address={}", server.grpc),
         format!("--status-address={}", server.status),
-        format!("--admin-out={}", text(&admin)),
+        format!("--admin-out={}", text(admin)),
     ];
-    lab.launcher().run(&arguments).await.map(drop)
+    let output = lab.launcher().output(&arguments).await?;
+    let log = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{log}");
+    Ok(log)
 }
 
 fn generation(revision: &str) -> Option<&str> {
@@ -105,5 +119,55 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
 
         pair.federation.join().await?;
         pair.federation.voting(2).await
+    });
+}
+
+/// The sequence number of the bundle of `west` that the calling pod trusts.
+async fn trusted_bundle(east: &Site) -> Result<u64> {
+    let config: Value = http::get(east.pod("client")?.admin, "/config").await?.json()?;
+    let peers = config["peers"].as_array().context("no peers")?;
+    let west = peers.iter().find(|peer| peer["name"] == "west").context("it does not know west")?;
+    west["bundle_sequence"].as_u64().context("no bundle_sequence")
+}
+
+#[test]
+fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
+    in_lab(async |lab| {
+        let mut pair = Pair::new(lab, 1).await?;
+        let mut north =
+            Site::enrol(&pair.federation, lab, SiteSpec::new("north", 5).without_gateway()).await?;
+        north.start_agent().await?;
+        let members = async |pair: &Pair| -> Result<Vec<String>> {
+            Ok(pair.federation.client()?.clusters().await?.clusters.into_iter().map(|c| c.name).collect())
+        };
+        wait::until_true("north has joined", PATIENCE, async || Ok(members(&pair).await?.len() == 3)).await?;
+        north.kill_agent();
+        let (backup, root_key) = (lab.path().join("federation.backup"), lab.path().join("root.key"));
+        pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
+        std::fs::copy(pair.federation.servers[0].directory.join("pki/root.key"), &root_key)?;
+
+        let dropped = trusted_bundle(&pair.east).await?;
+        pair.federation.sealane(&["cluster", "remove", "north"]).await?;
+        let state = pair.west.state().display().to_string();
+        pair.west.launcher().run(&["agent", "rotate-root", "--now", "--dir", &state]).await?;
+        wait::until_true("east has the new root", PATIENCE, async || {
+            Ok(trusted_bundle(&pair.east).await? > dropped)
+        })
+        .await?;
+        pair.west.kill_agent();
+        pair.federation.kill_all();
+        let (server, admin) = (&pair.federation.servers[0], &pair.federation.context);
+        std::fs::remove_dir_all(&server.directory)?;
+        // The administrator's old context is still there.
+        let log = restore_to(lab, server, &backup, &root_key, admin).await?;
+        ensure!(log.contains("cannot know what was revoked"), "{log}");
+        pair.federation.start(0).await?;
+
+        wait::until_true("north is removed again", PATIENCE, async || {
+            Ok(members(&pair).await? == ["east", "west"])
+        })
+        .await?;
+        ensure!(trusted_bundle(&pair.east).await? > dropped, "east trusts the dropped root again");
+        Ok(())
     });
 }

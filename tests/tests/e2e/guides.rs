@@ -31,7 +31,7 @@ const FURTHER: [(&str, &[&str], &[&str]); 9] = [
     ("backup.md#Make a backup", &[], &[]),
     (
         "backup.md#Restore",
-        &[LOSE_SERVERS, "cp s1/pki/root.key . && rm -r s1 admin"],
+        &[LOSE_SERVERS, "cp s1/pki/root.key . && rm -r s1"],
         &["sealane check shop/cart --from east"],
     ),
 ];

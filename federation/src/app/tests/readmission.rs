@@ -15,7 +15,7 @@ use sealane_trust::tls::Identity;
 use tonic::{Code, Status};
 
 /// Shows a token, and a key that signed for it.
-async fn readmit(
+pub(super) async fn readmit(
     bench: &Bench,
     token: &JoinToken,
     former: &Identity,

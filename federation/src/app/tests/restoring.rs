@@ -1,13 +1,19 @@
 //! A federation that was lost, from a backup.
 
-use super::bench::{Bench, admin_key, export, subscribe};
+use super::bench::{Bench, Member, admin_key, export, subscribe};
+use super::readmission::readmit;
 use crate::app::{Directory, restore};
 use crate::args::{Addresses, RestoreArgs};
 use crate::backup::Backup;
 use crate::pki::Pki;
+use sealane_core::command::CatalogChange;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ServiceKey, TrustDomain};
+use sealane_core::trust::Bundle;
 use sealane_proto::federation::v1 as pb;
+use sealane_proto::{CHECKPOINT, Wire, hello};
+use sealane_trust::key::PrivateKey;
+use sealane_trust::statement::Signed;
 use std::path::{Path, PathBuf};
 
 async fn backup(bench: &Bench) -> Backup {
@@ -100,6 +106,91 @@ async fn a_cluster_that_joins_anew_after_a_restore_ends_the_keys_that_had_its_id
     let refused = stolen.watch(&bench, server, subscribe(&bench)).await.err().unwrap();
     assert!(refused.message().contains("an old copy of the identity of cluster shop"), "{refused}");
     shop.session(&bench, server, 1).await.expect("the new one counts");
+    bench.stop().await;
+}
+
+/// Subscribes as an agent that stores checkpoints.
+fn with_checkpoints(bench: &Bench, resume: Option<pb::ResumeToken>) -> pb::Subscribe {
+    let mut subscribe = pb::Subscribe { resume, ..subscribe(bench) };
+    subscribe.hello.as_mut().unwrap().features.push(hello::CHECKPOINTS.to_owned());
+    subscribe
+}
+
+/// Answers a restored server's request for a checkpoint, and waits until the server has replayed it.
+async fn report(
+    bench: &Bench,
+    server: u64,
+    by: &Member,
+    resume: &pb::ResumeToken,
+    report: pb::CheckpointReport,
+) {
+    use pb::watch_request::Kind;
+    let subscribe = Kind::Subscribe(with_checkpoints(bench, Some(resume.clone())));
+    let requests =
+        [subscribe, Kind::CheckpointReport(report)].map(|kind| pb::WatchRequest { kind: Some(kind) });
+    let mut client = pb::discovery_client::DiscoveryClient::new(bench.channel(server, Some(&by.identity)));
+    let mut replies = client.watch(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    let mut next = async || replies.message().await.unwrap().unwrap().kind.unwrap();
+    assert!(matches!(next().await, pb::watch_reply::Kind::CheckpointRequest(_)));
+    assert!(matches!(next().await, pb::watch_reply::Kind::Subscribed(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again() {
+    let mut bench = Bench::new().await;
+    let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
+    let (north, south) = (bench.member(1, "north").await, bench.member(1, "south").await);
+    let mut session = west.publish(&bench, 1, 1, &["shop/cart"]).await;
+    let backup = backup(&bench).await;
+
+    let trust_domain = TrustDomain::parse("west.fed.test").unwrap();
+    let rotated = Bundle { trust_domain, sequence: 2, refresh_hint_s: 60, roots: vec![vec![4, 5, 6]] };
+    session.write(2, &[CatalogChange::PutBundle { bundle: rotated.clone() }]).await.unwrap();
+    let removal = pb::RemoveClusterRequest { key: admin_key(), name: "north".to_owned() };
+    bench.admin(1).remove_cluster(removal).await.unwrap();
+    let (token, key) = (bench.token(1, Some("south")).await, PrivateKey::generate().unwrap());
+    let readmitted = Member::of("south", readmit(&bench, &token, &south.identity, &key).await.unwrap(), &key);
+    let mut watching = east.watch(&bench, 1, with_checkpoints(&bench, None)).await.unwrap();
+    let pb::watch_reply::Kind::Checkpoint(checkpoint) = watching.step().await.unwrap() else {
+        panic!("no checkpoint")
+    };
+    watching.synced().await;
+    let resume = watching.token.clone();
+
+    let server = lose_and_restore(&mut bench, backup).await;
+    // It gets an id that the checkpoint does not have.
+    bench.member(server, "late").await;
+    let facts = || {
+        let state = bench.replica(server).state().1.state.clone();
+        let names: Vec<String> = state.by_name.keys().map(ToString::to_string).collect();
+        (names.join(" "), state.clusters[&west.id].bundle.as_ref().unwrap().sequence)
+    };
+    let forged = Bundle { sequence: 3, ..rotated.clone() };
+    let bundles = vec![forged.to_wire(), rotated.to_wire()];
+    let Signed { statement, signature, chain } =
+        Signed::new(&east.identity, CHECKPOINT, checkpoint.checkpoint.clone()).unwrap();
+    let chain = chain.iter().map(|certificate| certificate.to_vec()).collect();
+    let by_agent = Some(pb::SignedCheckpoint { checkpoint: statement, signature, chain });
+    report(
+        &bench,
+        server,
+        &east,
+        &resume,
+        pb::CheckpointReport { checkpoint: by_agent, bundles: bundles.clone() },
+    )
+    .await;
+    assert_eq!(facts(), ("east late north south west".to_owned(), 1), "only a server's signature counts");
+
+    let genuine = pb::CheckpointReport { checkpoint: Some(checkpoint), bundles };
+    for _ in 0..2 {
+        report(&bench, server, &east, &resume, genuine.clone()).await;
+        assert_eq!(facts(), ("east late south west".to_owned(), 2));
+    }
+    for revoked in [&north, &south] {
+        assert!(revoked.watch(&bench, server, subscribe(&bench)).await.is_err(), "{}", revoked.name);
+    }
+    readmitted.session(&bench, server, 1).await.expect("the new key counts");
+    west.session(&bench, server, 2).await.expect("the agent of west can come back");
     bench.stop().await;
 }
 

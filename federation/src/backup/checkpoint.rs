@@ -1,0 +1,96 @@
+//! Membership checkpoints: which revocations a restored state lacks. Pure.
+//!
+//! Servers sign the membership, and every agent stores the latest version. After a restore or a recovery, agents return it.
+//! A checkpoint can only revoke, and only what a server revoked before, so an old or repeated one does no harm.
+//! `rpc/checkpoints.rs` signs, sends and verifies them.
+
+use sealane_core::identity::{ClusterId, SessionId};
+use sealane_core::name::ClusterName;
+use sealane_core::state::{Cluster, State};
+use sealane_core::trust::Bundle;
+use sealane_proto::digest;
+use sealane_proto::federation::v1::{Checkpoint, CheckpointMember};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A revocation that a checkpoint has and the state lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Revocation {
+    /// The cluster was removed.
+    Cluster(ClusterName),
+    /// The cluster was admitted again: its agent keys below this generation are revoked.
+    AgentKeys { cluster: ClusterId, generation: u32 },
+    /// The cluster published a newer bundle. It is written as the next write of the session that the backup holds.
+    Roots { cluster: ClusterName, id: ClusterId, session: SessionId, sequence: u64, bundle: Bundle },
+}
+
+/// The checkpoint of a state.
+pub(crate) fn checkpoint(state: &State) -> Checkpoint {
+    let member = |cluster: &Arc<Cluster>| CheckpointMember {
+        id: cluster.id.0,
+        joined_ms: cluster.joined.0,
+        key_generation: cluster.generation,
+        bundle_digest: digest::bundle(cluster.bundle.as_deref()).to_vec(),
+    };
+    Checkpoint {
+        federation: state.meta.federation.0.to_vec(),
+        generation: state.meta.revision.generation,
+        time_ms: state.meta.now.0,
+        next_cluster: state.meta.next_cluster,
+        members: state.clusters.values().map(member).collect(),
+    }
+}
+
+/// The revocations of a verified checkpoint that the state lacks. `bundles` come from an agent and are not trusted.
+pub(crate) fn missing_revocations(
+    state: &State,
+    checkpoint: &Checkpoint,
+    bundles: &[Bundle],
+) -> Vec<Revocation> {
+    let meta = &state.meta;
+    if checkpoint.federation != meta.federation.0 || checkpoint.generation >= meta.revision.generation {
+        return Vec::new();
+    }
+    let members: BTreeMap<u64, &CheckpointMember> = checkpoint.members.iter().map(|m| (m.id, m)).collect();
+    let mut missing = Vec::new();
+    // A cluster that joined later is unknown to the checkpoint, even if a restore gave it a known id.
+    let is_known = |c: &&Arc<Cluster>| c.id.0 < checkpoint.next_cluster && c.joined.0 <= checkpoint.time_ms;
+    for cluster in state.clusters.values().filter(is_known) {
+        match members.get(&cluster.id.0) {
+            None => missing.push(Revocation::Cluster(cluster.name.clone())),
+            Some(member) if member.joined_ms == cluster.joined.0 => {
+                missing.extend(newer_roots(cluster, member, checkpoint.time_ms, bundles));
+                if member.key_generation > cluster.generation {
+                    missing.push(Revocation::AgentKeys {
+                        cluster: cluster.id,
+                        generation: member.key_generation,
+                    });
+                }
+            }
+            Some(_) => {}
+        }
+    }
+    missing
+}
+
+fn newer_roots(
+    cluster: &Cluster,
+    member: &CheckpointMember,
+    time_ms: u64,
+    bundles: &[Bundle],
+) -> Option<Revocation> {
+    // An agent that opened a session since then publishes its own bundle.
+    let session = cluster.session.as_ref().filter(|session| session.opened.0 <= time_ms)?;
+    let bundle = bundles.iter().find(|bundle| {
+        bundle.trust_domain == cluster.trust_domain
+            && cluster.bundle.as_ref().is_none_or(|restored| restored.sequence < bundle.sequence)
+            && member.bundle_digest == digest::bundle(Some(*bundle))
+    })?;
+    Some(Revocation::Roots {
+        cluster: cluster.name.clone(),
+        id: cluster.id,
+        session: session.id,
+        sequence: session.sequence.saturating_add(1),
+        bundle: bundle.clone(),
+    })
+}

@@ -1,0 +1,215 @@
+//! Sends membership checkpoints to agents, and replays the revocations of those that agents return after a restore.
+//!
+//! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
+//! is missing.
+
+use super::{AgentIdentity, Serving};
+use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
+use crate::writer::{WriteError, Written};
+use anyhow::ensure;
+use prost::Message;
+use sealane_core::command::{Action, AdminAction, CatalogChange, FormerKey, admin_key};
+use sealane_core::identity::{ClusterId, Principal};
+use sealane_core::name::ServiceAccount;
+use sealane_core::state::{State, TokenScope};
+use sealane_core::trust::Bundle;
+use sealane_proto::federation::v1 as pb;
+use sealane_proto::{CHECKPOINT, Wire, hello};
+use sealane_trust::CertificateDer;
+use sealane_trust::statement::Signed;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tonic::{Status, Streaming};
+
+/// How long an agent may take to send its checkpoint, and this server to apply a replayed command.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A replay can lose against that of another agent, and is then tried again.
+const MAX_REPLAY_ATTEMPTS: usize = 3;
+/// The lifetime of the token that a replayed readmission consumes. Nobody has its secret.
+const REPLAY_TOKEN_TTL_MS: u64 = 600_000;
+/// The administrator's name under which the history shows replayed commands.
+const REPLAY_ADMIN: &str = "restore";
+
+/// The signed checkpoint of the current state, shared by all streams.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CheckpointCache(Arc<Mutex<Option<CacheEntry>>>);
+
+#[derive(Debug)]
+struct CacheEntry {
+    index: u64,
+    /// What the checkpoint says of each member, in a form that is cheap to compare.
+    members: Vec<(ClusterId, u32, Option<u64>)>,
+    signed: Arc<pb::SignedCheckpoint>,
+}
+
+impl CheckpointCache {
+    /// Signs a new checkpoint only if the membership changed.
+    fn current(&self, serving: &Serving) -> Option<Arc<pb::SignedCheckpoint>> {
+        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let machine = serving.replica.state();
+        let state = &machine.1.state;
+        let index = state.meta.revision.index;
+        let members =
+            || state.clusters.values().map(|c| (c.id, c.generation, c.bundle.as_ref().map(|b| b.sequence)));
+        if let Some(entry) = cached.as_mut()
+            && (entry.index == index || members().eq(entry.members.iter().copied()))
+        {
+            entry.index = index;
+            return Some(entry.signed.clone());
+        }
+        let signed = sign(serving, state)?;
+        *cached = Some(CacheEntry { index, members: members().collect(), signed: signed.clone() });
+        Some(signed)
+    }
+}
+
+fn sign(serving: &Serving, state: &State) -> Option<Arc<pb::SignedCheckpoint>> {
+    let signed = Signed::new(&serving.pki.identity, CHECKPOINT, checkpoint(state).encode_to_vec());
+    let Signed { statement, signature, chain } =
+        signed.inspect_err(|error| tracing::error!(%error, "cannot sign the membership checkpoint")).ok()?;
+    let chain = chain.iter().map(|certificate| certificate.to_vec()).collect();
+    Some(Arc::new(pb::SignedCheckpoint { checkpoint: statement, signature, chain }))
+}
+
+/// Tracks which checkpoint one stream has sent.
+pub(super) struct CheckpointSender {
+    /// `None` for an agent without the feature.
+    cache: Option<CheckpointCache>,
+    sent: Option<Arc<pb::SignedCheckpoint>>,
+}
+
+impl CheckpointSender {
+    pub(super) fn new(cache: CheckpointCache, is_supported: bool) -> Self {
+        CheckpointSender { cache: is_supported.then_some(cache), sent: None }
+    }
+
+    pub(super) fn has_new(&self, serving: &Serving) -> bool {
+        self.unsent(serving).is_some()
+    }
+
+    /// The current checkpoint, unless it was taken before.
+    pub(super) fn take_new(&mut self, serving: &Serving) -> Option<pb::SignedCheckpoint> {
+        let unsent = self.unsent(serving)?;
+        Some(pb::SignedCheckpoint::clone(self.sent.insert(unsent)))
+    }
+
+    fn unsent(&self, serving: &Serving) -> Option<Arc<pb::SignedCheckpoint>> {
+        let current = self.cache.as_ref()?.current(serving)?;
+        self.sent.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, &current)).then_some(current)
+    }
+}
+
+impl Serving {
+    /// Whether the agent stores checkpoints, and its view is from before a restore or a recovery.
+    pub(super) fn wants_checkpoint(&self, subscribe: &pb::Subscribe) -> bool {
+        let held = subscribe.resume.as_ref().and_then(|token| token.revision);
+        subscribe.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::CHECKPOINTS))
+            && held.is_some_and(|held| held.generation < self.replica.state().1.revision().generation)
+    }
+
+    /// Reads the agent's checkpoint, and applies the revocations that the state lacks.
+    pub(super) async fn replay_revocations(
+        &self,
+        agent: &AgentIdentity,
+        requests: &mut Streaming<pb::WatchRequest>,
+    ) -> Result<(), Status> {
+        let late = |_| Status::deadline_exceeded("the agent did not send its checkpoint in time");
+        let report = timeout(REPLAY_TIMEOUT, read_report(requests)).await.map_err(late)??;
+        let Some(signed) = report.checkpoint else { return Ok(()) };
+        let checkpoint = match self.verify_checkpoint(signed) {
+            Ok(checkpoint) => checkpoint,
+            Err(error) => {
+                tracing::warn!(cluster = %agent.name, %error, "ignoring an invalid membership checkpoint");
+                return Ok(());
+            }
+        };
+        let bundles: Vec<Bundle> =
+            report.bundles.into_iter().filter_map(|b| Bundle::from_wire(b).ok()).collect();
+        let missing = || missing_revocations(&self.state(), &checkpoint, &bundles);
+        for _ in 0..MAX_REPLAY_ATTEMPTS {
+            for revocation in missing() {
+                let (cluster, what) = self.describe(&revocation);
+                tracing::warn!(cluster, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
+                match self.replay(revocation).await {
+                    // A retry cannot help. It is logged below.
+                    Ok(()) | Err(WriteError::Refused(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        for revocation in missing() {
+            let (cluster, what) = self.describe(&revocation);
+            tracing::error!(
+                cluster,
+                what,
+                "cannot replay a revocation: remove the cluster, and let it join again"
+            );
+        }
+        Ok(())
+    }
+
+    fn verify_checkpoint(&self, signed: pb::SignedCheckpoint) -> anyhow::Result<pb::Checkpoint> {
+        let chain = signed.chain.into_iter().map(CertificateDer::from).collect();
+        let signed = Signed { statement: signed.checkpoint, signature: signed.signature, chain };
+        // The server that signed it is lost, and its certificate may have expired since.
+        let verified = signed.verify_expired(&self.pki.bundle, CHECKPOINT, self.writer.clock().now())?;
+        let signer = &verified.spiffe_id;
+        let is_server = matches!(signer.principal(&self.trust_domain), Some(Principal::Server(_)));
+        ensure!(is_server, "{signer} signed it, which is not a federation server");
+        Ok(pb::Checkpoint::decode(&signed.statement[..])?)
+    }
+
+    fn describe(&self, revocation: &Revocation) -> (String, &'static str) {
+        match revocation {
+            Revocation::Cluster(cluster) => (cluster.to_string(), "membership"),
+            Revocation::Roots { cluster, .. } => (cluster.to_string(), "roots"),
+            Revocation::AgentKeys { cluster, .. } => {
+                let name = self.state().clusters.get(cluster).map(|member| member.name.to_string());
+                (name.unwrap_or_default(), "agent keys")
+            }
+        }
+    }
+
+    async fn replay(&self, revocation: Revocation) -> Result<(), WriteError> {
+        let written = match revocation {
+            Revocation::Cluster(name) => self.write_as_admin(AdminAction::RemoveCluster { name }).await?,
+            Revocation::Roots { cluster, id, session, sequence, bundle } => {
+                let changes = vec![CatalogChange::PutBundle { bundle }];
+                let action = Action::Catalog { cluster: id, session, sequence, changes };
+                self.writer.write(Some(Principal::Agent(cluster)), action).await?
+            }
+            Revocation::AgentKeys { cluster, generation } => {
+                let Some(not_after) = self.state().clusters.get(&cluster).map(|c| c.certificate.not_after)
+                else {
+                    return Ok(());
+                };
+                let (hash, scope) = (rand::random(), TokenScope::Member { id: cluster });
+                let expires = self.writer.clock().now().plus(REPLAY_TOKEN_TTL_MS);
+                self.write_as_admin(AdminAction::CreateToken { hash, scope, expires }).await?;
+                let former = FormerKey { cluster, generation: generation.saturating_sub(1) };
+                // The recorded key must match no real one: else the revoked key could retry its join token and get a new
+                // certificate.
+                self.writer.write(None, Action::Readmit { token: hash, former, key: hash, not_after }).await?
+            }
+        };
+        let applied = self.replica.wait_applied(written.index, Instant::now() + REPLAY_TIMEOUT).await;
+        applied.map(drop).map_err(|_| WriteError::Unknown)
+    }
+
+    async fn write_as_admin(&self, action: AdminAction) -> Result<Written, WriteError> {
+        let admin = ServiceAccount::parse(REPLAY_ADMIN).expect("the constant is a valid name");
+        let key = admin_key(self.writer.clock().now(), rand::random());
+        self.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await
+    }
+}
+
+/// Skips other messages: the agent repeats what they say once it has a view.
+async fn read_report(requests: &mut Streaming<pb::WatchRequest>) -> Result<pb::CheckpointReport, Status> {
+    loop {
+        let request = requests.message().await?.ok_or_else(|| Status::cancelled("the client is gone"))?;
+        if let Some(pb::watch_request::Kind::CheckpointReport(report)) = request.kind {
+            return Ok(report);
+        }
+    }
+}
