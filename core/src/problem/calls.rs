@@ -146,6 +146,12 @@ impl<'a> Calls<'a> {
         self.all.iter().filter(|call| !call.explained).map(|call| call.told)
     }
 
+    /// Whether calls to or from a cluster still fail, whichever problem explains them.
+    pub(super) fn are_failing(&self, cluster: &ClusterName) -> bool {
+        let places = self.towards.get(cluster).into_iter().flatten();
+        places.filter_map(|place| self.all.get(*place)).any(|call| call.told.lasts)
+    }
+
     /// What programs of each cluster asked for and did not get: by its name, or by a call that no problem explains yet.
     pub(super) fn wanted(&self, scene: &Scene<'a>) -> Vec<(&'a Cluster, &'a ServiceKey)> {
         let unknown = scene.summaries().flat_map(|(cluster, summary, _)| {

@@ -87,7 +87,9 @@ fn most_silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Option<Problem> 
         0 => "so the cause may be the servers or their network".to_owned(),
         _ => format!("and other clusters do not reach {} either", names(&scene.cut)),
     };
+    let is_failing = state.clusters.values().any(|cluster| calls.are_failing(&cluster.name));
     let affects = match scene.cut.len() {
+        0 if is_failing => "no cluster is withdrawn".to_owned(),
         0 => "nobody now: calls go on, and no cluster is withdrawn".to_owned(),
         _ => joined([hit.sentence(), remaining(scene, scene.cut.iter().copied(), &only)]),
     };
@@ -154,14 +156,17 @@ fn silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster, verdi
         (_, 0) => format!("its gateways answer {others}"),
         _ => format!("its gateways answer {others}, and not {cut}"),
     };
-    let lasting = "calls go on, but its changes reach nobody, it learns of none, and after 12 hours the certificates of its \
-                   proxies begin to expire";
+    let go_on = if calls.are_failing(name) || !down.is_empty() { "" } else { "calls go on, but " };
+    let lasting = format!(
+        "{go_on}its changes reach nobody, it learns of none, and after 12 hours the certificates of its proxies begin to \
+         expire"
+    );
     Problem {
         code: Code::AgentSilent,
         severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
         subject: Subject::Cluster(name.clone()),
         since: lapsed(cluster),
-        affects: joined([hit.sentence(), lasting.to_owned()]),
+        affects: joined([hit.sentence(), lasting]),
         message: format!("the servers no longer hear the agent of {name}; {reached}"),
         next_step: format!(
             "start the agent of {name}. If it runs, `session` in its /status says why it does not reach the servers{}",

@@ -162,6 +162,16 @@ fn servers_that_have_just_stopped_are_not_said_to_answer() {
 }
 
 #[test]
+fn a_silent_agent_does_not_claim_that_calls_go_on_while_a_lane_is_down() {
+    let mut bench = Bench::shop();
+    bench.world.put("east", vec![lanes(&[("west", Down)])]);
+    bench.world.put("north", vec![lanes(&[("west", Up)])]);
+    bench.world.lapse("west");
+    let silent = bench.problems().into_iter().find(|problem| problem.code == Code::AgentSilent).unwrap();
+    assert!(silent.affects.starts_with("its changes reach nobody"), "{}", silent.affects);
+}
+
+#[test]
 fn a_dead_agent_is_told_from_a_dead_cluster() {
     let mut bench = Bench::shop();
     for witness in ["east", "north"] {
