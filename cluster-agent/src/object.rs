@@ -36,6 +36,45 @@ impl<'de> Deserialize<'de> for Object {
     }
 }
 
+/// The annotation in which `kubectl apply` records the manifest that it was given.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// An object's spec with the `null` values that its author wrote.
+///
+/// `kubectl apply` drops them before the API server can refuse them, so only its annotation has them. The annotation counts
+/// while it describes the stored spec. `defaulted` is the field that the API server fills in.
+#[must_use]
+pub fn spec_with_nulls(metadata: &ObjectMeta, stored: Value, defaulted: &str) -> Value {
+    let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));
+    let applied = applied.and_then(|text| serde_json::from_str::<Map<String, Value>>(text).ok());
+    let Some(Value::Object(mut written)) = applied.and_then(|mut object| object.remove("spec")) else {
+        return stored;
+    };
+    if let Some(default) = stored.get(defaulted) {
+        written.entry(defaulted).or_insert_with(|| default.clone());
+    }
+    let written = Value::Object(written);
+    let (mut pruned, mut current) = (without_nulls(&written), without_nulls(&stored));
+    let has_nulls = pruned != written;
+    if written[defaulted].is_null() {
+        for spec in [&mut pruned, &mut current].into_iter().filter_map(Value::as_object_mut) {
+            spec.remove(defaulted);
+        }
+    }
+    if has_nulls && pruned == current { written } else { stored }
+}
+
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let filled = fields.iter().filter(|(_, value)| !value.is_null());
+            Value::Object(filled.map(|(name, value)| (name.clone(), without_nulls(value))).collect())
+        }
+        Value::Array(items) => Value::Array(items.iter().map(without_nulls).collect()),
+        other => other.clone(),
+    }
+}
+
 impl Resource for Object {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;
@@ -73,6 +112,18 @@ impl Resource for Object {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn nulls_that_kubectl_dropped_count_until_the_spec_changes() {
+        let applied = json!({"spec": {"rules": [{"clusters": ["east"], "namespaces": null}]}});
+        let annotations = Some([(LAST_APPLIED.to_owned(), applied.to_string())].into());
+        let metadata = ObjectMeta { annotations, ..ObjectMeta::default() };
+        let stored = json!({"mode": "Enforce", "rules": [{"clusters": ["east"]}]});
+        let written = json!({"mode": "Enforce", "rules": applied["spec"]["rules"]});
+        assert_eq!(spec_with_nulls(&metadata, stored, "mode"), written);
+        let edited = json!({"mode": "Enforce", "rules": [{"clusters": ["east"], "namespaces": ["web"]}]});
+        assert_eq!(spec_with_nulls(&metadata, edited.clone(), "mode"), edited);
+    }
 
     #[test]
     fn an_object_is_read_whatever_times_its_writers_claim() {

@@ -1,15 +1,16 @@
 //! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods, and whether callers have to encrypt.
 //!
-//! Law: a policy that is not understood admits nobody. Whoever wrote it meant to keep somebody out, so that nothing of it is
-//! passed over. What each field may say is parsed in `written`.
+//! Law: an invalid policy admits nobody, and rejects plaintext callers. `written` parses the spec, and `header` checks the rest.
 
+mod header;
 mod selector;
 mod written;
 
+pub use header::header_flaws;
 pub use selector::{PodLabels, PodSelector};
 pub use written::AccessPolicyObject;
 
-use super::{Index, Pod, Touched};
+use super::{FieldError, Index, Pod, Touched};
 use sealane_core::name::{Namespace, ServiceKey};
 use std::fmt;
 use std::sync::Arc;
@@ -100,6 +101,26 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Whether it has neither rules nor `mtls`. That is valid, but a truncated policy looks the same.
+    #[must_use]
+    pub fn is_noop(&self) -> bool {
+        self.access.rules.is_empty() && self.mtls.is_none()
+    }
+
+    /// The field that is empty here and was not in the previous version. Such a value is valid in a new policy. In an update it
+    /// is more likely an unset variable of a template, and can widen access.
+    #[must_use]
+    pub fn emptied_field(&self, previous: &Policy) -> Option<FieldError> {
+        if self.is_noop() && !previous.is_noop() {
+            return Some(FieldError::new(
+                "spec",
+                "has neither rules nor mtls; to admit every caller, delete the policy",
+            ));
+        }
+        let reason = "has an empty value where the previous version had one; fill it in, or remove the field";
+        self.selector.is_emptied(&previous.selector).then(|| FieldError::new("spec.podSelector", reason))
+    }
+
     /// Whether it selects a pod. An endpoint without a pod has no labels: only a policy for all of a namespace applies to it.
     fn selects(&self, labels: Option<&PodLabels>) -> bool {
         self.selector.is_empty() || labels.is_some_and(|labels| self.selector.selects(labels))
@@ -143,7 +164,8 @@ impl Index {
     }
 
     /// Whether the callers of a pod have to encrypt, and which policy says so. The pod's own namespace goes before the cluster,
-    /// a policy that selects pods before one for all of them, and then the stricter one counts.
+    /// a policy that selects pods before one for all of them, and then the stricter one counts. An invalid policy goes first:
+    /// its mistake may hide its selector.
     #[must_use]
     pub fn mtls_of(&self, namespace: &Namespace, pod: &Pod) -> Option<(&PolicyKey, Mtls)> {
         self.mtls_by(namespace, &pod.labels)
@@ -155,7 +177,12 @@ impl Index {
         let policies = self.selecting(namespace, Some(labels)).into_iter();
         let said = policies.filter_map(|(key, policy)| Some((key, policy, policy.mtls?)));
         let counts = said.max_by_key(|(key, policy, mtls)| {
-            (!self.is_system(key.namespace.as_str()), !policy.selector.is_empty(), *mtls)
+            (
+                !policy.flaws.is_empty(),
+                !self.is_system(key.namespace.as_str()),
+                !policy.selector.is_empty(),
+                *mtls,
+            )
         });
         counts.map(|(key, _, mtls)| (key, mtls))
     }

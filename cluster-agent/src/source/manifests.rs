@@ -12,6 +12,7 @@ mod field;
 mod files;
 mod folders;
 mod kept;
+mod policies;
 mod split;
 mod text;
 mod watch;
@@ -149,6 +150,10 @@ async fn follow(
             Noticed::Lost(reason) => return Err(reason),
         }
         for event in files.take_events() {
+            // An agent that is killed before the next copy would go back to an older policy.
+            if policies::has_policy_change(&event) {
+                copy.reset_immediately();
+            }
             if events.send(event).await.is_err() {
                 return Ok(());
             }

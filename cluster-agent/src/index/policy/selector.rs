@@ -37,6 +37,9 @@ impl PodLabels {
 pub struct PodSelector {
     match_labels: BTreeMap<String, String>,
     match_expressions: Vec<Requirement>,
+    /// Whether it, or one of its two fields, was written as `{}` or `[]`.
+    #[serde(skip)]
+    pub(super) has_empty_field: bool,
 }
 
 /// What one label must be.
@@ -73,8 +76,41 @@ impl PodSelector {
                 && self.match_expressions.iter().all(|wanted| wanted.fits(known.get(&wanted.key))))
     }
 
+    /// The value that a label must have.
+    pub(super) fn label(&self, key: &str) -> Option<&str> {
+        self.match_labels.get(key).map(String::as_str)
+    }
+
+    /// Whether it has `{}`, `[]` or `""` where the previous version had a value.
+    pub(super) fn is_emptied(&self, previous: &PodSelector) -> bool {
+        let lost_labels = self.match_labels.is_empty() && !previous.match_labels.is_empty();
+        let lost_expressions = self.match_expressions.is_empty() && !previous.match_expressions.is_empty();
+        let had_value = |key: &str| previous.label(key).is_some_and(|value| !value.is_empty());
+        let has_blank =
+            |selector: &PodSelector| selector.match_expressions.iter().any(|e| e.values.contains(""));
+        (self.has_empty_field && (lost_labels || lost_expressions))
+            || self.match_labels.iter().any(|(key, value)| value.is_empty() && had_value(key))
+            || (has_blank(self) && !has_blank(previous))
+    }
+
+    /// A key or value that no label can have. A selector with one selects no pod, and so leaves its pods open.
+    fn invalid_label(&self) -> Option<String> {
+        let is_value =
+            |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
+        let is_key = |text: &str| text.split('/').all(|part| !part.is_empty() && is_value(part));
+        let mut keys = self.match_labels.keys().chain(self.match_expressions.iter().map(|e| &e.key));
+        let mut values =
+            self.match_labels.values().chain(self.match_expressions.iter().flat_map(|e| &e.values));
+        let invalid = keys.find(|key| !is_key(key)).or_else(|| values.find(|value| !is_value(value)))?;
+        let shown: String = invalid.chars().take(80).collect();
+        Some(format!("{shown:?} is not a valid label key or value"))
+    }
+
     /// What of it selects nothing, or not what its author meant.
     pub(super) fn flaw(&self) -> Option<String> {
+        if let Some(invalid) = self.invalid_label() {
+            return Some(invalid);
+        }
         let is_bad = |wanted: &&Requirement| {
             wanted.values.is_empty() == matches!(wanted.operator, Operator::In | Operator::NotIn)
         };

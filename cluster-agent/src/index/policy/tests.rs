@@ -81,6 +81,17 @@ fn a_policy_that_is_not_understood_admits_nobody_and_says_why() {
         (json!({ "mode": "enforced" }), "spec.mode"),
         (json!({ "mtls": true }), "spec.mtls"),
         (json!({ "podSelector": { "app": "cart" } }), "spec.podSelector"),
+        (json!({ "podSelector": null }), "spec.podSelector"),
+        (json!({ "podSelector": [] }), "spec.podSelector"),
+        (json!({ "podSelector": { "matchLabels": null } }), "spec.podSelector"),
+        (json!({ "podSelector": { "matchLabels": { "": "cart" } } }), "spec.podSelector"),
+        (json!({ "podSelector": { "matchLabels": { "mode": "Enforce" } } }), "spec.podSelector"),
+        (json!({ "mtls": null }), "spec.mtls"),
+        (json!({ "rules": null }), "spec.rules"),
+        (json!({ "rules": [] }), "spec.rules"),
+        (json!({ "rules": [null] }), "spec.rules[0]"),
+        (json!({ "rules": [{ "clusters": ["east"], "namespaces": null }] }), "spec.rules[0].namespaces"),
+        (json!({ "rules": [{ "identities": null, "ports": [80] }] }), "spec.rules[0].identities"),
         (json!({ "rules": "all" }), "spec.rules"),
         (json!({ "rules": [{ "identities": ["*"] }, {}] }), "spec.rules[1]"),
         (json!({ "rules": [{ "methods": ["GET"] }] }), "spec.rules[0]"),
@@ -97,6 +108,7 @@ fn a_policy_that_is_not_understood_admits_nobody_and_says_why() {
         let nobody = Rule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..Rule::default() };
         assert_eq!((&policy.access.rules, policy.flaws.len()), (&vec![nobody], 1), "{field}");
         assert!(policy.selector.is_empty(), "{field}");
+        assert_eq!(policy.mtls, Some(Mtls::Strict), "{field}");
     }
 }
 

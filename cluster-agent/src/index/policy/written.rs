@@ -1,7 +1,9 @@
 //! An AccessPolicy as people write it. An API server refuses most of what is wrong here; files may hold anything.
 
-use super::{Access, Mode, Mtls, Policy, PolicyKey, Rule};
+use super::header::misplaced_labels;
+use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
 use crate::index::{FieldError, Flaws, mistake, name_of, namespace_of};
+use crate::object::spec_with_nulls;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ClusterName, Namespace};
 use serde::Deserialize;
@@ -16,6 +18,9 @@ const MOST: usize = 64;
 /// An identity that no caller has: their paths begin with `ns/` or `sealane/gateway/`.
 const NOBODY: &str = "spiffe://nobody/nobody";
 
+/// Why `null` is invalid. A template that loops over an empty list writes it, and it must not mean "any".
+pub(super) const NO_VALUE: &str = "has no value; give it one, or remove the field";
+
 /// An AccessPolicy; its status is ours and is not read.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct AccessPolicyObject {
@@ -25,6 +30,9 @@ pub struct AccessPolicyObject {
     /// Its spec, not typed yet: a slip in it refuses callers, and not the object.
     #[serde(default)]
     pub spec: Option<Value>,
+    /// The mistakes outside the spec, which only the source sees: see [`header_flaws`](super::header_flaws).
+    #[serde(skip)]
+    pub header_flaws: Flaws,
 }
 
 #[derive(Debug, Deserialize)]
@@ -37,6 +45,9 @@ struct WrittenRule {
 }
 
 impl Policy {
+    /// The end of the reason of each mistake that makes a policy invalid.
+    pub const INVALID: &str = "; until this is corrected the policy admits nobody";
+
     /// Reduces a policy. What of it is not understood is told, and then it admits nobody.
     ///
     /// # Errors
@@ -44,16 +55,19 @@ impl Policy {
     pub fn reduce(object: AccessPolicyObject, flaws: &mut Flaws) -> Result<(PolicyKey, Self), FieldError> {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
-        let mut spec = Spec::of(object.spec);
-        let selector = spec.take("podSelector");
-        let selector = spec.checked("podSelector", selector, super::PodSelector::flaw);
+        let mut spec = Spec::of(object.spec.map(|stored| spec_with_nulls(&meta, stored, "mode")));
+        // The default mode is the strictest one, so an empty value is safe here.
+        spec.fields.retain(|name, value| name != "mode" || !value.is_null());
+        let selector = spec.selector(&meta);
+        let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
         let mode = spec.choice("mode", [("Enforce", Mode::Enforce), ("Audit", Mode::Audit)], Mode::Enforce);
         let ways = [("Permissive", Mtls::Permissive), ("Audit", Mtls::Audit), ("Strict", Mtls::Strict)];
-        let mtls = spec.choice("mtls", ways, Mtls::Strict);
+        let mut mtls = spec.choice("mtls", ways, Mtls::Strict);
         let mut rules = spec.rules();
-        let found = spec.end();
+        let found = [object.header_flaws, misplaced, spec.end()].concat();
         if !found.is_empty() {
             rules = vec![Rule { identities: vec![NOBODY.to_owned()], ..Rule::default() }];
+            mtls = Some(Mtls::Strict);
         }
         let access = Access { name: key.to_string(), mode: mode.unwrap_or(Mode::Enforce), rules };
         let policy = Policy {
@@ -64,7 +78,7 @@ impl Policy {
             generation: meta.generation,
         };
         flaws.extend(found.into_iter().map(|FieldError { field, reason }| {
-            FieldError::new(field, format!("{reason}; until this is corrected the policy admits nobody"))
+            FieldError::new(field, format!("{reason}{}", Policy::INVALID))
         }));
         Ok((key, policy))
     }
@@ -88,15 +102,52 @@ impl Spec {
         }
     }
 
+    /// The selector; that of all pods if it is invalid. Call it before the other fields are taken.
+    fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
+        let is_empty =
+            |v: &Value| v.as_object().is_some_and(Map::is_empty) || v.as_array().is_some_and(Vec::is_empty);
+        let written = self.fields.get("podSelector").and_then(Value::as_object);
+        let has_empty_field =
+            written.is_some_and(|fields| fields.is_empty() || fields.values().any(is_empty));
+        let mut selector: PodSelector = self.take_object("podSelector");
+        selector.has_empty_field = has_empty_field;
+        // A line that slipped into matchLabels is valid YAML, and selects no pod.
+        let is_misplaced = |key: &&str| match (*key, selector.label(key)) {
+            ("namespace", Some(_)) => meta.namespace.is_none(),
+            (_, Some("Enforce" | "Audit" | "Strict" | "Permissive")) => !self.fields.contains_key(*key),
+            _ => false,
+        };
+        let misplaced = ["mode", "mtls", "namespace"].into_iter().find(is_misplaced);
+        let misplaced = misplaced
+            .map(|key| format!("the label {key} looks like a misplaced field; move it out of matchLabels"));
+        self.checked("podSelector", selector, |selector| misplaced.clone().or_else(|| selector.flaw()))
+    }
+
     /// A field; its default where it is missing, or not of its type.
     fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         match self.fields.remove(name) {
-            None | Some(Value::Null) => T::default(),
+            None => T::default(),
+            Some(Value::Null) => {
+                self.flaws.push(FieldError::new(format!("spec.{name}"), NO_VALUE));
+                T::default()
+            }
             Some(value) => serde_json::from_value(value).unwrap_or_else(|error| {
                 self.flaws.push(FieldError::new(format!("spec.{name}"), mistake(&error)));
                 T::default()
             }),
         }
+    }
+
+    /// The same for a struct, which serde would also read from a list.
+    fn take_object<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
+        if self.fields.get(name).is_some_and(Value::is_array) {
+            self.fields.remove(name);
+            self.flaws.push(FieldError::new(
+                format!("spec.{name}"),
+                "must be an object with fields, and is a list",
+            ));
+        }
+        self.take(name)
     }
 
     /// The same value, or its default where something is wrong with it.
@@ -128,9 +179,9 @@ impl Spec {
     }
 
     fn rules(&mut self) -> Vec<Rule> {
-        let written: Vec<Value> = self.take("rules");
-        if written.len() > MOST {
-            let reason = format!("has {} rules, and {MOST} are possible", written.len());
+        let Some(written) = self.take::<Option<Vec<Value>>>("rules") else { return Vec::new() };
+        if written.is_empty() || written.len() > MOST {
+            let reason = format!("has {} rules; it must have 1 to {MOST}", written.len());
             self.flaws.push(FieldError::new("spec.rules", reason));
             return Vec::new();
         }
@@ -155,6 +206,14 @@ impl Spec {
 }
 
 fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
+    let mut fields = value.as_object().into_iter().flatten();
+    if let Some((name, _)) = fields.find(|(_, value)| value.is_null()) {
+        return Err(FieldError::new(format!("{place}.{name}"), NO_VALUE));
+    }
+    // Serde would read a list as the fields in their order.
+    if !value.is_object() {
+        return Err(FieldError::new(place, "must be an object with fields"));
+    }
     let written = serde_json::from_value::<WrittenRule>(value);
     let WrittenRule { identities, clusters, namespaces, ports } =
         written.map_err(|error| FieldError::new(place, mistake(&error)))?;

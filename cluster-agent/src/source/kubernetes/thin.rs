@@ -3,7 +3,7 @@
 
 use super::kind::{Kind, ObjectName};
 use crate::desired::{MANAGED_BY, MANAGER, SLICE_MANAGER};
-use crate::index::policy::AccessPolicyObject;
+use crate::index::policy::{AccessPolicyObject, header_flaws};
 use crate::index::{
     self, FieldError, Flaws, NamespaceObject, NodeObject, NodeSpec, NodeStatus, Part, PodObject, PodSpec,
     PodStatus, SERVICE_LABEL, ServiceExportObject, ServiceExportSpec, Sift,
@@ -141,6 +141,9 @@ pub(super) struct Policy {
     metadata: Metadata,
     #[serde(default)]
     spec: Option<serde_json::Value>,
+    /// The CRD preserves unknown fields: one may be a misplaced part of the spec.
+    #[serde(flatten)]
+    rest: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Thin for Namespace {
@@ -262,7 +265,8 @@ impl Thin for Policy {
     }
 
     fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError> {
-        let object = AccessPolicyObject { metadata: self.metadata.whole(), spec: self.spec };
+        let header_flaws = header_flaws(&self.rest);
+        let object = AccessPolicyObject { metadata: self.metadata.whole(), spec: self.spec, header_flaws };
         index::Policy::reduce(object, flaws).map(|(key, part)| Some(Part::Policy(key, part)))
     }
 }

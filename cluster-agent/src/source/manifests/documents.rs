@@ -4,6 +4,7 @@ use super::MAX_DOCUMENTS;
 use super::split::{Piece, comment, entries, only, pieces, scalar};
 use super::text;
 use super::yaml::{untyped, yaml};
+use crate::index::policy::{AccessPolicyObject, header_flaws};
 use crate::index::{
     EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodKey, PodObject, Policy,
     PolicyKey, SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit,
@@ -13,7 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sealane_core::name::{Namespace, ServiceKey, ServiceName};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// What an object turned out to be.
@@ -58,11 +59,14 @@ pub(super) struct Meant {
     objects: BTreeSet<PartKey>,
     names: BTreeSet<String>,
     all: bool,
+    /// Any mistake may hide an AccessPolicy, and a policy that disappears opens its pods.
+    policies: bool,
 }
 
 impl Meant {
     /// Adds what a bad document is about.
     pub(super) fn add(&mut self, about: &About) {
+        self.policies = true;
         match about {
             About::Object(key) => drop(self.objects.insert(key.clone())),
             About::Other(_) => {}
@@ -77,7 +81,10 @@ impl Meant {
             let object = key.to_string();
             object.split_once(' ').is_some_and(|(_kind, name)| self.names.contains(name))
         };
-        self.all || self.objects.contains(key) || (!self.names.is_empty() && is_named())
+        self.all
+            || (self.policies && matches!(key, PartKey::Policy(_)))
+            || self.objects.contains(key)
+            || (!self.names.is_empty() && is_named())
     }
 }
 
@@ -127,9 +134,9 @@ fn further_down(reason: &str, lines: usize) -> String {
     }
 }
 
-/// What is in force of a file that says some of it badly, as a file that says all of it well: its good documents, and of
-/// what was in force `before` those whose place is taken by a bad one. `None` where it has so many that none of them counts.
-pub(super) fn in_force(text: &str, before: &str) -> Option<String> {
+/// The objects in effect of a file with mistakes, as a file: each from `text` if that version is in effect, else from the copy
+/// made `before`. `None` where the file has too many documents.
+pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>) -> Option<String> {
     let mut kept = String::new();
     let mut keep = |text: &str| {
         kept.push_str("---\n");
@@ -138,18 +145,19 @@ pub(super) fn in_force(text: &str, before: &str) -> Option<String> {
             kept.push('\n');
         }
     };
-    let (mut good, mut bad) = (BTreeSet::new(), Meant::default());
+    let mut copied = BTreeSet::new();
     for piece in pieces(text, MAX_DOCUMENTS)? {
-        match document(&piece.text, false) {
-            Document::Part(part, _) if good.insert(part.key()) => keep(&piece.text),
-            Document::Part(..) | Document::Ignored { .. } => {}
-            Document::Bad { about, .. } => bad.add(&about),
+        if let Document::Part(part, _) = document(&piece.text, false)
+            && parts.get(&part.key()) == Some(&part)
+            && copied.insert(part.key())
+        {
+            keep(&piece.text);
         }
     }
     for piece in pieces(before, usize::MAX).unwrap_or_default() {
         if let Document::Part(part, _) = document(&piece.text, false)
-            && !good.contains(&part.key())
-            && bad.has(&part.key())
+            && parts.contains_key(&part.key())
+            && copied.insert(part.key())
         {
             keep(&piece.text);
         }
@@ -314,7 +322,10 @@ fn part(text: &str, header: &Header, flaws: &mut Flaws) -> Result<Option<Part>, 
             Some(Part::Export(key, export))
         }
         Kind::Policy => {
-            let (key, policy) = reduced(text, flaws, Policy::reduce)?;
+            let fields = untyped(text).map_err(|error| template(text).unwrap_or(error))?;
+            let (key, policy) = reduced(text, flaws, |object: AccessPolicyObject, flaws| {
+                Policy::reduce(AccessPolicyObject { header_flaws: header_flaws(&fields), ..object }, flaws)
+            })?;
             Some(Part::Policy(key, policy))
         }
     })
@@ -372,6 +383,12 @@ impl Header {
                     "must be sealane.dev/v1alpha1 for an AccessPolicy",
                 ));
             }
+            (_, kind) if self.resembles_policy() => {
+                let reason = format!(
+                    "{kind:?} is not a kind that the agent reads; a policy is a sealane.dev/v1alpha1 AccessPolicy"
+                );
+                return Err(FieldError::new("kind", reason));
+            }
             (_, "ServiceExport") => {
                 return Err(FieldError::new(
                     "apiVersion",
@@ -399,6 +416,13 @@ impl Header {
             }
             _ => return Ok(None),
         }))
+    }
+
+    /// Whether it is an AccessPolicy, perhaps misspelled. The only other kind of our API group is Admission.
+    fn resembles_policy(&self) -> bool {
+        let is_ours = self.api_version.to_lowercase().starts_with("sealane.");
+        (is_ours && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
+            || ["accesspolicy", "accesspolicies"].contains(&self.kind.to_lowercase().as_str())
     }
 
     /// The document, which can not be used.
@@ -447,12 +471,14 @@ impl Header {
             return None;
         }
         match self.kind.as_str() {
+            _ if self.resembles_policy() => {
+                Some(PartKey::Policy(PolicyKey { namespace: namespace()?, name }))
+            }
             "Service" => service().map(PartKey::Service),
             "ServiceExport" => service().map(PartKey::Export),
             "Endpoints" => service().map(PartKey::Endpoints),
             "EndpointSlice" => Some(PartKey::Slice(SliceKey { namespace: namespace()?, name })),
             "Pod" => Some(PartKey::Pod(PodKey { namespace: namespace()?, name })),
-            "AccessPolicy" => Some(PartKey::Policy(PolicyKey { namespace: namespace()?, name })),
             "Node" => Some(PartKey::Node(name)),
             "Namespace" => Namespace::parse(&name).ok().map(PartKey::Namespace),
             _ => None,

@@ -2,9 +2,10 @@
 //!
 //! One object belongs to one file: where several name it, the first by file name counts and the others are reported.
 
-use super::documents::{About, Document, Meant, in_force, parse};
+use super::documents::{About, Document, Meant, Placed, in_force, parse};
 use super::folders::{Listing, list, manifest_name};
 use super::kept::{Due, Kept};
+use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
 use super::text::decode;
 use super::{MAX_DOCUMENTS, MAX_FILE, MAX_FILES, MAX_FOLDERS};
 use crate::index::{Change, FieldError, Part, PartKey};
@@ -35,6 +36,10 @@ struct File {
     /// Which of its documents describes each of them, from 1.
     documents: BTreeMap<PartKey, usize>,
     problems: Vec<Problem>,
+    /// Its last text without mistakes, if it has an AccessPolicy: to detect truncation.
+    policy_text: Option<String>,
+    /// Whether the file as a whole could not be used.
+    is_refused: bool,
 }
 
 /// The directory as it was last read.
@@ -268,23 +273,21 @@ impl Files {
             Err(error) => Err(format!("cannot be read: {}", system(&error))),
         };
         let text = read.map(decode);
-        let after = |parts| match &text {
-            Ok(text) => parsed(&name, text, parts, stamp, MAX_DOCUMENTS),
-            Err(reason) => {
-                File { stamp, parts, problems: vec![whole(&name, reason.clone())], ..File::default() }
-            }
-        };
-        let mut file = after(before.unwrap_or_default().parts);
-        if self.former.remove(&name) && !file.problems.is_empty() {
+        let after = |before: File| File { stamp, ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS) };
+        let mut file = after(before.unwrap_or_default());
+        // Whether an AccessPolicy counts depends on its previous version, and a truncated file may show none.
+        let may_be_truncated = |text: &String| !text.ends_with('\n') || file.parts.is_empty();
+        let needs_copy =
+            !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
+        if self.former.remove(&name) && needs_copy {
             let copy = self.kept.as_ref().and_then(|kept| kept.text(&name));
             // A copy has what is good and what was: together more than a file may have.
-            let parts = |copy: String| parsed(&name, &copy, BTreeMap::new(), None, usize::MAX).parts;
-            file = copy.map_or(file, |copy| after(parts(copy)));
+            file = copy.map_or(file, |copy| after(updated(&name, Ok(&copy), File::default(), usize::MAX)));
         }
         match text {
             Ok(text) if file.problems.is_empty() => self.due(name.clone(), Some(text)),
-            Ok(text) => self.due_in_part(&name, &text),
-            Err(_) => {}
+            Ok(text) if !file.is_refused => self.due_in_part(&name, &text, &file.parts),
+            _ => {}
         }
         self.put(name, File { is_link, ..file });
     }
@@ -295,14 +298,14 @@ impl Files {
         }
     }
 
-    fn due_in_part(&mut self, name: &str, text: &str) {
+    fn due_in_part(&mut self, name: &str, text: &str, parts: &BTreeMap<PartKey, Part>) {
         let Some(kept) = &self.kept else { return };
         let written = || match self.writing.upgrade().and_then(|writing| writing.get(name).cloned()) {
             Some(before) => before,
             None => kept.text(name),
         };
         let before = self.due.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
-        if let Some(text) = in_force(text, &before) {
+        if let Some(text) = in_force(text, &before, parts) {
             self.due(name.to_owned(), Some(text));
         }
     }
@@ -440,23 +443,39 @@ impl Files {
     }
 }
 
-/// What a file says now. An object whose document is bad stays as it was. One that tells no kind may be about any object of its
-/// name, and one that tells no name either about any of the file's: then they all stay.
-fn parsed(
-    name: &str,
-    text: &str,
-    before: BTreeMap<PartKey, Part>,
-    stamp: Option<Stamp>,
-    most: usize,
-) -> File {
-    let mut file = File { stamp, ..File::default() };
-    let mut keep = Meant::default();
-    let documents = match parse(name, text, most) {
-        Ok(documents) => documents,
+/// A file after it was read again. If it cannot be used as a whole, its objects stay as they were.
+fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -> File {
+    let read = text.map_err(String::clone).and_then(|text| {
+        check_truncation(text, before.policy_text.as_deref())?;
+        Ok((text, parse(name, text, most)?))
+    });
+    let (text, documents) = match read {
+        Ok(read) => read,
         Err(reason) => {
-            return File { stamp, parts: before, problems: vec![whole(name, reason)], ..File::default() };
+            let File { parts, policy_text, .. } = before;
+            return File {
+                parts,
+                policy_text,
+                problems: vec![whole(name, reason)],
+                is_refused: true,
+                ..File::default()
+            };
         }
     };
+    let mut file = parsed(name, documents, before.parts);
+    if has_policy(&file.parts) {
+        file.policy_text =
+            before.policy_text.filter(|_| !file.problems.is_empty()).or_else(|| Some(text.to_owned()));
+    }
+    file
+}
+
+/// What a file says now. An object whose document is bad stays as it was. One that tells no kind may be about any object of its
+/// name, and one that tells no name either about any of the file's: then they all stay.
+fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part>) -> File {
+    let mut file = File::default();
+    let mut keep = Meant::default();
+    refuse_unsafe_updates(&mut documents, &before);
     for (at, within, document) in documents {
         let problem = |object: Option<String>, service, FieldError { field, reason }, outcome| {
             let dot = if within.is_empty() || field.is_empty() { "" } else { "." };

@@ -119,6 +119,8 @@ impl<'a> Lines<'a> {
 fn unfold<'a>(piece: Piece<'a>, depth: usize, most: usize, pieces: &mut Vec<Piece<'a>>) {
     // Most documents are none, and are not looked at twice.
     let items = if piece.text.contains("List") && depth < DEEPEST { items(&piece.text) } else { None };
+    // An object with a spec and no items is not an empty List: its kind, or the key `items`, is misspelled.
+    let items = items.filter(|items| !items.is_empty() || !piece.text.contains("spec"));
     let Some(items) = items else { return pieces.push(piece) };
     for (at, Item { text, lines }) in items.into_iter().enumerate() {
         // Those that are too many are not needed to see that they are.
