@@ -1,6 +1,8 @@
 //! The tests against real Kubernetes: API servers on loopback, or whole clusters.
 #![allow(clippy::unwrap_used)] // tests
 
+#[path = "kubernetes/access.rs"]
+mod access;
 #[path = "kubernetes/admissions.rs"]
 mod admissions;
 #[path = "kubernetes/any_pod.rs"]

@@ -1,4 +1,6 @@
 # Which clusters may join a federation with tokens of their own issuer.
+#
+# Nulls, unknown fields and lost restrictions are refused as in accesspolicies.yaml.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -33,7 +35,16 @@ spec:
             its own issuer. If the object is deleted, the cluster cannot join again, and a member stays one.
           type: object
           required: [spec]
+          x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
+            - rule: >-
+                size(dyn(self)) ==
+                (has(self.apiVersion) ? 1 : 0)
+                + (has(self.kind) ? 1 : 0)
+                + (has(self.metadata) ? 1 : 0)
+                + (has(self.spec) ? 1 : 0)
+                + (has(self.status) ? 1 : 0)
+              message: "has an unknown field, or a field without a value; the top-level fields are apiVersion, kind, metadata, spec, status"
             - rule: self.metadata.name.size() <= 63 && !self.metadata.name.contains('.')
               message: the name is that of the cluster, with at most 63 characters and no dots
           properties:
@@ -43,11 +54,32 @@ spec:
             spec:
               description: Whose tokens admit the cluster, and what it may do.
               type: object
+              x-kubernetes-preserve-unknown-fields: true
               x-kubernetes-validations:
+                - rule: >-
+                    size(dyn(self)) ==
+                    (has(self.issuer) ? 1 : 0)
+                    + (has(self.jwks) ? 1 : 0)
+                    + (has(self.subject) ? 1 : 0)
+                    + (has(self.exports) ? 1 : 0)
+                    + (has(self.imports) ? 1 : 0)
+                    + (has(self.removed) ? 1 : 0)
+                  message: "has an unknown field, or a field without a value; its fields are issuer, jwks, subject, exports, imports, removed"
+                - rule: >-
+                    !has(oldSelf.exports) || size(oldSelf.exports) == 0 || has(self.exports) && size(self.exports) > 0
+                    || has(self.removed) && self.removed
+                  message: >-
+                    an update cannot empty spec.exports; list the namespaces, or delete the object and create it again
+                - rule: >-
+                    !has(oldSelf.imports) || size(oldSelf.imports) == 0 || has(self.imports) && size(self.imports) > 0
+                    || has(self.removed) && self.removed
+                  message: >-
+                    an update cannot empty spec.imports; list the namespaces, or delete the object and create it again
                 - rule: has(self.issuer) || has(self.jwks) || (has(self.removed) && self.removed)
                   message: "give an issuer, or its keys as jwks"
               properties:
                 issuer:
+                  nullable: true
                   description: >-
                     What the tokens name as their issuer. Without jwks it must be an https URL where the servers can fetch the
                     issuer's keys.
@@ -55,17 +87,20 @@ spec:
                   minLength: 1
                   maxLength: 2048
                 jwks:
+                  nullable: true
                   description: The issuer's public keys, as the cluster's API server shows them at /openid/v1/jwks.
                   type: string
                   minLength: 1
                   maxLength: 65536
                 subject:
+                  nullable: true
                   description: The subject that the tokens must have, which is the ServiceAccount of the cluster's agent.
                   type: string
                   minLength: 1
                   maxLength: 512
                   default: system:serviceaccount:sealane-system:sealane-agent
                 exports:
+                  nullable: true
                   description: >-
                     Patterns for the namespaces from which the cluster may export services; without any, all but kube-* and
                     sealane-system. They are fixed when the cluster joins.
@@ -74,6 +109,7 @@ spec:
                   x-kubernetes-list-type: atomic
                   items: {type: string, minLength: 1, maxLength: 64}
                 imports:
+                  nullable: true
                   description: >-
                     Patterns for the namespaces into which the cluster may import services; without any, all. They are fixed when
                     the cluster joins.
@@ -82,6 +118,7 @@ spec:
                   x-kubernetes-list-type: atomic
                   items: {type: string, minLength: 1, maxLength: 64}
                 removed:
+                  nullable: true
                   description: >-
                     Removes the cluster from the federation, as `sealane cluster remove` does: the others lose its services, and it
                     cannot join again.

@@ -64,8 +64,15 @@ fn a_cluster_may_join_for_as_long_as_its_admission_says_so() {
         plane.kubectl(&[&["delete"], &object[..]].concat()).await?;
         admitted(&federation, 0).await?;
 
-        plane.apply(&admission(&json!({"jwks": jwks}))).await?;
+        plane.apply(&admission(&json!({"jwks": jwks, "exports": ["shop"]}))).await?;
         admitted(&federation, 1).await?;
+        for (field, value) in [("exports", json!(null)), ("exports", json!([])), ("import", json!(["shop"]))]
+        {
+            let mut spec = json!({"jwks": jwks, "exports": ["shop"]});
+            spec[field] = value;
+            let refused = plane.apply(&admission(&spec)).await.err().map(|error| format!("{error:#}"));
+            ensure!(refused.as_ref().is_some_and(|why| why.contains(field)), "{field}: {refused:?}");
+        }
         plane.apply(&admission(&json!({"jwks": jwks, "removed": true}))).await?;
         admitted(&federation, 0).await
     });

@@ -16,7 +16,7 @@ use decide::{REMOVED, RETURNED, Spec, Step, Wanted, decide, too_early};
 use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use sealane_agent::desired::{Condition, Draft};
-use sealane_agent::object::Object;
+use sealane_agent::object::{Object, spec_with_nulls};
 use sealane_core::name::Namespace;
 use sealane_federation::rest::types::{Added, Clusters};
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
@@ -105,7 +105,7 @@ impl Admissions {
         }
         let done = match step {
             Step::Remove => remove(context, &wanted.name).await,
-            _ => match too_early(version) {
+            _ => match wanted.spec.mistake.clone().or_else(|| too_early(version)) {
                 Some(why) => Err(Failure::Refused(why).into()),
                 None => add(context, &wanted.name, &wanted.spec).await,
             },
@@ -165,8 +165,8 @@ impl Admissions {
 
 /// What an object says. One that cannot be read is there all the same, and asks for nothing that could be done.
 fn wanted(object: Object) -> Option<Wanted> {
+    let spec = Spec::parse(&spec_with_nulls(&object.metadata, object.data["spec"].clone(), "subject"));
     let name = object.metadata.name?;
-    let spec = serde_json::from_value(object.data["spec"].clone()).unwrap_or_default();
     let status = object.data["status"].clone();
     let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
     Some(Wanted { name, generation: object.metadata.generation, spec, conditions, status })

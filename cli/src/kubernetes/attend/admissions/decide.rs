@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// What an object asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct Spec {
     pub(super) issuer: Option<String>,
     pub(super) jwks: Option<String>,
@@ -17,6 +17,9 @@ pub(super) struct Spec {
     pub(super) exports: Vec<String>,
     pub(super) imports: Vec<String>,
     pub(super) removed: bool,
+    /// Why the spec is invalid. The servers then keep what its last valid version said.
+    #[serde(skip)]
+    pub(super) mistake: Option<String>,
 }
 
 /// An object, by the name of its cluster.
@@ -46,6 +49,18 @@ pub(super) enum Step {
 }
 
 impl Spec {
+    /// Parses a spec. A `null` or an unknown field is a mistake: the default of `exports` and `imports` is almost everything.
+    pub(super) fn parse(written: &Value) -> Self {
+        let mut fields = written.as_object().into_iter().flatten();
+        let parsed = match fields.find(|(_, value)| value.is_null()) {
+            Some((name, _)) => Err(format!("spec.{name} has no value: give it one, or remove the field")),
+            None => Spec::deserialize(written).map_err(|error| format!("spec is invalid: {error}")),
+        };
+        // A mistake must not delay a removal.
+        let removed = written["removed"] == true;
+        parsed.unwrap_or_else(|mistake| Spec { removed, mistake: Some(mistake), ..Spec::default() })
+    }
+
     /// Whom the tokens must speak for.
     pub(super) fn subject(&self) -> &str {
         self.subject.as_deref().unwrap_or(AGENT)
@@ -54,7 +69,8 @@ impl Spec {
     /// Whether this is what the servers know. They do not say which keys they were given.
     fn is(&self, known: &Added) -> bool {
         let same = |wanted: &[String], has: &[String]| wanted.is_empty() || wanted == has;
-        known.declared
+        self.mistake.is_none()
+            && known.declared
             && known.fetched == self.jwks.is_none()
             && known.issuer == self.issuer
             && known.subject == self.subject()
@@ -183,6 +199,20 @@ mod tests {
             Step::Keep,
             "the object does not say what it exports"
         );
+    }
+
+    #[test]
+    fn a_null_or_an_unknown_field_is_a_named_mistake() {
+        for (written, field) in [
+            (json!({"issuer": URL, "exports": null}), "spec.exports"),
+            (json!({"issuer": URL, "removed": null}), "spec.removed"),
+            (json!({"issuer": URL, "export": ["shop"]}), "`export`"),
+        ] {
+            let mistake = Spec::parse(&written).mistake.unwrap();
+            assert!(mistake.contains(field), "{mistake}");
+        }
+        assert_eq!(Spec::parse(&json!({"issuer": URL, "exports": []})), object(1, 1).spec);
+        assert!(Spec::parse(&json!({"removed": true, "exports": null})).removed);
     }
 
     #[test]

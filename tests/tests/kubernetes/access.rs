@@ -1,0 +1,100 @@
+//! AccessPolicies through a real API server: a mistake is refused there, or the agent names it and the policy admits nobody.
+
+use crate::east::East;
+use anyhow::{Context, Result, ensure};
+use sealane_tests::charts::path;
+use sealane_tests::control_plane::with_plane;
+use serde_json::{Value, json};
+
+fn policy(name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
+        "metadata": {"name": name, "namespace": "shop"}, "spec": spec})
+}
+
+fn valid_spec() -> Value {
+    json!({"podSelector": {"matchLabels": {"app": "cart"}}, "mtls": "Strict",
+        "rules": [{"clusters": ["east"], "namespaces": ["web"]}]})
+}
+
+/// The valid policy with one field set.
+fn with_field(name: &str, parent: &str, field: &str, value: Value) -> Result<Value> {
+    let mut object = policy(name, &valid_spec());
+    object.pointer_mut(parent).context("no such parent")?[field] = value;
+    Ok(object)
+}
+
+#[test]
+fn a_mistake_in_a_policy_is_refused_or_named() {
+    with_plane("a_mistake_in_a_policy_is_refused_or_named", async |lab| {
+        let mut east = East::with_crds(lab).await?;
+        east.plane
+            .apply(&std::fs::read_to_string(path("sealane-crds").join("files/accesspolicies.yaml"))?)
+            .await?;
+        east.plane
+            .kubectl(&["wait", "--for=condition=Established", "crd/accesspolicies.sealane.dev"])
+            .await?;
+        east.start("a", None)?;
+        let file = lab.path().join("policies.json");
+        // Without validation by kubectl, as Helm and most controllers write.
+        let kubectl = async |verb: &[&str], objects: &[Value]| {
+            std::fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string())?;
+            let filename = format!("--filename={}", file.display());
+            east.plane.kubectl(&[verb, &["--validate=false", &filename]].concat()).await
+        };
+
+        let unknown = "unknown field, or a field without a value";
+        let mistakes = [
+            ("/spec/rules/0", "namespaces", json!(null), unknown),
+            ("/spec/rules/0", "namespace", json!(["web"]), unknown),
+            ("/spec/rules/0", "namespaces", json!([]), "at least 1"),
+            ("/spec", "rules", json!(null), unknown),
+            ("/spec", "mtls", json!(null), "mtls"),
+            ("/spec", "podSelector", json!(null), unknown),
+            ("/spec", "podSelector", json!({}), "cannot empty spec.podSelector"),
+            ("/spec", "ports", json!([80]), unknown),
+            ("/spec/podSelector", "app", json!("cart"), unknown),
+            ("/spec/podSelector/matchLabels", "app", json!(null), "a label has no value"),
+            ("/spec/podSelector/matchLabels", "app", json!(""), "the value of a label empty"),
+            ("", "rules", json!([]), unknown),
+            ("", "spec", json!(null), "spec is missing"),
+            ("", "spec", json!({"mtls": "Strict"}), "cannot remove spec.rules"),
+        ];
+        let (mut valid, mut edited) = (Vec::new(), Vec::new());
+        for (at, (parent, field, value, _)) in mistakes.iter().enumerate() {
+            valid.push(policy(&format!("p-{at}"), &valid_spec()));
+            edited.push(with_field(&format!("p-{at}"), parent, field, value.clone())?);
+        }
+        valid.extend(["updated", "patched"].map(|name| policy(name, &valid_spec())));
+        valid.push(policy("all-pods", &json!({"podSelector": {}, "mode": "Audit"})));
+        kubectl(&["apply"], &valid).await?;
+        let refusals =
+            format!("{:#}", kubectl(&["replace"], &edited).await.err().context("nothing was refused")?);
+        for (at, (.., expected)) in mistakes.iter().enumerate() {
+            let refusal = refusals.split_once(&format!("\"p-{at}\" is invalid")).map(|(_, rest)| rest);
+            let refusal = refusal.and_then(|rest| rest.split("Error from server").next());
+            ensure!(refusal.is_some_and(|text| text.contains(expected)), "p-{at}: {refusals}");
+        }
+        let patch = ["patch", "accesspolicy/patched", "--namespace=shop", "--type=merge"];
+        let patched =
+            east.plane.kubectl(&[&patch[..], &[r#"--patch={"spec":{"rules":null}}"#]].concat()).await;
+        ensure!(patched.is_err_and(|error| format!("{error:#}").contains("cannot remove spec.rules")));
+
+        // `kubectl apply` drops the null of a new object before the API server sees it.
+        let created = [
+            with_field("created", "/spec/rules/0", "namespaces", json!(null))?,
+            with_field("updated", "/spec", "rules", json!([]))?,
+        ];
+        kubectl(&["apply"], &created).await?;
+        east.until("the agent names both mistakes, and no other", "a", |status| {
+            let problems = status["source"]["problems"].as_array().into_iter().flatten();
+            let closed = |problem: &Value| {
+                problem["reason"].as_str().is_some_and(|why| why.ends_with("admits nobody"))
+            };
+            let found: Vec<_> =
+                problems.map(|problem| (problem["field"].as_str(), closed(problem))).collect();
+            found == [(Some("spec.rules[0].namespaces"), true), (Some("spec.rules"), true)]
+        })
+        .await?;
+        Ok(())
+    });
+}
