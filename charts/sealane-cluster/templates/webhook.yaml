@@ -32,11 +32,25 @@ true
 
 {{- if include "sealane.injection" . }}
 {{- $labels := include "sealane.labels" (dict "root" . "component" "injection") }}
+{{- /*
+AKS's admissions enforcer extends namespaceSelector and becomes its field manager. Helm 4 applies server-side, and fails if it
+states another value. The annotation keeps the enforcer away. Where it owns the field already, the live value is rendered.
+*/}}
+{{- $enforced := dict }}
+{{- $live := lookup "admissionregistration.k8s.io/v1" "MutatingWebhookConfiguration" "" "sealane-injection" }}
+{{- range dig "metadata" "managedFields" list $live }}
+{{- if eq .manager "admissionsenforcer" }}
+{{- range $live.webhooks }}
+{{- $_ := set $enforced .name .namespaceSelector }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: sealane-injection
   labels: {{- $labels | nindent 4 }}
+  annotations: {admissions.enforcer/disabled: "true"}
 webhooks:
   # A pod is asked for by one of these at most: by its own label, else by its namespace's. The agent writes the caBundle.
   {{- range $who := tuple "pods" "namespaces" }}
@@ -55,12 +69,16 @@ webhooks:
         apiVersions: [v1]
         resources: [pods]
         scope: Namespaced
+    {{- with get $enforced (printf "%s.sealane.dev" $who) }}
+    namespaceSelector: {{- toYaml . | nindent 6 }}
+    {{- else }}
     namespaceSelector:
       matchExpressions:
         - {key: kubernetes.io/metadata.name, operator: NotIn, values: {{ list "kube-system" $.Release.Namespace | uniq | toJson }}}
         {{- if eq $who "namespaces" }}
         - {key: sealane.dev/inject, operator: In, values: [enabled]}
         {{- end }}
+    {{- end }}
     objectSelector:
       matchExpressions:
         {{- if eq $who "namespaces" }}

@@ -198,8 +198,42 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
         ensure!(hooks()? == expected, "after an upgrade: {:?}", hooks()?);
         let rendered = objects(&run(&["template", "sealane-cluster", &chart])?)?;
         ensure!(rendered.iter().all(|o| o["metadata"]["annotations"]["helm.sh/hook"].is_null()));
-        Ok(())
+        upgrades_survive_the_aks_admissions_enforcer(&plane, &chart).await
     });
+}
+
+const WEBHOOK: &str = "mutatingwebhookconfiguration/sealane-injection";
+
+/// Does what AKS's admissions enforcer does, and returns whether it changed the webhooks.
+async fn run_admissions_enforcer(plane: &ControlPlane) -> Result<bool> {
+    let live: Value = serde_json::from_str(&plane.kubectl(&["get", WEBHOOK, "--output=json"]).await?)?;
+    if live["metadata"]["annotations"]["admissions.enforcer/disabled"] == "true" {
+        return Ok(false);
+    }
+    let excluded = json!({"key": "kubernetes.azure.com/managedby", "operator": "NotIn", "values": ["aks"]});
+    let patch = [0, 1].map(|index| {
+        let path = format!("/webhooks/{index}/namespaceSelector/matchExpressions/-");
+        json!({"op": "add", "path": path, "value": excluded})
+    });
+    let patch = format!("--patch={}", json!(patch));
+    plane.kubectl(&["patch", WEBHOOK, "--type=json", "--field-manager=admissionsenforcer", &patch]).await?;
+    Ok(true)
+}
+
+/// Helm 4 applies server-side, and fails on a field that another manager has changed.
+async fn upgrades_survive_the_aks_admissions_enforcer(plane: &ControlPlane, chart: &str) -> Result<()> {
+    let kubeconfig = format!("--kubeconfig={}", plane.kubeconfig().display());
+    let values = "--set=injection.enabled=true";
+    let upgrade =
+        || helm(&["upgrade", "sealane-cluster", chart, "--namespace", NAMESPACE, &kubeconfig, values]);
+    upgrade()?;
+    ensure!(!run_admissions_enforcer(plane).await?, "the enforcer changes a new installation");
+    // An installation by a chart without the annotation.
+    plane.kubectl(&["annotate", WEBHOOK, "admissions.enforcer/disabled-"]).await?;
+    ensure!(run_admissions_enforcer(plane).await?);
+    upgrade().context("after the enforcer's change")?;
+    ensure!(!run_admissions_enforcer(plane).await?, "the upgrade did not add the annotation");
+    upgrade().map(drop)
 }
 
 /// With their defaults, the charts install where Services have IPv6 addresses alone, and upgrade what only hears IPv4.
