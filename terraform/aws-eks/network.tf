@@ -2,7 +2,10 @@
 
 locals {
   # Pods often have addresses of a network that was added to the VPC later.
-  networks = distinct(concat([data.aws_vpc.this.cidr_block], data.aws_vpc.this.cidr_block_associations[*].cidr_block))
+  ipv4_networks = distinct(concat([data.aws_vpc.this.cidr_block], data.aws_vpc.this.cidr_block_associations[*].cidr_block))
+  ipv6_networks = local.ipv6 ? distinct(compact(concat([data.aws_vpc.this.ipv6_cidr_block], data.aws_vpc.this.ipv6_cidr_block_associations[*].ipv6_cidr_block))) : []
+  # A load balancer connects to its targets in the pods' address family, whichever family the caller uses.
+  target_networks = local.ipv6 ? local.ipv6_networks : local.ipv4_networks
   # What callers use, and where health checks go: to the gateway's readiness, and to the servers' status port.
   ports = merge(
     { gateway = { called = 15443, checked = 15100 } },
@@ -11,17 +14,20 @@ locals {
   # Servers also call each other so, and the cluster's own agent calls them.
   sources_of = {
     gateway = local.sources
-    server  = distinct(concat(local.sources, local.networks))
+    server  = distinct(concat(local.sources, local.ipv4_networks, local.ipv6_networks))
   }
   callers = merge([for name in keys(local.ports) : {
     for source in local.sources_of[name] : "${name} ${source}" => { to = name, from = source }
   }]...)
-  targets = { for target in setproduct(keys(local.ports), ["called", "checked"], local.networks) : join(" ", target) => {
+  targets = { for target in setproduct(keys(local.ports), ["called", "checked"], local.target_networks) : join(" ", target) => {
     to = target[0], port = local.ports[target[0]][target[1]], network = target[2]
   } }
 
+  readiness_gate_labels = { "${local.auto_mode ? "eks.amazonaws.com" : "elbv2.k8s.aws"}/pod-readiness-gate-inject" = "enabled" }
+
   annotations = { for name, port in local.ports : name => merge(
     local.auto_mode ? {} : { "service.beta.kubernetes.io/aws-load-balancer-type" = "external" },
+    local.ipv6 ? { "service.beta.kubernetes.io/aws-load-balancer-ip-address-type" = "dualstack" } : {},
     {
       "service.beta.kubernetes.io/aws-load-balancer-nlb-target-type"                        = "ip"
       "service.beta.kubernetes.io/aws-load-balancer-scheme"                                 = var.public ? "internet-facing" : "internal"
@@ -81,7 +87,8 @@ resource "aws_vpc_security_group_egress_rule" "target" {
   ip_protocol       = "tcp"
   from_port         = each.value.port
   to_port           = each.value.port
-  cidr_ipv4         = each.value.network
+  cidr_ipv4         = local.ipv6 ? null : each.value.network
+  cidr_ipv6         = local.ipv6 ? each.value.network : null
   tags              = var.tags
 }
 

@@ -1,9 +1,10 @@
 output "server_load_balancer" {
   description = "How the servers' load balancers are made, for the module `federation`."
   value = {
-    class         = local.auto_mode ? "eks.amazonaws.com/nlb" : null
-    annotations   = lookup(local.annotations, "server", {})
-    source_ranges = local.sources_of.server
+    class            = local.auto_mode ? "eks.amazonaws.com/nlb" : null
+    annotations      = lookup(local.annotations, "server", {})
+    source_ranges    = local.sources_of.server
+    namespace_labels = local.readiness_gate_labels
   }
 }
 
@@ -13,9 +14,17 @@ output "gateway_load_balancer" {
     class               = local.auto_mode ? "eks.amazonaws.com/nlb" : null
     annotations         = local.annotations.gateway
     source_ranges       = local.sources
-    proxy_protocol_from = local.networks
-    health_checks_from  = local.networks
+    proxy_protocol_from = local.target_networks
+    health_checks_from  = local.target_networks
+    namespace_labels    = local.readiness_gate_labels
+    # An NLB sends new connections to a deregistered target for about 2 minutes.
+    linger_seconds = 150
   }
+}
+
+output "preflight_checks" {
+  description = "The checks that the modules `federation` and `cluster-join` run in the cluster before they install."
+  value       = []
 }
 
 output "service_account_annotations" {
@@ -67,8 +76,8 @@ output "dns" {
 
 output "kept" {
   description = "What `../destroy` leaves in the cloud."
-  value = var.servers && !var.delete_data ? [
+  value = concat(var.servers && !var.delete_data ? [
     "S3 bucket ${aws_s3_bucket.kept[0].bucket}: backups",
     "Secrets Manager ${aws_secretsmanager_secret.kept[0].name}: the federation's root key",
-  ] : []
+  ] : [], [for addon in aws_eks_addon.kept : "EKS add-on coredns of ${var.cluster_name}"])
 }

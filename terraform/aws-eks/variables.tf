@@ -71,6 +71,12 @@ variable "load_balancer_controller_namespace" {
   default     = "kube-system"
 }
 
+variable "allow_fargate_only" {
+  description = "Whether to install although all current nodes are on Fargate. Set it if an autoscaler such as Karpenter starts EC2 nodes for Sealane's pods."
+  type        = bool
+  default     = false
+}
+
 variable "node_security_group_ids" {
   description = "The nodes' own security groups, if they have others than the cluster's: they then let the API server reach the webhook that adds sidecars."
   type        = set(string)
@@ -83,7 +89,13 @@ variable "node_security_group_ids" {
 }
 
 variable "manage_coredns" {
-  description = "Whether this module manages the EKS add-on `coredns`, so that pods find names of `clusterset.local`. It replaces the add-on's Corefile. Needs CoreDNS 1.12.2, the default since Kubernetes 1.33."
+  description = "Whether this module adds a server block for `clusterset.local` to the Corefile, through the EKS add-on `coredns`. It creates the add-on in its latest version, unless `coredns_addon_exists` is set. The plan fails if that version is older than 1.12.2."
+  type        = bool
+  default     = false
+}
+
+variable "coredns_addon_exists" {
+  description = "With `manage_coredns`: whether the cluster already has the add-on `coredns`. Import it as `aws_eks_addon.kept[0]`. It keeps its version and its settings."
   type        = bool
   default     = false
 }

@@ -18,6 +18,11 @@ output "gateway_load_balancer" {
   }
 }
 
+output "preflight_checks" {
+  description = "The checks that the modules `federation` and `cluster-join` run in the cluster before they install."
+  value       = var.allow_automatic ? [] : ["aks-automatic"]
+}
+
 output "service_account_annotations" {
   description = "Annotations by which the ServiceAccounts of servers and backups are somebody in the cloud."
   value       = var.servers ? { "azure.workload.identity/client-id" = azurerm_user_assigned_identity.servers[0].client_id } : {}

@@ -62,6 +62,12 @@ variable "public" {
   default     = false
 }
 
+variable "allow_automatic" {
+  description = "Whether to install on AKS Automatic, which is not supported. First exclude the namespace `sealane-system` from the cluster's deployment safeguards."
+  type        = bool
+  default     = false
+}
+
 variable "servers" {
   description = "Whether the federation's servers run in this cluster. They need a bucket, a place for the root key, and an identity."
   type        = bool

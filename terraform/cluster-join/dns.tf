@@ -35,7 +35,15 @@ resource "kubernetes_service_v1" "dns" {
     }
   }
 
-  depends_on = [helm_release.crds]
+  depends_on = [helm_release.crds, data.kubernetes_resources.aks_automatic]
+
+  lifecycle {
+    # GKE adds these annotations.
+    ignore_changes = [
+      metadata[0].annotations["cloud.google.com/neg"],
+      metadata[0].annotations["cloud.google.com/neg-status"],
+    ]
+  }
 }
 
 # A key that nobody else writes: it goes with this.
@@ -114,4 +122,15 @@ resource "kubernetes_service_v1" "dns_balancer" {
   }
 
   depends_on = [helm_release.crds]
+
+  lifecycle {
+    # Controllers write these fields. A difference in the class replaces the load balancer.
+    ignore_changes = [
+      spec[0].load_balancer_class,
+      metadata[0].annotations["cloud.google.com/neg"],
+      metadata[0].annotations["cloud.google.com/neg-status"],
+      metadata[0].annotations["networking.gke.io/backend-service"],
+      metadata[0].annotations["networking.gke.io/target-pool"],
+    ]
+  }
 }

@@ -26,6 +26,8 @@ locals {
     "app.kubernetes.io/component" = component
   } }
 
+  linger = { for seconds in var.cloud.gateway_load_balancer.linger_seconds[*] : "lingerSeconds" => seconds }
+
   balancers = flatten(kubernetes_service_v1.gateway[*].status[*].load_balancer[*].ingress[*])
   gateways = [
     for balancer in local.balancers :
@@ -41,6 +43,8 @@ resource "helm_release" "admission" {
   namespace = local.namespace
   chart     = "${path.module}/admission"
   values    = [yamlencode({ name = var.name, spec = local.admission })]
+
+  depends_on = [data.kubernetes_resources.aks_automatic]
 }
 
 # It also makes the namespace, which stays when this is destroyed. The hub has both already.
@@ -54,6 +58,29 @@ resource "helm_release" "crds" {
   repository       = one(var.charts[*].repository)
   version          = one(var.charts[*].version)
   values           = [yamlencode({ image = local.image })]
+
+  depends_on = [data.kubernetes_resources.aks_automatic]
+}
+
+# With these labels, new pods get a readiness gate: a rollout waits until the load balancer reports each gateway healthy.
+resource "kubernetes_labels" "namespace" {
+  count = var.gateways > 0 && length(var.cloud.gateway_load_balancer.namespace_labels) > 0 ? 1 : 0
+
+  api_version   = "v1"
+  kind          = "Namespace"
+  labels        = var.cloud.gateway_load_balancer.namespace_labels
+  field_manager = "sealane-terraform"
+
+  metadata {
+    name = local.namespace
+  }
+
+  depends_on = [helm_release.crds]
+}
+
+# A Service's class is immutable. The Service ignores the live class, so this replaces it when the input changes.
+resource "terraform_data" "load_balancer_class" {
+  input = var.cloud.gateway_load_balancer.class
 }
 
 # Where other clusters call. The chart's own Service can state neither a load balancer's class nor who may call.
@@ -81,7 +108,20 @@ resource "kubernetes_service_v1" "gateway" {
     }
   }
 
-  depends_on = [helm_release.crds]
+  depends_on = [helm_release.crds, data.kubernetes_resources.aks_automatic]
+
+  lifecycle {
+    # Controllers write these fields. The AWS Load Balancer Controller's webhook sets a class where there is none, and a
+    # difference in the class replaces the load balancer. GKE adds the annotations.
+    ignore_changes = [
+      spec[0].load_balancer_class,
+      metadata[0].annotations["cloud.google.com/neg"],
+      metadata[0].annotations["cloud.google.com/neg-status"],
+      metadata[0].annotations["networking.gke.io/backend-service"],
+      metadata[0].annotations["networking.gke.io/target-pool"],
+    ]
+    replace_triggered_by = [terraform_data.load_balancer_class]
+  }
 }
 
 resource "helm_release" "cluster" {
@@ -90,7 +130,8 @@ resource "helm_release" "cluster" {
   chart      = var.charts == null ? "${path.module}/../../charts/sealane-cluster" : "sealane-cluster"
   repository = one(var.charts[*].repository)
   version    = one(var.charts[*].version)
-  timeout    = 600
+  # Gateways are replaced one by one, and a load balancer can take 5 minutes to register each.
+  timeout = 600 + 300 * var.gateways
 
   values = concat([yamlencode({
     image = local.image
@@ -105,12 +146,12 @@ resource "helm_release" "cluster" {
       network          = var.network
       gatewayAddresses = local.gateways
     }
-    gateway = {
+    gateway = merge({
       enabled           = var.gateways > 0
       replicas          = max(var.gateways, 1)
       proxyProtocolFrom = var.cloud.gateway_load_balancer.proxy_protocol_from
       service           = { type = "ClusterIP" }
-    }
+    }, local.linger)
     networkPolicy = {
       healthChecksFrom = [for range in var.cloud.gateway_load_balancer.health_checks_from : { ipBlock = { cidr = range } }]
     }
@@ -118,5 +159,5 @@ resource "helm_release" "cluster" {
     injection = { enabled = var.sidecars }
   })], var.values)
 
-  depends_on = [helm_release.admission, helm_release.crds]
+  depends_on = [helm_release.admission, helm_release.crds, kubernetes_labels.namespace]
 }

@@ -35,8 +35,11 @@ variable "cloud" {
       source_ranges       = list(string)
       proxy_protocol_from = optional(list(string), [])
       health_checks_from  = optional(list(string), [])
+      namespace_labels    = optional(map(string), {})
+      linger_seconds      = optional(number)
     })
-    oidc_issuer = optional(string)
+    preflight_checks = optional(set(string), [])
+    oidc_issuer      = optional(string)
     dns = optional(object({
       multicluster = optional(bool, false)
       config_map = optional(object({

@@ -31,6 +31,26 @@ resource "helm_release" "kept" {
   values           = [yamlencode({ image = local.image })]
 }
 
+# With these labels, new pods get a readiness gate: a rollout waits until the load balancer reports each server healthy.
+resource "kubernetes_labels" "namespace" {
+  count = length(var.cloud.server_load_balancer.namespace_labels) > 0 ? 1 : 0
+
+  api_version = "v1"
+  kind        = "Namespace"
+  labels      = var.cloud.server_load_balancer.namespace_labels
+  # The module cluster-join sets the same labels on the hub. They stay until both field managers have removed them.
+  field_manager = "sealane-terraform-federation"
+
+  metadata {
+    name = helm_release.kept.namespace
+  }
+}
+
+# A Service's class is immutable. The Services ignore the live class, so this replaces them when the input changes.
+resource "terraform_data" "load_balancer_class" {
+  input = var.cloud.server_load_balancer.class
+}
+
 # A load balancer for each server: a server is told its address before it starts, and others dial this very one.
 resource "kubernetes_service_v1" "server" {
   count = var.servers
@@ -63,6 +83,21 @@ resource "kubernetes_service_v1" "server" {
       target_port = "grpc"
     }
   }
+
+  depends_on = [data.kubernetes_resources.aks_automatic]
+
+  lifecycle {
+    # Controllers write these fields. The AWS Load Balancer Controller's webhook sets a class where there is none, and a
+    # difference in the class replaces the load balancer. GKE adds the annotations.
+    ignore_changes = [
+      spec[0].load_balancer_class,
+      metadata[0].annotations["cloud.google.com/neg"],
+      metadata[0].annotations["cloud.google.com/neg-status"],
+      metadata[0].annotations["networking.gke.io/backend-service"],
+      metadata[0].annotations["networking.gke.io/target-pool"],
+    ]
+    replace_triggered_by = [terraform_data.load_balancer_class]
+  }
 }
 
 # The root key of a hub that was lost. The chart takes this Secret over, and the servers join the federation that it records.
@@ -94,7 +129,8 @@ resource "helm_release" "federation" {
   chart      = var.charts == null ? "${path.module}/../../charts/sealane-federation" : "sealane-federation"
   repository = one(var.charts[*].repository)
   version    = one(var.charts[*].version)
-  timeout    = 900
+  # Servers are replaced one by one, and a load balancer can take 5 minutes to register each.
+  timeout = 600 + 300 * var.servers
 
   values = concat([yamlencode({
     image        = local.image
@@ -115,7 +151,7 @@ resource "helm_release" "federation" {
     restore        = { from = var.restore ? local.backup.destination : "" }
   })], var.values)
 
-  depends_on = [kubernetes_secret_v1.kept]
+  depends_on = [kubernetes_secret_v1.kept, kubernetes_labels.namespace, data.kubernetes_resources.aks_automatic]
 
   lifecycle {
     # No validation of `restore`: the Secret would then depend on all that `backup` depends on, and go with it.

@@ -23,10 +23,12 @@ variable "cloud" {
   description = "What the module of the cluster's cloud says: give the whole module, such as `module.hub`. On another cluster, state the load balancer yourself."
   type = object({
     server_load_balancer = object({
-      class         = optional(string)
-      annotations   = optional(map(string), {})
-      source_ranges = list(string)
+      class            = optional(string)
+      annotations      = optional(map(string), {})
+      source_ranges    = list(string)
+      namespace_labels = optional(map(string), {})
     })
+    preflight_checks            = optional(set(string), [])
     service_account_annotations = optional(map(string), {})
     pod_labels                  = optional(map(string), {})
     backup_destination          = optional(string)

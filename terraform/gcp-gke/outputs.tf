@@ -18,6 +18,11 @@ output "gateway_load_balancer" {
   }
 }
 
+output "preflight_checks" {
+  description = "The checks that the modules `federation` and `cluster-join` run in the cluster before they install."
+  value       = []
+}
+
 output "service_account_annotations" {
   description = "Annotations by which the ServiceAccounts of servers and backups are somebody in the cloud."
   value       = var.servers ? { "iam.gke.io/gcp-service-account" = google_service_account.servers[0].email } : {}

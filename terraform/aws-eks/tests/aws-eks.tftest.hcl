@@ -15,6 +15,9 @@ mock_provider "aws" {
       }]
     }
   }
+  mock_data "aws_eks_addon_version" {
+    defaults = { version = "v1.12.4-eksbuild.1" }
+  }
   mock_data "aws_vpc" {
     defaults = { cidr_block = "10.1.0.0/16" }
   }
@@ -84,6 +87,13 @@ run "a_member_lets_others_reach_its_gateway_alone" {
   assert {
     condition     = output.gateway_load_balancer.class == null && output.gateway_load_balancer.proxy_protocol_from == tolist(["10.1.0.0/16"])
     error_message = "The gateway takes PROXY headers from the load balancer's network."
+  }
+  assert {
+    condition = (
+      output.gateway_load_balancer.namespace_labels == { "elbv2.k8s.aws/pod-readiness-gate-inject" = "enabled" }
+      && output.server_load_balancer.namespace_labels == output.gateway_load_balancer.namespace_labels
+    )
+    error_message = "Pods get the controller's readiness gate."
   }
   assert {
     condition     = length(aws_s3_bucket.kept) + length(aws_iam_role.servers) + length(output.kept) == 0 && output.root_key == null && output.backup_destination == null
@@ -206,6 +216,10 @@ run "auto_mode_needs_no_controller" {
     error_message = "EKS itself makes the load balancer."
   }
   assert {
+    condition     = output.gateway_load_balancer.namespace_labels == { "eks.amazonaws.com/pod-readiness-gate-inject" = "enabled" }
+    error_message = "Auto Mode has its own label for the readiness gate."
+  }
+  assert {
     condition     = output.dns.config_map.name == "auto-dns"
     error_message = "The names get into the ConfigMap that the NodeClass is to name."
   }
@@ -233,7 +247,182 @@ run "refuses_auto_mode_with_the_add_on" {
       }]
     }
   }
+  expect_failures = [data.kubernetes_config_map_v1.coredns]
+}
+
+run "an_ipv6_cluster_gets_dual_stack_load_balancers" {
+  command = plan
+  variables {
+    servers = true
+  }
+  override_data {
+    target = data.aws_eks_cluster.this
+    values = {
+      compute_config            = []
+      identity                  = [{ oidc = [{ issuer = "https://oidc.eks.eu-central-1.amazonaws.com/id/EAST" }] }]
+      kubernetes_network_config = [{ elastic_load_balancing = [], ip_family = "ipv6", service_ipv4_cidr = "", service_ipv6_cidr = "fd00:ec2::/108" }]
+      vpc_config = [{
+        cluster_security_group_id = "sg-cluster"
+        control_plane_egress_mode = ""
+        endpoint_private_access   = true
+        endpoint_public_access    = false
+        public_access_cidrs       = []
+        security_group_ids        = []
+        subnet_ids                = []
+        vpc_id                    = "vpc-east"
+      }]
+    }
+  }
+  override_data {
+    target = data.aws_vpc.this
+    values = { cidr_block = "10.1.0.0/16", ipv6_cidr_block = "2001:db8:1::/56" }
+  }
+  assert {
+    condition     = alltrue([for annotations in values(local.annotations) : annotations["service.beta.kubernetes.io/aws-load-balancer-ip-address-type"] == "dualstack"])
+    error_message = "The controller accepts an IPv6 Service only with a dual-stack load balancer."
+  }
+  assert {
+    condition = toset([for rule in aws_vpc_security_group_egress_rule.target : "${rule.cidr_ipv6} ${rule.from_port}" if rule.cidr_ipv4 == null]) == toset([
+      for port in [15443, 15100, 7443, 7444] : "2001:db8:1::/56 ${port}"
+    ])
+    error_message = "Calls and health checks reach the pods over IPv6."
+  }
+  assert {
+    condition = (
+      output.gateway_load_balancer.proxy_protocol_from == tolist(["2001:db8:1::/56"])
+      && output.gateway_load_balancer.health_checks_from == tolist(["2001:db8:1::/56"])
+    )
+    error_message = "Gateways accept the load balancer's IPv6 addresses."
+  }
+  assert {
+    condition     = aws_vpc_security_group_ingress_rule.caller["server 2001:db8:1::/56"].cidr_ipv6 == "2001:db8:1::/56"
+    error_message = "Servers reach each other over IPv6."
+  }
+}
+
+run "a_new_add_on_is_pinned_and_keeps_the_corefile" {
+  command = plan
+  variables {
+    manage_coredns = true
+  }
+  override_data {
+    target = data.kubernetes_config_map_v1.coredns
+    values = { data = { Corefile = ".:53 {\n    ready\n    forward . 10.9.0.2 # not clusterset.local\n}\n" } }
+  }
+  assert {
+    condition     = aws_eks_addon.coredns[0].addon_version == "v1.12.4-eksbuild.1"
+    error_message = "The add-on has the version that was checked."
+  }
+  assert {
+    condition     = jsondecode(aws_eks_addon.coredns[0].configuration_values) == { corefile = ".:53 {\n    ready\n    forward . 10.9.0.2 # not clusterset.local\n}\nclusterset.local:53 {\n    errors\n    kubernetes clusterset.local {\n        multicluster clusterset.local\n    }\n}\n" }
+    error_message = "The cluster's Corefile gets one more server block."
+  }
+}
+
+run "refuses_to_create_an_old_add_on" {
+  command = plan
+  variables {
+    manage_coredns = true
+  }
+  override_data {
+    target = data.aws_eks_addon_version.coredns
+    values = { version = "v1.11.4-eksbuild.24" }
+  }
   expect_failures = [aws_eks_addon.coredns]
+}
+
+run "refuses_a_corefile_without_ready" {
+  command = plan
+  variables {
+    manage_coredns = true
+  }
+  override_data {
+    target = data.kubernetes_config_map_v1.coredns
+    values = { data = { Corefile = ".:53 {\n    health\n}\n" } }
+  }
+  expect_failures = [aws_eks_addon.coredns]
+}
+
+run "an_existing_add_on_keeps_its_settings" {
+  command = plan
+  variables {
+    manage_coredns       = true
+    coredns_addon_exists = true
+  }
+  override_data {
+    target = data.kubernetes_config_map_v1.coredns
+    values = { data = { Corefile = ".:53 {\n    ready\n    forward . 10.9.0.2 # not clusterset.local\n}\n" } }
+  }
+  override_data {
+    target = data.aws_eks_addon.coredns
+    values = { addon_version = "v1.12.2-eksbuild.4", configuration_values = "replicaCount: 5\nautoScaling: {enabled: true}\n" }
+  }
+  assert {
+    condition = jsondecode(aws_eks_addon.kept[0].configuration_values) == {
+      replicaCount = 5
+      autoScaling  = { enabled = true }
+      corefile     = ".:53 {\n    ready\n    forward . 10.9.0.2 # not clusterset.local\n}\nclusterset.local:53 {\n    errors\n    kubernetes clusterset.local {\n        multicluster clusterset.local\n    }\n}\n"
+    }
+    error_message = "Only the server block is added."
+  }
+}
+
+run "an_add_on_with_the_block_does_not_change" {
+  command = plan
+  variables {
+    manage_coredns       = true
+    coredns_addon_exists = true
+  }
+  override_data {
+    target = data.aws_eks_addon.coredns
+    values = { addon_version = "v1.13.0-eksbuild.1", configuration_values = "corefile: |\n  .:53 {\n  }\n  clusterset.local {\n  }\n" }
+  }
+  assert {
+    condition     = aws_eks_addon.kept[0].configuration_values == data.aws_eks_addon.coredns[0].configuration_values
+    error_message = "The zone gets no second server block."
+  }
+}
+
+run "refuses_an_old_existing_add_on" {
+  command = plan
+  variables {
+    manage_coredns       = true
+    coredns_addon_exists = true
+  }
+  override_data {
+    target = data.aws_eks_addon.coredns
+    values = { addon_version = "v1.12.1-eksbuild.2", configuration_values = "" }
+  }
+  expect_failures = [data.aws_eks_addon.coredns]
+}
+
+run "refuses_a_cluster_with_only_fargate_nodes" {
+  command = plan
+  override_data {
+    target = data.kubernetes_nodes.fargate
+    values = { nodes = [{ metadata = [], spec = [], status = [] }] }
+  }
+  override_data {
+    target = data.kubernetes_nodes.all
+    values = { nodes = [{ metadata = [], spec = [], status = [] }] }
+  }
+  expect_failures = [data.kubernetes_nodes.all]
+}
+
+run "accepts_fargate_beside_ec2_nodes" {
+  command = plan
+  override_data {
+    target = data.kubernetes_nodes.fargate
+    values = { nodes = [{ metadata = [], spec = [], status = [] }] }
+  }
+  override_data {
+    target = data.kubernetes_nodes.all
+    values = { nodes = [{ metadata = [], spec = [], status = [] }, { metadata = [], spec = [], status = [] }] }
+  }
+  assert {
+    condition     = length(data.kubernetes_nodes.all) == 1
+    error_message = "The nodes were counted."
+  }
 }
 
 run "refuses_a_cluster_without_a_controller" {

@@ -177,6 +177,22 @@ run "cloud_dns_asks_through_a_load_balancer" {
   }
 }
 
+run "refuses_aks_automatic" {
+  command = plan
+  variables {
+    cloud = {
+      gateway_load_balancer = { source_ranges = ["10.0.0.0/8"] }
+      oidc_issuer           = "https://issuer.example.org/east"
+      preflight_checks      = ["aks-automatic"]
+    }
+  }
+  override_data {
+    target = data.kubernetes_resources.aks_automatic
+    values = { objects = [{ kind = "ValidatingAdmissionPolicy" }] }
+  }
+  expect_failures = [data.kubernetes_resources.aks_automatic]
+}
+
 run "refuses_bad_values" {
   command = plan
   variables {

@@ -101,8 +101,9 @@ module "aws" {
   delete_data  = var.delete_data
 
   # How pods find the names of clusterset.local.
-  manage_coredns     = var.aws.manage_coredns
-  auto_mode_corefile = var.aws.auto_mode_corefile
+  manage_coredns       = var.aws.manage_coredns
+  coredns_addon_exists = var.aws.coredns_addon_exists
+  auto_mode_corefile   = var.aws.auto_mode_corefile
 }
 
 module "google" {

@@ -1,11 +1,12 @@
 variable "aws" {
   description = "The EKS cluster, its context in the kubeconfig, and the inputs of the module `aws-eks` for its DNS."
   type = object({
-    region             = string
-    cluster            = string
-    context            = string
-    manage_coredns     = bool
-    auto_mode_corefile = optional(object({ config_map = string, key = optional(string), corefile = string }))
+    region               = string
+    cluster              = string
+    context              = string
+    manage_coredns       = bool
+    coredns_addon_exists = optional(bool, false)
+    auto_mode_corefile   = optional(object({ config_map = string, key = optional(string), corefile = string }))
   })
 }
 

@@ -67,8 +67,9 @@ module "east" {
   delete_data  = var.delete_data
 
   # How pods find the names of clusterset.local.
-  manage_coredns     = var.clusters.east.manage_coredns
-  auto_mode_corefile = var.clusters.east.auto_mode_corefile
+  manage_coredns       = var.clusters.east.manage_coredns
+  coredns_addon_exists = var.clusters.east.coredns_addon_exists
+  auto_mode_corefile   = var.clusters.east.auto_mode_corefile
 }
 
 module "west" {
@@ -79,8 +80,9 @@ module "west" {
   members      = local.members
 
   # How pods find the names of clusterset.local.
-  manage_coredns     = var.clusters.west.manage_coredns
-  auto_mode_corefile = var.clusters.west.auto_mode_corefile
+  manage_coredns       = var.clusters.west.manage_coredns
+  coredns_addon_exists = var.clusters.west.coredns_addon_exists
+  auto_mode_corefile   = var.clusters.west.auto_mode_corefile
 }
 
 module "federation" {

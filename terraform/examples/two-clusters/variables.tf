@@ -6,10 +6,11 @@ variable "region" {
 variable "clusters" {
   description = "The clusters `east` and `west`: their names in EKS, their contexts in the kubeconfig, and the inputs of the module `aws-eks` for their DNS."
   type = map(object({
-    name               = string
-    context            = string
-    manage_coredns     = bool
-    auto_mode_corefile = optional(object({ config_map = string, key = optional(string), corefile = string }))
+    name                 = string
+    context              = string
+    manage_coredns       = bool
+    coredns_addon_exists = optional(bool, false)
+    auto_mode_corefile   = optional(object({ config_map = string, key = optional(string), corefile = string }))
   }))
 
   validation {

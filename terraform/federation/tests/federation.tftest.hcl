@@ -107,6 +107,22 @@ run "a_rebuilt_hub_gets_its_root_key_and_its_state_back" {
   }
 }
 
+run "refuses_aks_automatic" {
+  command = plan
+  variables {
+    backup = null
+    cloud = {
+      server_load_balancer = { source_ranges = ["10.0.0.0/8"] }
+      preflight_checks     = ["aks-automatic"]
+    }
+  }
+  override_data {
+    target = data.kubernetes_resources.aks_automatic
+    values = { objects = [{ kind = "ValidatingAdmissionPolicy" }] }
+  }
+  expect_failures = [data.kubernetes_resources.aks_automatic]
+}
+
 run "refuses_bad_values" {
   command = plan
 

@@ -1,4 +1,7 @@
 mock_provider "aws" {
+  mock_data "aws_eks_addon_version" {
+    defaults = { version = "v1.12.4-eksbuild.1" }
+  }
   mock_data "aws_vpc" {
     defaults = { cidr_block = "10.1.0.0/16" }
   }
