@@ -100,7 +100,10 @@ fn commit(release: Release) -> Result<String> {
 }
 
 /// Whether the history of this checkout holds a commit; the error says why not, in Git's words.
-fn is_known(commit: &str) -> Result<()> {
+///
+/// # Errors
+/// When it does not.
+pub fn is_known(commit: &str) -> Result<()> {
     let asked = git().args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
     let asked = asked.context("can not run git")?;
     ensure!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr).trim());
@@ -153,7 +156,7 @@ fn remove(folder: &Path) -> Result<()> {
 }
 
 /// Its sources, out of the history.
-fn unpack(commit: &str, source: &Path) -> Result<()> {
+pub(crate) fn unpack(commit: &str, source: &Path) -> Result<()> {
     std::fs::create_dir_all(source).with_context(|| format!("can not make {}", source.display()))?;
     let mut archive =
         git().args(["archive", commit]).stdout(Stdio::piped()).spawn().context("can not run git")?;

@@ -14,6 +14,7 @@ pub mod debian;
 pub mod flood;
 pub mod forge;
 pub mod former;
+pub mod haproxy;
 pub mod impostor;
 pub mod interfaces;
 pub mod kubernetes;

@@ -1,7 +1,7 @@
 //! The Terraform modules: where they are, and what judges them without a cloud.
 //!
 //! Law: Terraform asks no provider but [`provider`], in an environment without anybody's credentials. What is not judged so: what
-//! a cloud itself refuses, and whether a load balancer does what its annotations say.
+//! a cloud itself refuses, and whether a cloud's load balancer does what its annotations say.
 
 pub mod bench;
 pub mod objects;

@@ -2,11 +2,15 @@
 
 #[path = "terraform/hub.rs"]
 mod hub;
+#[path = "terraform/load_balancers.rs"]
+mod load_balancers;
 #[path = "terraform/mistakes.rs"]
 mod mistakes;
+#[path = "terraform/upgrade.rs"]
+mod upgrade;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use sealane_tests::charts::{NAMESPACE, helm};
+use sealane_tests::charts::{NAMESPACE, helm, root};
 use sealane_tests::terraform::bench::{self, Bench, Trial};
 use sealane_tests::terraform::rules::{Reach, broken, releases};
 use sealane_tests::terraform::{all, modules, tables};
@@ -19,8 +23,12 @@ use std::thread;
 /// What lets the clusters of an example with servers join at once.
 const JOINING: &str = "-var=federation_file=tests/federation.json";
 
+/// Where `tests/terraform/hubs` is copied to, so that it is applied like an example.
+const HUBS: &str = "examples/hubs";
+
 /// Each example, what lets all of its clusters join at once, and who may be called from the internet.
-const EXAMPLES: [(&str, &str, Reach); 3] = [
+const EXAMPLES: [(&str, &str, Reach); 4] = [
+    (HUBS, "-var=federation_file=../two-clusters/tests/federation.json", Reach::Private),
     ("examples/one-more-cluster", "-var=shared=tests", Reach::Public),
     ("examples/three-clouds", JOINING, Reach::Public),
     ("examples/two-clusters", JOINING, Reach::Private),
@@ -130,12 +138,19 @@ fn states() -> Result<&'static [Applied]> {
 fn apply() -> Result<Vec<Applied>> {
     let bench = Bench::new()?;
     let trial = bench.trial()?;
+    std::fs::create_dir(trial.path(HUBS))?;
+    std::fs::copy(root().join("tests/terraform/hubs/main.tf"), trial.path(HUBS).join("main.tf"))?;
     let states = Mutex::new(Vec::new());
     each(&EXAMPLES, |&(example, joining, reach)| {
         trial.terraform(example, &["init"])?.good()?;
         trial.terraform(example, &["apply", "-auto-approve", joining])?.good().context(example)?;
         let again = trial.terraform(example, &["plan", "-detailed-exitcode", joining])?;
-        ensure!(again.code == Some(0), "{example}: a second plan is not empty:\n{}", again.said);
+        ensure!(
+            again.code == Some(0),
+            "{example}: a second plan is not empty:\n{}{}",
+            again.said,
+            again.complained
+        );
         let state = serde_json::from_str(&trial.terraform(example, &["show", "-json"])?.good()?)?;
         let plan = match CHANGES.iter().find(|(changed, _, _)| *changed == example) {
             Some((_, change, _)) => {
@@ -199,7 +214,8 @@ fn charts_take_the_values_that_modules_give_them() -> Result<()> {
         ensure!(!releases.is_empty(), "{example} installs nothing");
         for release in releases {
             std::fs::write(&file, &release.values)?;
-            let chart = modules().join(example).join(&release.chart).display().to_string();
+            // The path is relative to the example, and all examples are equally deep.
+            let chart = modules().join("examples/two-clusters").join(&release.chart).display().to_string();
             helm(&["template", &release.name, &chart, "--namespace", NAMESPACE, "--values", &file])
                 .with_context(|| format!("{example}: {}", release.name))?;
         }

@@ -94,6 +94,17 @@ impl Bench {
         std::fs::write(folder.path().join("terraform.rc"), "")?;
         Ok(Trial { bench: self, folder })
     }
+
+    /// The modules of an earlier commit.
+    ///
+    /// # Errors
+    /// When the git history lacks it.
+    pub fn trial_at(&self, commit: &str) -> Result<Trial<'_>> {
+        let folder = tempfile::tempdir().context("no temporary folder")?;
+        crate::former::unpack(commit, folder.path())?;
+        std::fs::write(folder.path().join("terraform.rc"), "")?;
+        Ok(Trial { bench: self, folder })
+    }
 }
 
 impl Trial<'_> {

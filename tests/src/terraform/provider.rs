@@ -1,23 +1,26 @@
 //! Stands in for the providers of AWS, Google Cloud, Azure, Kubernetes and Helm: Terraform asks it by a Unix socket.
 //!
-//! Law: it knows what each type takes, and nothing of what a cloud would do. A plan is what was asked for, and what a provider
-//! would say by itself is made up when the plan is applied. Nobody is called.
+//! Law: it knows what each type takes, and of a cloud's behaviour only what `platform` lists. A plan is what was asked for, and
+//! what a provider would say by itself is made up when the plan is applied. Nobody is called.
 
+mod platform;
 mod stage;
 
 use super::packages::{PACKAGES, Package};
 use super::schema::{Attribute, Block, Mode, Shape};
-use super::value::NULL;
+use super::value::{NULL, Step};
 use crate::tools;
 use anyhow::{Context, Result};
+use platform::Platform;
 use serde_json::{Value, json};
 use stage::{Stage, fill};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::runtime::{Builder, Runtime};
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio_stream::StreamExt;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
@@ -57,8 +60,7 @@ impl Providers {
                 UnixListener::bind(&socket)
                     .with_context(|| format!("cannot listen at {}", socket.display()))?
             };
-            let server = Server::builder().add_service(wire::provider_server::ProviderServer::new(provider));
-            runtime.spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));
+            runtime.spawn(serve(Arc::new(provider), listener));
             for host in HOSTS {
                 let way = json!({
                     "Protocol": "grpc",
@@ -90,6 +92,16 @@ impl Drop for Providers {
     }
 }
 
+/// Terraform opens one connection for each configuration of a provider, so each connection gets its own instance.
+async fn serve(provider: Arc<Provider>, listener: UnixListener) {
+    while let Ok((stream, _)) = listener.accept().await {
+        let instance = ProviderInstance { provider: Arc::clone(&provider), platform: OnceLock::new() };
+        let server = Server::builder().add_service(wire::provider_server::ProviderServer::new(instance));
+        let connection = tokio_stream::once(std::io::Result::Ok(stream)).chain(tokio_stream::pending());
+        tokio::spawn(server.serve_with_incoming(connection));
+    }
+}
+
 /// `resource` or `data`, and a type.
 type Used = (String, String);
 
@@ -117,6 +129,13 @@ struct Provider {
     configuration: Block,
     resources: BTreeMap<String, Block>,
     data: BTreeMap<String, Block>,
+}
+
+/// A provider with one configuration.
+#[derive(Debug)]
+struct ProviderInstance {
+    provider: Arc<Provider>,
+    platform: OnceLock<Platform>,
 }
 
 impl Provider {
@@ -151,8 +170,21 @@ type Answered = Result<Response<wire::Answer>, Status>;
 
 /// The answer to a question about a value.
 fn answer(value: Result<Vec<u8>>) -> Answered {
-    let msgpack = value.map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+    let msgpack = value.map_err(invalid_argument)?;
     Ok(Response::new(wire::Answer { value: Some(wire::Encoded { msgpack, json: Vec::new() }) }))
+}
+
+fn invalid_argument(error: anyhow::Error) -> Status {
+    Status::invalid_argument(format!("{error:#}"))
+}
+
+fn attribute_path(path: &[Step]) -> wire::AttributePath {
+    use wire::attribute_path::step::Selector;
+    let steps = path.iter().map(|step| match *step {
+        Step::Key(name) => Selector::AttributeName(name.to_owned()),
+        Step::Index(index) => Selector::ElementKeyInt(index.into()),
+    });
+    wire::AttributePath { steps: steps.map(|it| wire::attribute_path::Step { selector: Some(it) }).collect() }
 }
 
 fn msgpack(value: Option<wire::Encoded>) -> Vec<u8> {
@@ -167,7 +199,7 @@ fn known<'a>(types: &'a BTreeMap<String, Block>, name: &str) -> Result<&'a Block
 type Agreed = Result<Response<wire::Nothing>, Status>;
 
 #[tonic::async_trait]
-impl wire::provider_server::Provider for Provider {
+impl wire::provider_server::Provider for ProviderInstance {
     async fn get_provider_schema(
         &self,
         _: Request<wire::Nothing>,
@@ -176,9 +208,9 @@ impl wire::provider_server::Provider for Provider {
             types.iter().map(|(name, block)| (name.clone(), schema(block))).collect()
         };
         Ok(Response::new(wire::Schemas {
-            provider: Some(schema(&self.configuration)),
-            resource_schemas: of(&self.resources),
-            data_source_schemas: of(&self.data),
+            provider: Some(schema(&self.provider.configuration)),
+            resource_schemas: of(&self.provider.resources),
+            data_source_schemas: of(&self.provider.data),
             server_capabilities: Some(wire::Capabilities { get_provider_schema_optional: true }),
         }))
     }
@@ -195,7 +227,11 @@ impl wire::provider_server::Provider for Provider {
         Ok(Response::new(wire::Nothing {}))
     }
 
-    async fn configure_provider(&self, _: Request<wire::Nothing>) -> Agreed {
+    async fn configure_provider(&self, request: Request<wire::Configure>) -> Agreed {
+        let platform = Platform::of(&msgpack(request.into_inner().config)).map_err(invalid_argument)?;
+        if *self.platform.get_or_init(|| platform) != platform {
+            return Err(Status::failed_precondition("two configurations share one connection"));
+        }
         Ok(Response::new(wire::Nothing {}))
     }
 
@@ -209,25 +245,42 @@ impl wire::provider_server::Provider for Provider {
     }
 
     async fn read_resource(&self, request: Request<wire::Read>) -> Answered {
-        answer(Ok(msgpack(request.into_inner().current_state)))
+        let asked = request.into_inner();
+        let platform = self.platform.get().copied().unwrap_or_default();
+        answer(platform.refresh(&asked.type_name, msgpack(asked.current_state)))
     }
 
     async fn read_data_source(&self, request: Request<wire::ReadData>) -> Answered {
         let asked = request.into_inner();
-        let block = known(&self.data, &asked.type_name)?;
+        let block = known(&self.provider.data, &asked.type_name)?;
         let planned = fill(block, &msgpack(asked.config), Stage::Planned);
-        answer(planned.and_then(|planned| fill(block, &planned, Stage::Applied)))
+        let generated = planned.and_then(|planned| fill(block, &planned, Stage::Applied));
+        answer(generated.and_then(|generated| platform::read_data(&asked.type_name, generated)))
     }
 
-    async fn plan_resource_change(&self, request: Request<wire::Plan>) -> Answered {
+    async fn plan_resource_change(
+        &self,
+        request: Request<wire::Plan>,
+    ) -> Result<Response<wire::PlannedChange>, Status> {
         let asked = request.into_inner();
         let stage = if msgpack(asked.prior_state) == NULL { Stage::Planned } else { Stage::Kept };
-        answer(fill(known(&self.resources, &asked.type_name)?, &msgpack(asked.proposed_new_state), stage))
+        let block = known(&self.provider.resources, &asked.type_name)?;
+        let planned = fill(block, &msgpack(asked.proposed_new_state), stage).map_err(invalid_argument)?;
+        let is_update = stage == Stage::Kept && planned != NULL;
+        let force_new = if is_update { platform::force_new(&asked.type_name) } else { &[] };
+        Ok(Response::new(wire::PlannedChange {
+            planned_state: Some(wire::Encoded { msgpack: planned, json: Vec::new() }),
+            requires_replace: force_new.iter().copied().map(attribute_path).collect(),
+        }))
     }
 
     async fn apply_resource_change(&self, request: Request<wire::Apply>) -> Answered {
         let asked = request.into_inner();
-        answer(fill(known(&self.resources, &asked.type_name)?, &msgpack(asked.planned_state), Stage::Applied))
+        answer(fill(
+            known(&self.provider.resources, &asked.type_name)?,
+            &msgpack(asked.planned_state),
+            Stage::Applied,
+        ))
     }
 }
 

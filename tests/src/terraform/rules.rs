@@ -53,7 +53,8 @@ pub fn broken(state: &Value, reach: Reach) -> Vec<String> {
 }
 
 /// The resources of a state.
-pub(super) fn resources(state: &Value) -> Vec<&Value> {
+#[must_use]
+pub fn resources(state: &Value) -> Vec<&Value> {
     let mut resources = Vec::new();
     collect(&state["values"]["root_module"], &mut resources);
     resources

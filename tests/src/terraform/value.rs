@@ -3,6 +3,7 @@
 //! Law: what is not looked into stays byte for byte as it came.
 
 use anyhow::{Context, Result, bail};
+use std::collections::BTreeMap;
 
 /// Null.
 pub(super) const NULL: &[u8] = &[0xc0];
@@ -38,6 +39,48 @@ pub(super) fn elements(value: &[u8]) -> Result<Option<Vec<&[u8]>>> {
         _ => return Ok(None),
     };
     (0..count).map(|_| reader.value()).collect::<Result<_>>().map(Some)
+}
+
+/// One step of a path into a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    /// A member of an object or a map.
+    Key(&'static str),
+    /// An element of a list.
+    Index(u8),
+}
+
+/// The text at a path; `None` where the value is null, unknown or absent.
+pub(super) fn text_at(value: &[u8], path: &[Step]) -> Result<Option<String>> {
+    let Some((step, rest)) = path.split_first() else {
+        let is_text = matches!(value.first(), Some(0xa0..=0xbf | 0xd9..=0xdb));
+        return is_text.then(|| Reader(value).text()).transpose();
+    };
+    let inner = match *step {
+        Step::Key(key) => members(value)?.into_iter().flatten().find(|(name, _)| name == key).map(|it| it.1),
+        Step::Index(index) => elements(value)?.into_iter().flatten().nth(index.into()),
+    };
+    inner.map_or(Ok(None), |inner| text_at(inner, rest))
+}
+
+/// A copy with a new value at a path. A missing key is added, also to a map that is null.
+pub(super) fn set(value: &[u8], path: &[Step], new: &[u8]) -> Result<Vec<u8>> {
+    match path.split_first() {
+        None => Ok(new.to_vec()),
+        Some((Step::Key(key), rest)) => {
+            let all = members(value)?.into_iter().flatten().map(|(name, member)| (name, member.to_vec()));
+            let mut all: BTreeMap<_, _> = all.collect();
+            let member = all.entry((*key).to_owned()).or_insert_with(|| NULL.to_vec());
+            *member = set(member, rest, new)?;
+            Ok(object(&all.into_iter().collect::<Vec<_>>()))
+        }
+        Some((Step::Index(index), rest)) => {
+            let mut all: Vec<_> = elements(value)?.into_iter().flatten().map(<[u8]>::to_vec).collect();
+            let element = all.get_mut(usize::from(*index)).context("the list is too short")?;
+            *element = set(element, rest, new)?;
+            Ok(list(&all))
+        }
+    }
 }
 
 /// An object of these members.

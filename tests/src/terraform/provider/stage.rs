@@ -1,12 +1,17 @@
 //! What becomes of a resource's values: what users state stays, and what a provider says by itself is made up.
 
+use super::platform::COREDNS_VERSION;
 use crate::terraform::schema::{Attribute, Block, Mode, Shape};
 use crate::terraform::value::{self, FALSE, NO_ENTRIES, NULL, UNKNOWN, ZERO};
 use anyhow::Result;
 use serde_json::Value;
 
 /// What is made up where modules and charts look at a text's form.
-const FORMED: [(&str, &str); 2] = [("cidr_block", "10.0.0.0/16"), ("issuer", "https://made.example.org/")];
+const FORMED: [(&str, &str); 3] = [
+    ("addon_version", COREDNS_VERSION),
+    ("cidr_block", "10.0.0.0/16"),
+    ("issuer", "https://made.example.org/"),
+];
 
 /// What happens to the values that a provider says by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,66 @@
+//! What a plan does to the load balancers of an existing installation.
+
+use super::{JOINING, each, ready};
+use anyhow::{Context, Result, ensure};
+use sealane_tests::former;
+use sealane_tests::terraform::bench::{Bench, Trial};
+use serde_json::Value;
+
+/// The first release with Terraform modules.
+const RELEASED: &str = "82db2d9e";
+
+/// The resources that a plan would delete or replace.
+fn planned_deletions(trial: &Trial, example: &str) -> Result<Vec<String>> {
+    trial.terraform(example, &["plan", "-out=plan", JOINING])?.good()?;
+    let plan: Value = serde_json::from_str(&trial.terraform(example, &["show", "-json", "plan"])?.good()?)?;
+    let changes = plan["resource_changes"].as_array().context("no plan")?;
+    let deletes = |resource: &&Value| {
+        resource["change"]["actions"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|action| action == "delete"))
+    };
+    Ok(changes.iter().filter(deletes).filter_map(|it| it["address"].as_str().map(str::to_owned)).collect())
+}
+
+/// In `two-clusters`, the webhook has set a class on the Services of `east`, and none on those of `west`.
+#[test]
+fn an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers() -> Result<()> {
+    let test = "an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers";
+    if let Err(reason) = former::is_known(RELEASED) {
+        sealane_tests::skip(test, &format!("the git history lacks {RELEASED}: {reason:#}"));
+        return Ok(());
+    }
+    if !ready(test) {
+        return Ok(());
+    }
+    let bench = Bench::new()?;
+    let (released, current) = (bench.trial_at(RELEASED)?, bench.trial()?);
+    let two_clusters = "examples/two-clusters";
+    each(&[two_clusters, "examples/three-clouds"], |example| {
+        released.terraform(example, &["init"])?.good()?;
+        released.terraform(example, &["apply", "-auto-approve", JOINING])?.good()?;
+        let state = format!("{example}/terraform.tfstate");
+        std::fs::copy(released.path(&state), current.path(&state))?;
+        current.terraform(example, &["init"])?.good()?;
+        let deleted = planned_deletions(&current, example)?;
+        ensure!(deleted.is_empty(), "{example}: the upgrade deletes {deleted:?}");
+        Ok(())
+    })?;
+
+    // As after a move to EKS Auto Mode.
+    current.terraform(two_clusters, &["apply", "-auto-approve", JOINING])?.good()?;
+    current.change("aws-eks/main.tf", "enabled, false) == true", "enabled, false) == false")?;
+    let tfvars = current.path(two_clusters).join("terraform.tfvars");
+    std::fs::write(&tfvars, std::fs::read_to_string(&tfvars)?.replace("coredns = true", "coredns = false"))?;
+    let mut replaced = planned_deletions(&current, two_clusters)?;
+    replaced.retain(|address| address.contains("kubernetes_service_v1"));
+    let expected = [
+        "module.federation.kubernetes_service_v1.server[0]",
+        "module.federation.kubernetes_service_v1.server[1]",
+        "module.federation.kubernetes_service_v1.server[2]",
+        "module.join_east[0].kubernetes_service_v1.gateway[0]",
+        "module.join_west[0].kubernetes_service_v1.gateway[0]",
+    ];
+    assert_eq!(replaced, expected);
+    Ok(())
+}
