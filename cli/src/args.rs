@@ -326,6 +326,7 @@ impl Command {
 
 /// `sealane federation`.
 #[derive(Debug, ClapArgs)]
+#[command(version)]
 pub struct FederationArgs {
     /// What to do.
     #[command(subcommand)]

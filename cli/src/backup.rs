@@ -5,6 +5,7 @@
 mod bucket;
 mod checked;
 mod credentials;
+mod environment;
 mod names;
 mod place;
 mod save;

@@ -14,6 +14,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
 use next::{Next, What, next};
+use sealane_agent::kubernetes::kubeconfig;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -82,8 +83,10 @@ fn bare(names: Vec<String>) -> Vec<(String, String)> {
 
 /// The contexts of the kubeconfig; none where it can not be read.
 fn kube_contexts() -> Vec<String> {
-    let file = Kubeconfig::read().unwrap_or_default();
-    file.contexts.into_iter().map(|context| context.name).collect()
+    let files =
+        crate::transcode::kubeconfig_paths().into_iter().filter_map(|path| kubeconfig::read(&path).ok());
+    let merged = files.map(|file| file.config).try_fold(Kubeconfig::default(), Kubeconfig::merge);
+    merged.unwrap_or_default().contexts.into_iter().map(|context| context.name).collect()
 }
 
 /// The names of all services or clusters; none where the servers do not say them soon.

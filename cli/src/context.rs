@@ -74,8 +74,8 @@ impl Context {
             );
         }
         let damaged = |name: &str| format!("{} is damaged", directory.join(name).display());
-        let text = file::read(&file, MAX_FILE)?;
-        let parsed: ContextFile = serde_json::from_slice(&text).with_context(|| damaged("context.json"))?;
+        let text = file::read_text(&file, MAX_FILE)?;
+        let parsed: ContextFile = serde_json::from_str(&text).with_context(|| damaged("context.json"))?;
         if parsed.servers.is_empty() {
             bail!("{}: it names no server", damaged("context.json"));
         }

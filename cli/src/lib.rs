@@ -23,4 +23,5 @@ pub mod local;
 pub mod output;
 pub mod problems;
 mod programs;
+mod transcode;
 pub mod uninstall;

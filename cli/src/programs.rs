@@ -4,6 +4,7 @@
 
 mod retell;
 
+use crate::transcode::command_with_kubeconfig;
 use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
 use std::ffi::OsString;
@@ -86,7 +87,7 @@ impl Cluster {
 
     /// What helm prints, in the namespace of Sealane.
     pub(crate) async fn helm(&self, words: &[&str]) -> Result<String> {
-        let mut command = Command::new(HELM.name);
+        let mut command = command_with_kubeconfig(HELM.name);
         command.arg(format!("--kube-context={}", self.0)).arg(format!("--namespace={NAMESPACE}")).args(words);
         run(HELM, command, b"").await.map_err(|error| self.explained(error))
     }
@@ -149,7 +150,7 @@ impl Cluster {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(KUBECTL.name);
+        let mut command = command_with_kubeconfig(KUBECTL.name);
         command.arg(format!("--context={}", self.0)).arg(format!("--namespace={NAMESPACE}"));
         command
     }

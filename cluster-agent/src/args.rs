@@ -15,6 +15,7 @@ use sealane_core::name::{
     ClusterName, ClusterUid, DnsName, Namespace, NetworkName, ServiceAccount, TopologyName,
 };
 use sealane_core::service::Traffic;
+use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
 use sealane_trust::bundle::RootHash;
 use sealane_trust::egress::without_brackets;
@@ -455,21 +456,10 @@ fn parse_mark(text: &str, flaw: fn(&str, &str) -> Option<&'static str>) -> Resul
     }
 }
 
-/// Parses a whole number with the unit s, m, h or d.
+/// Parses a duration from one second to one year.
 fn parse_span(text: &str) -> Result<Duration, String> {
-    let refusal =
-        || format!("{text:?} is not a duration: write a whole number with the unit s, m, h or d, as in 10m");
-    let unit = text.chars().last().ok_or_else(refusal)?;
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refusal())?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 86_400,
-        _ => return Err(refusal()),
-    };
-    let span = Duration::from_secs(number.checked_mul(seconds).ok_or_else(refusal)?);
-    if span.is_zero() || span > Duration::from_secs(365 * 86_400) {
+    let span = parse_duration(text).map_err(|error| error.to_string())?;
+    if span.as_secs() == 0 || span > Duration::from_secs(365 * 86_400) {
         return Err("must be at least 1s and at most 365d".to_owned());
     }
     Ok(span)

@@ -5,6 +5,7 @@
 
 mod event;
 mod history;
+pub mod kubeconfig;
 mod review;
 mod token;
 mod why;
@@ -103,7 +104,7 @@ pub async fn client(args: &Kubernetes) -> Result<Client, ClientError> {
         Some(path) => {
             let refused = |source| ClientError::Kubeconfig { path: path.clone(), source };
             let options = KubeConfigOptions { context: args.context.clone(), ..KubeConfigOptions::default() };
-            let file = Kubeconfig::read_from(path).map_err(refused)?;
+            let file = kubeconfig::read(path).map_err(refused)?.config;
             let egress = match proxy_of(&file, args.context.as_deref()) {
                 Some(address) => Egress::always("proxy-url", address)
                     .map_err(|source| ClientError::Proxy { path: path.clone(), source })?,

@@ -38,6 +38,9 @@ use std::fmt;
 use std::sync::Arc;
 
 /// A problem.
+///
+/// Only `next_step` is markup. All other fields are plain text, and no page may interpret them: they quote file names, field
+/// values and remote errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// What kind of problem it is.
@@ -52,8 +55,23 @@ pub struct Problem {
     pub affects: String,
     /// What is wrong and why, as a sentence that names the part.
     pub message: String,
-    /// What to do next.
+    /// What to do next. Commands and identifiers stand between backticks. Put only validated names into a command.
     pub next_step: String,
+}
+
+impl Problem {
+    /// Resolves the backticks of quoted text (see [`words::told`]). Plain text gets them back. In markup they are escaped, so
+    /// that quoted text never opens or closes a code span.
+    fn resolve_quoted_backticks(&mut self) {
+        let subject = match &mut self.subject {
+            Subject::Pod(_, name) | Subject::Administrator(name) => Some(name),
+            _ => None,
+        };
+        for plain in [&mut self.message, &mut self.affects].into_iter().chain(subject) {
+            *plain = plain.replace(words::QUOTED_BACKTICK, "`");
+        }
+        self.next_step = self.next_step.replace(words::QUOTED_BACKTICK, "\\u0060");
+    }
 }
 
 /// How bad a problem is; the worst is the greatest.

@@ -3,6 +3,9 @@
 //! Control characters move the cursor, clear the screen or hide what stands there, and marks of direction make a text read in
 //! another order than it has. Each becomes its escape in JSON, so that a JSON text keeps its value.
 
+pub mod encoding;
+pub mod url;
+
 use std::fmt::Write;
 
 /// Escapes what a terminal obeys, but for the ends of lines. For whole texts that were made of parts that are [`one_line`] each.

@@ -1,6 +1,7 @@
 //! Time as the core sees it: a number that a command carries, never a clock.
 
 use std::fmt;
+use std::time::Duration;
 
 /// Milliseconds since the Unix epoch, as proposed by the leader and made monotone by `apply`.
 ///
@@ -31,6 +32,40 @@ pub fn spoken(seconds: u64) -> String {
         7_200..172_800 => format!("{} hours", seconds / 3_600),
         _ => format!("{} days", seconds / 86_400),
     }
+}
+
+/// A text that is not a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a duration: write whole numbers with the units ms, s, m, h or d, as in 30s or 1h30m")]
+pub struct DurationError(String);
+
+/// Parses a duration such as `500ms`, `30s` or `1h30m`. All flags and API parameters use it; each checks its own range.
+///
+/// # Errors
+/// When a number or a unit is missing or unknown, or the sum overflows.
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
+    let parse = || {
+        let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), Duration::ZERO);
+        loop {
+            let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+            let (unit, after) =
+                after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+            let number: u64 = number.parse().ok()?;
+            let part = match unit {
+                "ms" => Duration::from_millis(number),
+                "s" => Duration::from_secs(number),
+                "m" => Duration::from_secs(number.checked_mul(60)?),
+                "h" => Duration::from_secs(number.checked_mul(3_600)?),
+                "d" => Duration::from_secs(number.checked_mul(86_400)?),
+                _ => return None,
+            };
+            (rest, total) = (after, total.checked_add(part)?);
+            if rest.is_empty() {
+                return Some(total);
+            }
+        }
+    };
+    parse().ok_or_else(|| DurationError(text.to_owned()))
 }
 
 /// The version of every view: the raft index at which a change was committed, under the federation's generation.
@@ -71,5 +106,24 @@ mod tests {
     fn a_span_has_the_unit_that_people_would_take() {
         let said = [0, 119, 120, 7_199, 7_200, 40 * 86_400].map(spoken);
         assert_eq!(said, ["0 s", "119 s", "2 minutes", "119 minutes", "2 hours", "40 days"]);
+    }
+
+    #[test]
+    fn a_duration_is_whole_numbers_with_units() {
+        let table = [
+            ("250ms", 250),
+            ("0s", 0),
+            ("+05s", 5_000),
+            ("2m", 120_000),
+            ("1h30m", 5_400_000),
+            ("1d", 86_400_000),
+        ];
+        for (text, ms) in table {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        assert_eq!(parse_duration("18446744073709551615s"), Ok(Duration::from_secs(u64::MAX)));
+        for bad in ["", "+", "30", "s", "-1s", "1.5h", "1y", "1h30", "1 h", "1µs", "18446744073709551615m"] {
+            assert_eq!(parse_duration(bad), Err(DurationError(bad.to_owned())));
+        }
     }
 }

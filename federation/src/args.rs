@@ -5,6 +5,7 @@ use crate::web;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use sealane_core::name::TrustDomain;
+use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
 use sealane_trust::{file, pem};
 use std::net::SocketAddr;
@@ -265,20 +266,9 @@ pub struct RestoreArgs {
     pub new_identity: bool,
 }
 
-/// A whole number and its unit, within what a certificate of a member may last.
+/// A duration within what a certificate of a member may last.
 fn certificate_ttl(text: &str) -> Result<Duration, String> {
-    let refusal =
-        || format!("{text:?} is not a duration: write a whole number with the unit s, m, h or d, as in 12h");
-    let unit = text.chars().last().ok_or_else(refusal)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 86_400,
-        _ => return Err(refusal()),
-    };
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refusal())?;
-    let span = Duration::from_secs(number.checked_mul(seconds).ok_or_else(refusal)?);
+    let span = parse_duration(text).map_err(|error| error.to_string())?;
     if !(Duration::from_secs(2)..=MEMBER_VALIDITY).contains(&span) {
         return Err("must be from 2s to 7d".to_owned());
     }

@@ -19,7 +19,7 @@ use sealane_trust::clock::rfc3339;
 use sealane_trust::grpc::serve_http;
 use sealane_trust::revocation::Revocations;
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, WebCertificate, web_server_config};
-use sealane_trust::{file, sha256};
+use sealane_trust::{file, oidc, sha256};
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -33,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_FILE: u64 = 256 * 1024;
 /// How often the certificate's files are looked at: whoever renews them tells nobody.
 const LOOK: Duration = Duration::from_secs(60);
-/// A token has 8 KiB at most, and a sign-in proxy sends its own cookies beside it.
-const HEADERS: u32 = 32 * 1024;
+/// Room for the longest ID token, and for the session cookies of a sign-in proxy, which hold it again beside an access token.
+const HEADERS: u32 = 3 * oidc::MAX_ID_TOKEN as u32;
 
 /// What an operator says of this listener.
 #[derive(Debug, Clone, PartialEq, Eq)]

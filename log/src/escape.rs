@@ -1,6 +1,7 @@
 //! Log lines of which others wrote a part: file names, and what another cluster or server said. Each event stays one line, and
-//! nothing in it moves the cursor.
+//! nothing in it moves the cursor. URLs lose their credentials and queries here, whichever code or library logs them.
 
+use sealane_core::text::url::redact_urls;
 use sealane_core::text::{one_line, visible};
 use std::fmt;
 use std::io::{self, Write};
@@ -14,7 +15,7 @@ impl<'writer> FormatFields<'writer> for Fields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&one_line(text))
+        writer.write_str(&one_line(redact_urls(text)))
     }
 }
 
@@ -24,7 +25,7 @@ pub(crate) struct Json<W>(pub(crate) W);
 impl<W: Write> Write for Json<W> {
     /// Takes a whole line, as the formatter gives it.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = visible(String::from_utf8_lossy(line).into_owned());
+        let text = visible(redact_urls(String::from_utf8_lossy(line).into_owned()));
         self.0.write_all(text.as_bytes())?;
         Ok(line.len())
     }
@@ -42,7 +43,7 @@ mod tests {
     const FILE: &str = "a\u{1b}[2J\u{202e}\u{9b}.yaml\nWARN b";
 
     fn complain() {
-        tracing::warn!(file = %FILE, "a mistake");
+        tracing::warn!(url = "https://ann:pw@a.test/b?sig=c", file = %FILE, "a mistake");
     }
 
     #[test]
@@ -53,7 +54,7 @@ mod tests {
         tracing::subscriber::with_default(log, complain);
         let mut said = String::new();
         reader.read_to_string(&mut said).unwrap();
-        assert!(said.ends_with("a mistake file=a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\n"), "{said:?}");
+        assert!(said.ends_with("a mistake url=\"https://(removed)@a.test/b?(removed)\" file=a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\n"), "{said:?}");
     }
 
     #[test]
@@ -64,6 +65,7 @@ mod tests {
         tracing::subscriber::with_default(log, complain);
         let mut said = String::new();
         reader.read_to_string(&mut said).unwrap();
+        assert!(said.contains("\"url\":\"https://(removed)@a.test/b?(removed)\","), "{said:?}");
         assert!(said.contains("\"file\":\"a\\u001b[2J\\u202e\\u009b.yaml\\nWARN b\""), "{said:?}");
     }
 }

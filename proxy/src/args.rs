@@ -8,6 +8,7 @@ use clap::{Parser, ValueEnum};
 use sealane_core::cidr::Cidr;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, ServiceKey};
+use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
 use std::io;
 use std::net::SocketAddr;
@@ -98,15 +99,15 @@ pub struct Args {
     pub(crate) probe: bool,
     /// How long the proxy accepts connections after SIGTERM, while /readyz already says that it stops. So load balancers
     /// have time to choose another one. The --drain-timeout begins after it. A second SIGTERM ends this time early.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub(crate) linger: Duration,
     /// How long open connections may continue after SIGTERM. Until they have ended, local applications can open new ones
     /// to others. A second SIGTERM closes all at once.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) drain_timeout: Duration,
     /// How long an open connection may continue after the called service is no longer exported, or the caller's cluster
     /// may no longer import it.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub(crate) revoked_timeout: Duration,
     /// The number of worker threads [default: the number of cores, at most 2].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -295,19 +296,6 @@ impl FromStr for Explicit {
     }
 }
 
-/// Such as `500ms`, `30s` or `5m`.
-fn duration(s: &str) -> Result<Duration, String> {
-    let bad = || format!("{s:?} is not a duration: write a whole number with the unit ms, s or m, as in 30s");
-    let unit = s.trim_start_matches(|c: char| c.is_ascii_digit());
-    let number: u64 = s[..s.len() - unit.len()].parse().map_err(|_| bad())?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => number.checked_mul(60).map(Duration::from_secs).ok_or_else(bad),
-        _ => Err(bad()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -371,15 +359,6 @@ mod tests {
             "a/b:1=x",
         ] {
             assert!(bad.parse::<Explicit>().is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn durations_need_a_unit() {
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        for bad in ["", "30", "s", "1h", "-1s", "18446744073709551615m"] {
-            assert!(duration(bad).is_err(), "{bad}");
         }
     }
 }

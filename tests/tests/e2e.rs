@@ -67,5 +67,7 @@ mod store;
 mod traffic;
 #[path = "e2e/upgrade.rs"]
 mod upgrade;
+#[path = "e2e/user_input.rs"]
+mod user_input;
 #[path = "e2e/ways.rs"]
 mod ways;

@@ -19,6 +19,8 @@ mod crds;
 mod dns;
 #[path = "kubernetes/east.rs"]
 mod east;
+#[path = "kubernetes/encodings.rs"]
+mod encodings;
 #[path = "kubernetes/enter.rs"]
 mod enter;
 #[path = "kubernetes/federated.rs"]

@@ -5,6 +5,7 @@
 
 mod tls;
 
+use sealane_core::text::url::redact_urls;
 use sealane_core::text::visible;
 use std::error::Error;
 use std::io::{self, Write};
@@ -100,7 +101,7 @@ pub fn system(error: &io::Error) -> String {
 /// What a program says at its end, where it did not do what it was started for.
 pub fn complain(program: &str, error: &(dyn Error + 'static)) -> ExitCode {
     // Where nobody can read it, the exit code still says it.
-    let _ = writeln!(io::stderr(), "{program}: {}", visible(causes(error)));
+    let _ = writeln!(io::stderr(), "{program}: {}", visible(redact_urls(causes(error))));
     ExitCode::FAILURE
 }
 

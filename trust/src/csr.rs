@@ -59,9 +59,10 @@ impl Csr {
         if bytes.len() > MAX_CSR {
             return Err(CsrError::TooLarge);
         }
-        if bytes.starts_with(b"-----BEGIN") {
+        let text = pem::decode(bytes);
+        if text.starts_with(b"-----BEGIN") {
             use rustls_pki_types::pem::PemObject;
-            let der = rustls_pki_types::CertificateSigningRequestDer::from_pem_slice(bytes)
+            let der = rustls_pki_types::CertificateSigningRequestDer::from_pem_slice(&text)
                 .map_err(|_| CsrError::Malformed)?;
             return Csr::parse_der(&der);
         }

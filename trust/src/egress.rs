@@ -85,13 +85,13 @@ impl Egress {
     /// Loopback addresses are dialled directly, unless the proxy is at one too and so can reach them.
     #[must_use]
     pub fn of_environment() -> Self {
-        Self::by(Rules::of(|name| std::env::var(name).ok()))
+        Self::by(Rules::of(crate::env_var))
     }
 
     /// As the environment says, towards API servers: as kubectl does it.
     #[must_use]
     pub fn of_environment_like_kubectl() -> Self {
-        Self::by(Rules::of_kubectl(|name| std::env::var(name).ok()))
+        Self::by(Rules::of_kubectl(crate::env_var))
     }
 
     /// Always through this proxy, which `source` names.

@@ -2,6 +2,7 @@
 
 use crate::cause::system;
 use rustix::fs::OFlags;
+use sealane_core::text::encoding;
 use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -136,6 +137,32 @@ pub fn lock(directory: &Path) -> Result<File, FileError> {
 /// When the file can be read or written by anyone else than its owner, is no regular file, is larger, or can not be read.
 pub fn read_private(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
     read_guarded(path, limit, refused_bits)
+}
+
+/// Reads a secret text file that a user provides, such as a token, in any [supported encoding](encoding).
+///
+/// # Errors
+/// As [`read_private`].
+pub fn read_private_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
+    Ok(Zeroizing::new(encoding::decode(&read_private(path, limit)?)))
+}
+
+/// Reads a text file that a user provides, in any [supported encoding](encoding).
+///
+/// # Errors
+/// As [`read`].
+pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
+    Ok(Zeroizing::new(encoding::decode(&Zeroizing::new(read(path, limit)?))))
+}
+
+/// Reads up to `limit` bytes of text from standard input, in any [supported encoding](encoding).
+///
+/// # Errors
+/// When it can not be read.
+pub fn read_stdin_text(limit: u64) -> Result<Zeroizing<String>, FileError> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    io::stdin().take(limit).read_to_end(&mut bytes).map_err(failed("read", Path::new("standard input")))?;
+    Ok(Zeroizing::new(encoding::decode(&bytes)))
 }
 
 /// Reads a token that the kubelet keeps in a file of at most `limit` bytes. It may be readable by the pod's group also where

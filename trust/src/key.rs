@@ -123,6 +123,7 @@ impl PrivateKey {
     /// # Errors
     /// When there is none or it is no private key on P-256.
     pub fn from_pem(text: &[u8]) -> Result<Self, KeyError> {
+        let text = &pem::decode(text);
         if let Ok(der) = PrivatePkcs8KeyDer::from_pem_slice(text) {
             return PrivateKey::from_pkcs8_der(der.secret_pkcs8_der());
         }

@@ -62,6 +62,12 @@ pub fn is_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
     ring::hmac::verify(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key), bytes, code).is_ok()
 }
 
+/// An environment variable, without the byte-order mark and the line end of the file or Secret that it was filled from.
+#[must_use]
+pub fn env_var(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| sealane_core::text::encoding::decode_value(value.as_bytes()))
+}
+
 /// Fills an array with random bytes from the operating system.
 ///
 /// # Errors

@@ -9,7 +9,8 @@ mod token;
 
 pub use jwks::{DiscoveryError, JwksError, MAX_DOCUMENT, jwks_uri, keys};
 pub use token::{
-    Claims, Expected, ExpectedPerson, MAX_LIFE_MS, MAX_TOKEN, Person, PersonRefusal, Token, TokenRefusal,
+    Claims, Expected, ExpectedPerson, MAX_ID_TOKEN, MAX_LIFE_MS, MAX_TOKEN, Person, PersonRefusal, Token,
+    TokenRefusal,
 };
 
 #[cfg(test)]

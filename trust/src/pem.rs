@@ -1,14 +1,20 @@
 //! PEM, as far as certificates need it.
 
+use crate::file;
 use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use sealane_core::text::encoding;
+use zeroize::Zeroizing;
 
 /// The largest PEM text that is looked at: a full chain is far smaller.
 pub const MAX_PEM: usize = 256 * 1024;
 
 /// The most certificates that one PEM text may hold.
 pub const MAX_CERTIFICATES: usize = 16;
+
+/// The largest bundle of root certificates. Those of Linux distributions have about 250 KiB.
+const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
 
 /// A PEM text that was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +55,11 @@ pub fn encode_certificates(chain: &[CertificateDer<'_>]) -> String {
     chain.iter().map(|c| encode("CERTIFICATE", c)).collect()
 }
 
+/// Prepares a PEM file for parsing, however it was saved. It may hold a key, so the result is zeroized.
+pub(crate) fn decode(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
+    Zeroizing::new(encoding::decode(bytes).into_bytes())
+}
+
 /// The certificates of a PEM text, in order; other sections are passed over.
 ///
 /// # Errors
@@ -58,11 +69,49 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
         return Err(PemError::TooLarge);
     }
     let mut out = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(text) {
+    for certificate in CertificateDer::pem_slice_iter(&decode(text)) {
         out.push(certificate.map_err(|e| PemError::Damaged(e.to_string()))?);
         if out.len() > MAX_CERTIFICATES {
             return Err(PemError::TooMany);
         }
     }
     if out.is_empty() { Err(PemError::Missing("certificate")) } else { Ok(out) }
+}
+
+/// The root certificates of this machine. The library skips those after a byte-order mark, so `SSL_CERT_FILE` is decoded here.
+pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
+    let mut roots = rustls_native_certs::load_native_certs().certs;
+    let file =
+        std::env::var_os("SSL_CERT_FILE").and_then(|path| file::read(path.as_ref(), MAX_CA_BUNDLE).ok());
+    if let Some(bytes) = file.filter(|bytes| !encoding::is_plain_utf8(bytes)) {
+        roots.extend(CertificateDer::pem_slice_iter(&decode(&bytes)).flatten());
+    }
+    roots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::csr::Csr;
+    use crate::key::PrivateKey;
+    use crate::tls::WebCertificate;
+
+    #[test]
+    fn pem_is_read_with_byte_order_marks_and_in_utf16() {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(vec!["a.test".to_owned()]).unwrap();
+        let (certificate, request) =
+            (params.self_signed(&pair).unwrap(), params.serialize_request(&pair).unwrap());
+        let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf8: fn(String) -> Vec<u8> = String::into_bytes;
+        for save in [utf8, |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            // Two files, concatenated.
+            let chain = save(windows(&certificate.pem()).repeat(2));
+            assert_eq!(certificates(&chain).unwrap(), [certificate.der().clone(), certificate.der().clone()]);
+            let key = save(windows(&pair.serialize_pem()));
+            assert_eq!(*PrivateKey::from_pem(&key).unwrap().to_pkcs8_der(), pair.serialize_der());
+            WebCertificate::new(&chain, &key).unwrap();
+            Csr::parse(&save(windows(&request.pem().unwrap()))).unwrap();
+        }
+    }
 }

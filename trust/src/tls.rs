@@ -107,7 +107,7 @@ pub fn client_config(
 
 /// The certificate authorities that this machine believes; without any, [`web_client`] says so.
 pub async fn roots_of_this_machine() -> Vec<CertificateDer<'static>> {
-    let read = tokio::task::spawn_blocking(|| rustls_native_certs::load_native_certs().certs);
+    let read = tokio::task::spawn_blocking(crate::pem::system_roots);
     let found = read.await.unwrap_or_default();
     // Machines hold some that no library takes.
     found.into_iter().filter(|root| web_client(std::slice::from_ref(root)).is_ok()).collect()

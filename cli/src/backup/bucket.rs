@@ -1,14 +1,14 @@
-//! Backups in the buckets of clouds. Only this file knows the library that speaks with them.
+//! Backups in the buckets of clouds. Only this file and `environment.rs` know the library that speaks with them.
 
 use super::place::{Bucket, Cloud};
-use super::{credentials, names};
+use super::{credentials, environment, names};
 use anyhow::{Context, Result, anyhow};
 use futures::TryStreamExt;
 use hyper::body::Bytes;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::azure::AzureConfigKey;
 use object_store::buffered::BufWriter;
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::gcp::GoogleConfigKey;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt};
 use sealane_trust::rustls::crypto::ring;
@@ -43,13 +43,13 @@ fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
-        Cloud::Aws => open_s3(AmazonS3Builder::from_env(), &bucket.name),
-        Cloud::Google => GoogleCloudStorageBuilder::from_env()
+        Cloud::Aws => open_s3(environment::aws(), &bucket.name),
+        Cloud::Google => environment::google()?
             .with_bucket_name(&bucket.name)
             .with_config(GoogleConfigKey::Client(timeout), PATIENCE)
             .build()
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        Cloud::Azure => MicrosoftAzureBuilder::from_env()
+        Cloud::Azure => environment::azure()
             .with_account(&bucket.account)
             .with_container_name(&bucket.name)
             .with_config(AzureConfigKey::Client(timeout), PATIENCE)

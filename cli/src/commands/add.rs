@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, IssuerName, NetworkName, Subject, TrustDomain};
+use sealane_core::text::encoding::decode;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_proto::federation::v1::{AddClusterReply, AddClusterRequest};
 use sealane_trust::bundle::RootHash;
@@ -224,14 +225,14 @@ fn authorities(path: &Path) -> Result<Vec<Vec<u8>>> {
 
 /// One byte more than is taken, so that what is too large is called that.
 fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
-    let most = most as u64 + 1;
+    let limit = most as u64 + 1;
     let mut bytes = Vec::new();
     if path == Path::new("-") {
-        std::io::stdin().take(most).read_to_end(&mut bytes)?;
+        std::io::stdin().take(limit).read_to_end(&mut bytes)?;
     } else {
-        std::fs::File::open(path)?.take(most).read_to_end(&mut bytes)?;
+        std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     }
-    Ok(bytes)
+    Ok(if bytes.len() > most { bytes } else { decode(&bytes).into_bytes() })
 }
 
 /// A root that we do not trust is not passed on.

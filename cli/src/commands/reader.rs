@@ -44,7 +44,7 @@ pub enum ReaderCommand {
 pub struct WhoArgs {
     /// What the reader is called: lower-case letters, digits, `-` and `.`.
     pub name: ServiceAccount,
-    /// How long the certificate is valid, from 1m to 90d: a whole number with the unit s, m, h or d.
+    /// How long the certificate is valid, from 1m to 90d.
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = super::token::span)]
     pub ttl: Duration,
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
+use sealane_core::time::parse_duration;
 use sealane_proto::federation::v1::create_token_request::Scope;
 use sealane_proto::federation::v1::{ClusterScope, CreateTokenReply, CreateTokenRequest, ServerScope};
 use sealane_trust::bundle::RootHash;
@@ -60,7 +61,7 @@ pub struct CreateArgs {
     /// [default: `*`].
     #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "server")]
     pub imports: Vec<String>,
-    /// How long the token is valid: a whole number with the unit s, m, h or d.
+    /// How long the token is valid, such as 30m, 12h or 2d.
     #[arg(long, default_value = "1h", value_parser = span)]
     pub ttl: Duration,
     /// The file for the token, which only its owner can read (mode 0600) [default: standard output].
@@ -195,21 +196,10 @@ pub(super) fn pattern(text: &str) -> Result<String, String> {
     }
 }
 
-/// A whole number and its unit.
+/// A duration of at least one second.
 pub(super) fn span(text: &str) -> Result<Duration, String> {
-    let refusal =
-        || format!("{text:?} is not a duration: write a whole number with the unit s, m, h or d, as in 30m");
-    let unit = text.chars().last().ok_or_else(refusal)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => 86_400,
-        _ => return Err(refusal()),
-    };
-    let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| refusal())?;
-    let span = Duration::from_secs(number.checked_mul(seconds).ok_or_else(refusal)?);
-    if span.is_zero() { Err(refusal()) } else { Ok(span) }
+    let span = parse_duration(text).map_err(|error| error.to_string())?;
+    if span.as_secs() == 0 { Err("must be at least 1s".to_owned()) } else { Ok(span) }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
 use sealane_core::name::ClusterName;
+use sealane_core::text::encoding::decode_strict;
 use sealane_federation::rest::types::{CallersMoved, WhatIf};
 use std::fs::File;
 use std::io::{self, Read};
@@ -78,7 +79,7 @@ fn read(path: &Path) -> Result<Bytes> {
         "{} is larger than 2 MiB: leave out what is as it is",
         path.display()
     );
-    Ok(bytes.into())
+    Ok(decode_strict(&bytes).with_context(|| path.display().to_string())?.into())
 }
 
 fn text(answer: &WhatIf) -> String {

@@ -1,7 +1,9 @@
 //! The Helm charts of this version: built into the program, and in a folder for as long as Helm needs them.
 
+use crate::transcode;
 use anyhow::{Context, Result};
 use serde_json::Value;
+use std::path::PathBuf;
 use tempfile::TempDir;
 
 include!(concat!(env!("OUT_DIR"), "/charts.rs"));
@@ -27,6 +29,18 @@ impl Charts {
     /// Where a chart is.
     pub(super) fn path(&self, chart: &str) -> String {
         self.0.path().join(chart).display().to_string()
+    }
+
+    /// The paths by which Helm can read the user's values files. Copies keep their names, which Helm's errors show.
+    pub(super) fn values_in_utf8(&self, files: &[PathBuf]) -> Result<Vec<String>> {
+        let convert = |(index, file): (usize, &PathBuf)| {
+            let copy =
+                self.0.path().join(format!("{index}-{}", file.file_name().unwrap_or_default().display()));
+            let path =
+                transcode::values_file(file, copy).with_context(|| format!("--values {}", file.display()))?;
+            Ok(path.display().to_string())
+        };
+        files.iter().enumerate().map(convert).collect()
     }
 
     /// Writes values for a chart, and gives where they are. JSON is YAML.

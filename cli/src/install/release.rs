@@ -61,7 +61,7 @@ impl Release<'_> {
 
     fn files(&self, values: &Value) -> Result<Vec<String>> {
         let own = self.charts.write(self.chart, values)?;
-        let given = self.files.iter().map(|file| file.display().to_string());
+        let given = self.charts.values_in_utf8(self.files)?;
         Ok(std::iter::once(own).chain(given).map(|file| format!("--values={file}")).collect())
     }
 

@@ -17,6 +17,7 @@ use kube::{Api, Client};
 use sealane_agent::args::Kubernetes;
 use sealane_agent::object::Object;
 use sealane_core::name::Namespace;
+use sealane_core::text::encoding::decode_strict;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,7 +75,8 @@ struct Given {
 }
 
 fn read(file: &Path) -> Result<Given> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("can not read {}", file.display()))?;
+    let bytes = std::fs::read(file).with_context(|| format!("can not read {}", file.display()))?;
+    let text = decode_strict(&bytes).with_context(|| file.display().to_string())?;
     given(&text).with_context(|| file.display().to_string())
 }
 

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use sealane_core::identity::FederationId;
+use sealane_core::text::encoding::decode_value;
 use sealane_trust::issue::Authority;
 use std::collections::BTreeMap;
 
@@ -151,8 +152,7 @@ fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Record>> 
         (Some(federation), Some(root), Some(key)) => (federation, root, key),
         _ => bail!("it must contain {FEDERATION}, {ROOT} and {KEY}, or none of them"),
     };
-    let federation =
-        std::str::from_utf8(federation).context(FEDERATION)?.trim().parse().context(FEDERATION)?;
+    let federation = decode_value(federation).parse().context(FEDERATION)?;
     let root = Authority::load(root, key).context("its root")?;
     Ok(Some(Record { federation, root }))
 }

@@ -1,12 +1,11 @@
 //! Where a join token is given to the agent: in a file, which may come later and may change, or on standard input.
 
 use super::EnrollError;
-use sealane_trust::file::{self, FileError};
+use sealane_trust::file;
 use sealane_trust::join::{JoinToken, TokenError, TokenKind};
 use sealane_trust::oidc;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-use zeroize::Zeroizing;
 
 /// The largest token file.
 const MAX_TOKEN: u64 = 16 * 1024;
@@ -29,8 +28,10 @@ impl GivenToken {
     /// When there is none, it can not be read, is exposed to others, or is no cluster's token.
     pub fn read(&self) -> Result<JoinToken, EnrollError> {
         match self {
-            GivenToken::File(path) | GivenToken::Secret(path) => parse(&file::read_private(path, MAX_TOKEN)?)
-                .map_err(|error| EnrollError::GivenToken { path: path.clone(), error: Box::new(error) }),
+            GivenToken::File(path) | GivenToken::Secret(path) => {
+                parse(&file::read_private_text(path, MAX_TOKEN)?)
+                    .map_err(|error| EnrollError::GivenToken { path: path.clone(), error: Box::new(error) })
+            }
             GivenToken::Input(token) => Ok(token.clone()),
         }
     }
@@ -40,10 +41,7 @@ impl GivenToken {
     /// # Errors
     /// As [`GivenToken::read`].
     pub fn from_input() -> Result<Self, EnrollError> {
-        let mut bytes = Zeroizing::new(Vec::new());
-        let read = std::io::stdin().take(MAX_TOKEN).read_to_end(&mut bytes);
-        read.map_err(|source| FileError::Io { what: "read", path: "standard input".into(), source })?;
-        Ok(GivenToken::Input(parse(&bytes)?))
+        Ok(GivenToken::Input(parse(&file::read_stdin_text(MAX_TOKEN)?)?))
     }
 
     /// Whether something other than a person's keyboard is on standard input.
@@ -76,11 +74,10 @@ impl GivenToken {
 /// What a person does with a new token where the agent does not look for one.
 pub const START_WITH_IT: &str = "start the agent with it (--join-token-file FILE) and with the same --dir";
 
-fn parse(bytes: &[u8]) -> Result<JoinToken, EnrollError> {
-    let text = String::from_utf8_lossy(bytes);
-    let token = match JoinToken::parse(&text) {
+fn parse(text: &str) -> Result<JoinToken, EnrollError> {
+    let token = match JoinToken::parse(text) {
         // Easily mixed up: both are files that join a cluster.
-        Err(TokenError::NotAToken) if oidc::Token::parse(&text).is_ok() => {
+        Err(TokenError::NotAToken) if oidc::Token::parse(text).is_ok() => {
             return Err(EnrollError::Projected);
         }
         parsed => parsed?,

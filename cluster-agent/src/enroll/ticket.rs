@@ -3,6 +3,7 @@
 use super::EnrollError;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, ClusterUid};
+use sealane_core::text::encoding::decode_value;
 use sealane_proto::federation::v1 as wire;
 use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
@@ -111,7 +112,7 @@ impl Projected {
         let bytes = file::read_projected(&self.file, oidc::MAX_TOKEN as u64)?;
         Ok(wire::ProjectedToken {
             cluster: self.cluster.to_string(),
-            token: String::from_utf8_lossy(&bytes).trim().to_owned(),
+            token: decode_value(&bytes),
             uid: self.uid.as_ref().map(ToString::to_string),
         })
     }

@@ -56,11 +56,10 @@ impl TokenFile {
 
 fn read(path: &Path) -> Result<HeaderValue, AuthError> {
     // Whoever opens a pipe may wait for ever.
-    let bytes = file::read(path, MAX_TOKEN).map_err(|error| match error {
+    let token = file::read_text(path, MAX_TOKEN).map_err(|error| match error {
         FileError::Io { source, .. } => source,
         refused => io::Error::other(refused),
     });
-    let token = bytes.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
     let token = token.map_err(|error| AuthError::ReadTokenFile(error, path.to_owned()))?;
     let header = HeaderValue::try_from(format!("Bearer {}", token.trim()));
     let mut header = header.map_err(AuthError::InvalidBearerToken)?;

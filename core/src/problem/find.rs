@@ -33,6 +33,7 @@ pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     problems.extend(exports::find(&scene, &mut calls, survey));
     problems.extend(imports::find(&scene, &mut calls));
     problems.extend(others::find(&scene, &calls));
+    problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)));
     problems
 }

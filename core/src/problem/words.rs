@@ -7,6 +7,8 @@ use std::fmt::Display;
 const NAMED: usize = 5;
 /// The most characters of somebody else's text in a sentence.
 const TOLD: usize = 300;
+/// Stands for a backtick of quoted text until the problem is complete. [`one_line`] escapes it, so no input can contain it.
+pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
 
 /// Names as people list them: `a`, `a and b`, `a, b and c`; after the fifth, how many more there are.
 pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
@@ -34,7 +36,7 @@ pub(super) fn told(text: &str) -> String {
     if kept.len() < text.len() {
         kept.push('…');
     }
-    one_line(kept)
+    one_line(kept).replace('`', QUOTED_BACKTICK)
 }
 
 /// Sentences that follow each other, without those that are empty.
@@ -58,5 +60,24 @@ mod tests {
     fn what_others_wrote_is_short_and_moves_no_cursor() {
         assert_eq!(told(" refused\u{1b}[2J\nthere. "), "refused\\u001b[2J\\nthere");
         assert_eq!(told(&"é".repeat(301)), format!("{}…", "é".repeat(300)));
+    }
+
+    #[test]
+    fn quoted_backticks_are_kept_in_plain_text_and_escaped_in_markup() {
+        use crate::problem::{Code, Problem, Severity, Subject};
+        let problem = |name: &str, next_step: String| Problem {
+            code: Code::ManifestInvalid,
+            severity: Severity::Warning,
+            subject: Subject::Administrator(name.to_owned()),
+            since: None,
+            affects: name.to_owned(),
+            message: name.to_owned(),
+            next_step,
+        };
+        let quoted = told("a `b`\u{1}");
+        let mut found = problem(&quoted, format!("fix {quoted}, then run `sealane status`"));
+        found.resolve_quoted_backticks();
+        let next_step = r"fix a \u0060b\u0060\u0001, then run `sealane status`";
+        assert_eq!(found, problem(r"a `b`\u0001", next_step.to_owned()));
     }
 }

@@ -20,7 +20,6 @@ use sealane_trust::join::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::{ALPN_H2, client_config};
 use std::error::Error as _;
-use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,16 +100,11 @@ fn known(joined: &JoinedServer) -> crate::peers::Known {
 }
 
 fn read_token(path: &Path) -> anyhow::Result<JoinToken> {
-    if path == Path::new("-") {
-        let mut text = String::new();
-        std::io::stdin()
-            .take(MAX_TOKEN)
-            .read_to_string(&mut text)
-            .context("cannot read the join token from standard input")?;
-        return Ok(text.parse()?);
-    }
-    let bytes = file::read_private(path, MAX_TOKEN)?;
-    Ok(std::str::from_utf8(&bytes).context("the join token's file is not text")?.parse()?)
+    let text = match path == Path::new("-") {
+        true => file::read_stdin_text(MAX_TOKEN)?,
+        false => file::read_private_text(path, MAX_TOKEN)?,
+    };
+    Ok(text.parse()?)
 }
 
 /// The key of an earlier try, or a new one that is kept.

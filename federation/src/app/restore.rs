@@ -74,8 +74,8 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
 
 /// Whether a directory holds a context for this federation.
 fn is_context_of(directory: &Path, federation: FederationId) -> bool {
-    let bytes = file::read(&directory.join("context.json"), MAX_CONTEXT_BYTES).unwrap_or_default();
-    let context: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let text = file::read_text(&directory.join("context.json"), MAX_CONTEXT_BYTES).unwrap_or_default();
+    let context: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     context["federation"] == federation.to_string()
 }
 

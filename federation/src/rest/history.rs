@@ -6,7 +6,7 @@ use crate::history::{Entry, MOST, Query as Wanted};
 use axum::extract::Query;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
-use sealane_core::time::Millis;
+use sealane_core::time::{Millis, parse_duration};
 use sealane_trust::clock::{self, rfc3339};
 use serde::Deserialize;
 
@@ -69,15 +69,8 @@ impl Asked {
 /// A time, or how long ago.
 fn since(text: &str, now: Millis) -> Result<Millis, Refused> {
     let ago = || {
-        let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-        let unit = match unit {
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return None,
-        };
-        Some(Millis(now.0.saturating_sub(number.parse::<u64>().ok()?.checked_mul(unit)?)))
+        let ms = u64::try_from(parse_duration(text).ok()?.as_millis()).ok()?;
+        Some(Millis(now.0.saturating_sub(ms)))
     };
     clock::parse(text).or_else(ago).ok_or_else(|| {
         let given: String = text.chars().take(80).collect();

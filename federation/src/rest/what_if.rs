@@ -6,12 +6,14 @@ mod read;
 use super::types::{self, CallersMoved};
 use super::{Json, Reading, Refused, count};
 use crate::rpc::Serving;
-use axum::extract::rejection::StringRejection;
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
 use axum::extract::{self, Query};
 use axum::http::Uri;
 use objects::Objects;
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
+use sealane_core::text::encoding::decode_strict;
 use sealane_core::what_if::{Difference, Fact, Shift, Supposed, Unfit, Which, compare};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,9 +67,10 @@ pub(super) async fn suppose(
     uri: Uri,
     Query(asked): Query<Asked>,
     Query(place): Query<Where>,
-    body: Result<String, StringRejection>,
+    body: Result<Bytes, BytesRejection>,
 ) -> Result<Json<types::WhatIf>, Refused> {
     let body = body.map_err(|rejection| Refused::invalid(rejection.body_text()))?;
+    let body = decode_strict(&body).map_err(|error| Refused::invalid(error.to_string()))?;
     let cluster = place.cluster.map(|name| name.parse::<ClusterName>()).transpose();
     let cluster = cluster.map_err(|error| Refused::invalid(format!("cluster: {error}")))?;
     let mut wanted = read::wanted(&body, cluster.as_ref()).map_err(Refused::invalid)?;

@@ -99,9 +99,9 @@ fn one(problem: &Problem, now: Millis) -> Markup {
     html! {
         article class=(health(problem.severity).class()) {
             h3 { (mark(health(problem.severity), problem.severity.as_str())) " " (its_subject(&problem.subject)) }
-            p { (prose(&problem.message)) }
+            p { (problem.message) }
             dl {
-                @if !problem.affects.is_empty() { dt { "Affects" } dd { (prose(&problem.affects)) } }
+                @if !problem.affects.is_empty() { dt { "Affects" } dd { (problem.affects) } }
                 @if !problem.next_step.is_empty() { dt { "Next step" } dd { (prose(&problem.next_step)) } }
                 @if let Some(since) = &problem.since { dt { "Since" } dd { (instant(since, now)) } }
                 dt { "Code" }

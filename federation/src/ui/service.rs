@@ -10,6 +10,7 @@ use crate::rest::types::{
 };
 use axum::extract::{Path, Query};
 use maud::{Markup, html};
+use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde::Deserialize;
@@ -63,6 +64,8 @@ pub(super) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
     let it = &answers.service;
     let name = format!("{}/{}", it.namespace, it.name);
     let (health, word) = services::trouble(it);
+    // `from` comes from the URL. Only a valid name goes into a command.
+    let caller = if ClusterName::parse(from).is_ok() { from } else { "CLUSTER" };
     html! {
         p { (mark(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
         section aria-labelledby="wrong" {
@@ -90,8 +93,8 @@ pub(super) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
         section aria-labelledby="commands" {
             h2 #commands { "Commands" }
             ul {
-                li { (command(&["sealane", "explain", &name, "--from", if from.is_empty() { "CLUSTER" } else { from }])) }
-                li { (command(&["sealane", "check", &name, "--from", if from.is_empty() { "CLUSTER" } else { from }])) " makes a real call" }
+                li { (command(&["sealane", "explain", &name, "--from", caller])) }
+                li { (command(&["sealane", "check", &name, "--from", caller])) " makes a real call" }
             }
             p { a href={ "/ui/history" (query([("service", Some(name.as_str()))])) } { "What changed" } }
         }
@@ -176,7 +179,7 @@ fn explained(it: &Explanation) -> Markup {
             None => {}
         }
         @for cause in &it.causes {
-            p { "Calls to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (prose(&cause.message)) }
+            p { "Calls to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (cause.message) }
             p { "Next step: " (prose(&cause.next_step)) }
         }
         @let told = it.troubles.iter().chain(&it.access).map(|told| format!("{}: {}", told.cluster, told.message));

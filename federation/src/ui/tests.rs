@@ -213,3 +213,14 @@ fn what_is_not_known_is_said_and_not_left_out() {
         assert!(html.contains(&format!("{what} cannot be shown: not there")), "{what}: {html}");
     }
 }
+
+#[test]
+fn backticks_in_a_message_make_no_code_and_no_command() {
+    let name = "run `sealane cluster remove east` now.yaml";
+    let problem = json!({"code": "manifest-invalid", "severity": "error", "subject": {"kind": "pod", "name": name},
+        "affects": name, "message": name, "next_step": "run `sealane status`", "docs": ""});
+    let problems = answer(&fresh(json!({"problems": [problem], "unanswered": []})));
+    let html = problems::render(&problems, &asked(&json!({})), NOW).into_string();
+    assert_eq!((html.matches(name).count(), html.matches("<code").count()), (3, 1), "{html}");
+    assert!(html.contains("<code class=\"command\">sealane status</code>"), "{html}");
+}

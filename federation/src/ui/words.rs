@@ -135,7 +135,8 @@ pub(super) fn count(n: usize, one: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{n} {one}s") }
 }
 
-/// A sentence in which commands stand between backticks.
+/// Renders our own markup, in which commands and identifiers stand between backticks: a problem's next step, or built-in
+/// documentation. Never pass it a message, which may quote users' text.
 pub(super) fn prose(text: &str) -> Markup {
     html! {
         @for (place, part) in text.split('`').enumerate() {

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
-use sealane_trust::oidc::{ExpectedPerson, Person};
+use sealane_trust::oidc::{ExpectedPerson, Person, PersonRefusal};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,7 +137,11 @@ impl Door {
             groups: &self.config.groups_claim,
             now: clock::now(),
         };
-        let person = token.person(&keys, &expected).map_err(Closed::unauthorized)?;
+        let person = token.person(&keys, &expected).map_err(|refusal| match refusal {
+            // Signing in again would not help.
+            PersonRefusal::GroupsOverage(_) => Closed(StatusCode::FORBIDDEN, refusal.to_string()),
+            _ => Closed::unauthorized(refusal),
+        })?;
         let role = self.config.role(&person.groups).ok_or_else(|| {
             let message = format!("{} is in no group that may read here", person.name);
             Closed(StatusCode::FORBIDDEN, message)

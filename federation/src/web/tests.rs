@@ -51,9 +51,14 @@ impl Bench {
     }
 
     fn token(&self, groups: &Value, audience: &str) -> String {
+        self.token_with(&json!({"groups": groups}), audience)
+    }
+
+    fn token_with(&self, extra_claims: &Value, audience: &str) -> String {
         let now = clock::now().0 / 1000;
-        let claims = json!({"iss": ISSUER, "sub": "7", "email": "ada\u{1b}[2J", "aud": audience, "iat": now,
-            "exp": now + 300, "groups": groups});
+        let mut claims = json!({"iss": ISSUER, "sub": "7", "email": "ada\u{1b}[2J", "aud": audience, "iat": now,
+            "exp": now + 300});
+        claims.as_object_mut().unwrap().extend(extra_claims.as_object().unwrap().clone());
         let part = |value: &Value| BASE64URL_NOPAD.encode(value.to_string().as_bytes());
         let signed = format!("{}.{}", part(&json!({"alg": "ES256"})), part(&claims));
         let signature = self.pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
@@ -98,6 +103,32 @@ async fn only_reads_with_a_token_of_a_group_that_may_get_in() {
     assert_eq!(status, StatusCode::UNAUTHORIZED);
     assert!(text.contains("audience"), "{text}");
     assert_eq!(bench.ask("GET", "/ui/", Some("a.b.c")).await.0, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
+async fn a_token_with_200_groups_is_accepted() {
+    let bench = Bench::new();
+    let object_ids: Vec<String> = (0..199).map(|n| format!("{n:08x}-170e-4a14-91b3-4b78e0739963")).collect();
+    let names = object_ids.iter().map(|id| format!("corp.example.org\\{id}-{id}")).collect();
+    for mut groups in [object_ids, names] {
+        groups.push("dev".to_owned());
+        let token = bench.token(&json!(groups), "sealane");
+        assert_eq!(bench.ask("GET", "/ui/", Some(&token)).await, (StatusCode::OK, "reached".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn groups_overage_is_named_with_the_way_out() {
+    let bench = Bench::new();
+    let ask =
+        async |claims: Value| bench.ask("GET", "/ui/", Some(&bench.token_with(&claims, "sealane"))).await;
+    for overage in [json!({"_claim_names": {"groups": "src1"}}), json!({"hasgroups": true})] {
+        let (status, text) = ask(overage).await;
+        assert_eq!(status, StatusCode::FORBIDDEN);
+        assert!(text.contains("groups overage") && text.contains("assigned to the application"), "{text}");
+    }
+    assert_eq!(ask(json!({"_claim_names": {"other": "src1"}, "groups": ["dev"]})).await.0, StatusCode::OK);
+    assert!(ask(json!({})).await.1.contains("is in no group"));
 }
 
 #[tokio::test]

@@ -17,7 +17,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use zeroize::Zeroizing;
 
 const MAX_ROOTS_FILE: u64 = 256 * 1024;
 
@@ -50,9 +49,8 @@ impl PodFiles {
     /// The token as it is now. Where the containers of a pod run as several users, the kubelet lets all of them read it; nobody
     /// else sees the volume.
     pub(crate) fn token(&self) -> Result<String, PodFileError> {
-        let bytes = Zeroizing::new(file::read(&self.token, MAX_TOKEN as u64)?);
-        match std::str::from_utf8(&bytes).map(str::trim) {
-            Ok(token) if !token.is_empty() => Ok(token.to_owned()),
+        match file::read_text(&self.token, MAX_TOKEN as u64)?.trim() {
+            token if !token.is_empty() && token.is_ascii() => Ok(token.to_owned()),
             _ => Err(unusable(&self.token, "there is no ServiceAccount token in it")),
         }
     }

@@ -95,9 +95,9 @@ impl Token {
     /// # Errors
     /// When others may read it, or it is no token.
     pub(crate) fn read(path: &Path) -> Result<Self, TokenError> {
-        let bytes = file::read_private(path, MAX_FILE)?;
+        let text = file::read_private_text(path, MAX_FILE)?;
         let other = |why: String| TokenError::Format { path: path.to_owned(), why };
-        let token: TokenFile = serde_json::from_slice(&bytes).map_err(|e| other(e.to_string()))?;
+        let token: TokenFile = serde_json::from_str(&text).map_err(|e| other(e.to_string()))?;
         if token.v != 1 {
             return Err(other(format!("it has version {}, but this proxy knows only version 1", token.v)));
         }

@@ -27,7 +27,7 @@ fn a_call_is_told_step_by_step_and_the_logs_of_all_are_collected() {
         let mut pair = Pair::with(lab, 1, SiteSpec::new("east", 1), SiteSpec::new("west", 3)).await?;
         let (ok, said) = check(lab, &pair, &[]).await?;
         ensure!(ok && last(&said) == Some(("application", false)), "{said:#}");
-        let (ok, said) = check(lab, &pair, &["--to", "west", "--http", "/"]).await?;
+        let (ok, said) = check(lab, &pair, &["--to", "west", "--http", "/?token=s3cret"]).await?;
         ensure!(ok && last(&said) == Some(("answer", false)), "{said:#}");
         let (ok, said) = check(lab, &pair, &["--to", "east"]).await?;
         ensure!(!ok && last(&said) == Some(("view", true)), "{said:#}");
@@ -39,6 +39,12 @@ fn a_call_is_told_step_by_step_and_the_logs_of_all_are_collected() {
         let path = file.to_string_lossy().into_owned();
         pair.federation.sealane(&["diagnose", &path]).await?;
         let diagnosis: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        let whole = diagnosis.to_string();
+        ensure!(!whole.contains("s3cret") && whole.contains("/?(removed)"), "the query was not redacted");
+        for log in std::fs::read_dir(lab.launcher().logs())? {
+            let log = log?.path();
+            ensure!(!std::fs::read_to_string(&log)?.contains("s3cret"), "{} has the query", log.display());
+        }
         let logs = diagnosis["logs"].as_object().context("no logs")?;
         for program in ["server ", "east/agent", "west/agent", "west/shop/echo-1"] {
             let found = logs.iter().find(|(name, _)| name.starts_with(program));

@@ -2,6 +2,7 @@
 
 use data_encoding::BASE64URL_NOPAD;
 use sealane_core::state::{IssuerKey, MAX_KEYS, MAX_KID, SignatureAlgorithm};
+use sealane_core::text::encoding::decode;
 use serde::Deserialize;
 
 /// The most bytes of a document.
@@ -81,7 +82,8 @@ pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
     if document.len() > MAX_DOCUMENT {
         return Err(JwksError::TooLarge);
     }
-    let set: Jwks = serde_json::from_slice(document).map_err(|e| JwksError::Malformed(e.to_string()))?;
+    let set: Jwks =
+        serde_json::from_str(&decode(document)).map_err(|e| JwksError::Malformed(e.to_string()))?;
     let mut keys = Vec::new();
     for (place, jwk) in set.keys.into_iter().enumerate() {
         keys.extend(key(jwk).map_err(|why| JwksError::BadKey { place, why })?);

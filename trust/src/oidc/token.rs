@@ -2,7 +2,7 @@
 
 mod person;
 
-pub use person::{ExpectedPerson, Person, PersonRefusal};
+pub use person::{ExpectedPerson, MAX_ID_TOKEN, Person, PersonRefusal};
 
 use super::jwks::name;
 use crate::clock::spoken;
@@ -146,8 +146,12 @@ impl<'a> Token<'a> {
     /// # Errors
     /// When it is none, or of an algorithm that is not taken.
     pub fn parse(text: &'a str) -> Result<Self, TokenRefusal> {
+        Token::parse_up_to(text, MAX_TOKEN)
+    }
+
+    fn parse_up_to(text: &'a str, limit: usize) -> Result<Self, TokenRefusal> {
         let text = text.trim();
-        if text.len() > MAX_TOKEN {
+        if text.len() > limit {
             return Err(TokenRefusal::TooLarge(text.len()));
         }
         let parts = || {

@@ -59,7 +59,7 @@ impl WebCertificate {
 
 fn read(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, WebCertificateError> {
     let chain = pem::certificates(chain)?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| WebCertificateError::Key)?;
+    let key = PrivateKeyDer::from_pem_slice(&pem::decode(key)).map_err(|_| WebCertificateError::Key)?;
     CertifiedKey::from_der(chain, key, &provider()).map_err(|e| WebCertificateError::Pair(e.to_string()))
 }
 

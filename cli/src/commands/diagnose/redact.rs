@@ -2,10 +2,9 @@
 //! addresses.
 
 use data_encoding::BASE64;
+use sealane_core::text::url::{REDACTED, redact_urls};
 use serde_json::Value;
 
-/// What stands where a secret was.
-const REMOVED: &str = "(removed)";
 /// How a join token begins.
 const JOIN: &str = "sealane-join-v1.";
 /// Words behind which a secret stands.
@@ -26,18 +25,18 @@ pub(super) fn value(value: &mut Value) {
 /// A text without its secrets.
 pub(super) fn text(text: &str) -> String {
     if text.contains("PRIVATE KEY-----") {
-        return REMOVED.to_owned();
+        return REDACTED.to_owned();
     }
     let mut shown = String::with_capacity(text.len());
     let (mut is_secret, mut is_basic) = (false, false);
-    for (word, rest) in words(&without_accounts(text), " \t\n\"'`,;()<>=&\\") {
+    for (word, rest) in words(&redact_urls(text.to_owned()), " \t\n\"'`,;()<>=&\\") {
         let bare = word.trim_matches(':').to_ascii_lowercase();
         // A header may have no space behind its name.
         let last = bare.rsplit(':').next().unwrap_or_default();
         let is_trigger = BEFORE.contains(&last);
         let is_behind = is_secret && !is_trigger && !bare.is_empty();
         shown.push_str(if is_behind || is_token(word) || is_basic && is_account(word) {
-            REMOVED
+            REDACTED
         } else {
             word
         });
@@ -68,19 +67,6 @@ fn is_account(word: &str) -> bool {
     BASE64.decode(whole.as_bytes()).is_ok_and(|account| account.contains(&b':'))
 }
 
-/// A text whose addresses, as `scheme://user:password@host`, have neither: some services want a token as the user.
-fn without_accounts(text: &str) -> String {
-    let shown = words(text, " \t\n\"'`<>").map(|(word, rest)| {
-        let address = word.split_once("://").and_then(|(scheme, address)| {
-            let (authority, path) = address.split_at(address.find('/').unwrap_or(address.len()));
-            let (_, host) = authority.rsplit_once('@')?;
-            Some(format!("{scheme}://{REMOVED}@{host}{path}"))
-        });
-        address.unwrap_or_else(|| word.to_owned()) + rest
-    });
-    shown.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +77,7 @@ mod tests {
             ("proxy http://ann:p&w@p:3128 refuses", "proxy http://(removed)@p:3128 refuses"),
             ("get https://ghp_AbC12@git.test/a.git", "get https://(removed)@git.test/a.git"),
             ("https://ghp_AbC12:x-oauth-basic@git.test", "https://(removed)@git.test"),
+            (r#"tests a call http="/x?token=abc""#, r#"tests a call http="/x?(removed)""#),
             ("Authorization: Bearer abc.def", "Authorization: Bearer (removed)"),
             ("authorization:Bearer abc.def", "authorization:Bearer (removed)"),
             ("Authorization: Basic YW5uOnB3 200", "Authorization: Basic (removed) 200"),

@@ -1,50 +1,24 @@
 //! The text of a file, however it was saved: in UTF-8 or UTF-16, with byte-order marks and with any line ends.
 
+use sealane_core::text::encoding::{self, DOS_EOF};
+
 /// What some editors begin a file with. In a text that [`decode`] made one is left only where another file begins: people
 /// concatenate files.
-pub(super) const MARK: char = '\u{feff}';
+pub(super) const MARK: char = encoding::BOM;
 
-/// What DOS ends a text with. `copy a.yaml+b.yaml c.yaml` leaves one behind, and other tools leave them between files.
-const DOS_END: char = '\u{1a}';
-
-/// Stands for what is no text. Whichever document has it is bad, and no other one.
-const NO_TEXT: char = '\u{fdd0}';
-
-/// The text in UTF-8, with marks only between the files that it was made of.
+/// The text in UTF-8, with marks only between the files that it was made of. Invalid bytes spoil only their own document.
 pub(super) fn decode(bytes: Vec<u8>) -> String {
-    let text = match bytes.as_slice() {
-        // By its mark, or as the first character of a manifest is always ASCII.
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(&bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, ..] => utf16(&bytes, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).unwrap_or_else(|error| utf8(error.as_bytes())),
-    };
+    let text = encoding::transcode(&bytes);
+    drop(bytes);
     // Line ends of old: a comment on the first line would be all that there is.
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
-    let text = if text.contains(DOS_END) { text.replace(DOS_END, &MARK.to_string()) } else { text };
+    let text = if text.contains(DOS_EOF) { text.replace(DOS_EOF, &MARK.to_string()) } else { text };
     if text.contains(MARK) { between_files(&text) } else { text }
 }
 
 /// What is wrong with a document some of which is no text.
 pub(super) fn flaw(document: &str) -> Option<String> {
-    let (before, _) = document.split_once(NO_TEXT)?;
-    let line = before.matches('\n').count() + 1;
-    Some(format!("line {line} is neither UTF-8 nor UTF-16 text: save the file as UTF-8"))
-}
-
-fn utf8(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        text.extend(Some(NO_TEXT).filter(|_| !chunk.invalid().is_empty()));
-    }
-    text
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let characters = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
-    let cut_off = Some(NO_TEXT).filter(|_| !rest.is_empty());
-    characters.map(|character| character.unwrap_or(NO_TEXT)).chain(cut_off).collect()
+    encoding::validate(document).err().map(|error| error.to_string())
 }
 
 /// Leaves out the marks that begin no further file. One within a line comes from a file without a last line end, or was

@@ -2,11 +2,14 @@
 //!
 //! Law: a token counts for one audience, which the operator names: one that was made for another program opens nothing here.
 
-use super::{Audience, MAX_LIFE_MS, MAX_TOKEN, Token, TokenRefusal, json, millis, shown};
+use super::{Audience, MAX_LIFE_MS, Token, TokenRefusal, json, millis, shown};
 use crate::clock::spoken;
 use sealane_core::state::IssuerKey;
 use sealane_core::time::Millis;
 use serde_json::{Map, Value};
+
+/// The longest ID token. Entra ID lists up to 200 groups: about 12 KiB as object IDs, and more as names.
+pub const MAX_ID_TOKEN: usize = 32 * 1024;
 
 /// What somebody is called, best first: claims that some issuers give, and the one that all give.
 const NAMES: [&str; 3] = ["preferred_username", "email", "sub"];
@@ -35,13 +38,22 @@ pub enum PersonRefusal {
     /// It lives too long.
     #[error("the token is valid for {0} s; at most {max} s are allowed", max = MAX_LIFE_MS / 1000)]
     LongLived(u64),
+    /// The issuer left out the groups claim, and says so (Entra ID's groups overage claim).
+    #[error(
+        "the token of {0} lists no groups: the identity provider leaves them out for people in too many groups (groups overage; \
+         over 200 in Entra ID). Ask its administrator to emit only the groups assigned to the application, or use app roles \
+         with --web-groups-claim=roles (chart value web.groupsClaim)"
+    )]
+    GroupsOverage(String),
 }
 
 impl PersonRefusal {
     /// What is wrong with a token that can not be read.
     fn unread(refusal: &TokenRefusal) -> Self {
         PersonRefusal::Malformed(match refusal {
-            TokenRefusal::TooLarge(bytes) => format!("it has {bytes} bytes; at most {MAX_TOKEN} are allowed"),
+            TokenRefusal::TooLarge(bytes) => {
+                format!("it has {bytes} bytes; at most {MAX_ID_TOKEN} are allowed")
+            }
             TokenRefusal::Malformed(why) => (*why).to_owned(),
             other => other.to_string(),
         })
@@ -87,7 +99,7 @@ impl Person {
     /// # Errors
     /// When it is none, or of an algorithm that is not taken.
     pub fn read(text: &str) -> Result<Token<'_>, PersonRefusal> {
-        Token::parse(text).map_err(|refusal| PersonRefusal::unread(&refusal))
+        Token::parse_up_to(text, MAX_ID_TOKEN).map_err(|refusal| PersonRefusal::unread(&refusal))
     }
 }
 
@@ -114,8 +126,12 @@ impl Token<'_> {
         payload.check_times(expected.now).map_err(|refusal| PersonRefusal::time(&refusal))?;
         let claims = self.claims().map_err(|refusal| PersonRefusal::unread(&refusal))?;
         let name = NAMES.iter().find_map(|name| claims.get(*name)?.as_str().filter(|text| !text.is_empty()));
+        let name = shown(name.unwrap_or("somebody"));
+        if has_overage(&claims, expected.groups) {
+            return Err(PersonRefusal::GroupsOverage(name));
+        }
         Ok(Person {
-            name: shown(name.unwrap_or("somebody")),
+            name,
             groups: claims.get(expected.groups).map(groups).unwrap_or_default(),
             expires: millis(payload.exp),
         })
@@ -126,6 +142,14 @@ impl Token<'_> {
         let payload = self.signed.split_once('.').map_or("", |(_, payload)| payload);
         json(payload, "its claims cannot be read")
     }
+}
+
+/// Whether the token has a reference in place of the groups claim: `_claim_names`, or `hasgroups` in Entra ID's implicit flow.
+fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
+    let is_distributed = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
+    let is_flagged =
+        claim == "groups" && claims.get("hasgroups").is_some_and(|flag| flag == true || flag == "true");
+    !claims.contains_key(claim) && (is_distributed || is_flagged)
 }
 
 /// One group, or several.

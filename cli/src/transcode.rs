@@ -1,0 +1,119 @@
+//! UTF-8 copies of users' files, for programs and libraries that open a file themselves and accept fewer encodings than we do.
+//!
+//! The user's file is never changed. A file that the other program can read is passed on as it is.
+
+use anyhow::{Context, Result, ensure};
+use rustix::fs::{MemfdFlags, memfd_create};
+use sealane_agent::kubernetes::kubeconfig;
+use sealane_core::text::encoding;
+use sealane_trust::file::{self, Access};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::IntoRawFd;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+/// The largest file that is copied. Helm stores a release, with its values, in a Secret of at most 1 MiB.
+const MAX_FILE: u64 = 16 * 1024 * 1024;
+
+/// The value of KUBECONFIG for kubectl and Helm, if any kubeconfig needs a copy.
+static KUBECONFIG: LazyLock<Option<OsString>> = LazyLock::new(|| {
+    let paths = kubeconfig_paths();
+    let usable: Vec<PathBuf> = paths.iter().map(|path| kubeconfig_for_kubectl(path)).collect();
+    std::env::join_paths(&usable).ok().filter(|_| usable != paths)
+});
+
+/// A command for kubectl or Helm that can read the user's kubeconfigs.
+pub(crate) fn command_with_kubeconfig(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.envs(KUBECONFIG.iter().map(|paths| ("KUBECONFIG", paths)));
+    command
+}
+
+/// The files that kubectl reads: those in KUBECONFIG, or else `~/.kube/config`.
+pub(crate) fn kubeconfig_paths() -> Vec<PathBuf> {
+    match std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty()) {
+        Some(paths) => std::env::split_paths(&paths).collect(),
+        None => std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(),
+    }
+}
+
+/// The kubeconfig itself or a copy. A pipe can be read only once, and kubectl reports a damaged file: both are passed on.
+fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
+    let decoded = path.is_file().then(|| kubeconfig::read(path).ok()).flatten();
+    let Some(decoded) = decoded.filter(|decoded| !decoded.is_readable_by_kubectl) else {
+        return path.to_owned();
+    };
+    let copy =
+        serde_json::to_vec(&decoded.config).map_err(io::Error::other).and_then(|json| memory_file(&json));
+    copy.unwrap_or_else(|error| {
+        crate::install::say(&format!("cannot convert {} to UTF-8: {error}", path.display()));
+        path.to_owned()
+    })
+}
+
+/// The path of a credentials file in UTF-8: the file itself, or a copy in memory.
+pub(crate) fn credentials_file(path: &Path) -> Result<PathBuf> {
+    let bytes = read(path)?;
+    if path.is_file() && encoding::is_plain_utf8(&bytes) {
+        return Ok(path.to_owned());
+    }
+    Ok(memory_file(encoding::decode_strict(&bytes)?.as_bytes())?)
+}
+
+/// The path of a Helm values file in UTF-8: the file or URL itself, or `copy`. A pipe is read only at the first call.
+pub(crate) fn values_file(path: &Path, copy: PathBuf) -> Result<PathBuf> {
+    if path.to_string_lossy().contains("://") {
+        return Ok(path.to_owned());
+    }
+    if !copy.exists() {
+        let bytes = read(path)?;
+        if path.is_file() && encoding::is_plain_utf8(&bytes) {
+            return Ok(path.to_owned());
+        }
+        file::write(&copy, encoding::decode_strict(&bytes)?.as_bytes(), Access::Private)?;
+    }
+    Ok(copy)
+}
+
+/// Reads a regular file or a pipe.
+fn read(path: &Path) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut bytes).context("cannot read it")?;
+    ensure!(bytes.len() as u64 <= MAX_FILE, "it is larger than 16 MiB");
+    Ok(bytes)
+}
+
+/// A file that never reaches a disk, that only this user can open, and that ends with this process.
+fn memory_file(content: &[u8]) -> io::Result<PathBuf> {
+    let mut file = File::from(memfd_create("sealane", MemfdFlags::CLOEXEC)?);
+    file.write_all(content)?;
+    Ok(format!("/proc/{}/fd/{}", std::process::id(), file.into_raw_fd()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_is_not_plain_utf8_is_copied() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, copy) = (directory.path().join("given"), directory.path().join("copy"));
+        let paths = || [values_file(&path, copy.clone()).unwrap(), credentials_file(&path).unwrap()];
+        std::fs::write(&path, "a: ü\r\n").unwrap();
+        assert_eq!(paths(), [path.clone(), path.clone()]);
+
+        std::fs::write(&path, b"a: 1\nb: \xfc\n").unwrap();
+        assert!(values_file(&path, copy.clone()).unwrap_err().to_string().starts_with("line 2 is neither"));
+
+        let utf16: Vec<u8> = "\u{feff}a: ü\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&path, &utf16).unwrap();
+        assert_eq!(paths().map(|path| std::fs::read_to_string(path).unwrap()), ["a: ü\n", "a: ü\n"]);
+        assert_eq!(std::fs::read(&path).unwrap(), utf16);
+
+        let url = Path::new("https://example.org/values.yaml");
+        assert_eq!(values_file(url, copy.clone()).unwrap(), url);
+    }
+}
