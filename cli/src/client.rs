@@ -3,7 +3,7 @@
 mod ask;
 mod stagger;
 
-use crate::context::{Context as AdminContext, Reach};
+use crate::context::{Context as AdminContext, MemberAddress, MemberUpdate, Reach, has_address};
 use crate::exit::Failure;
 use crate::problems::Problems;
 use anyhow::{Context, Result, anyhow};
@@ -13,7 +13,7 @@ use http::{HeaderMap, StatusCode};
 use hyper::body::Bytes;
 use sealane_federation::rest::types::{
     ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
-    OneService, Server, Servers, Services, Status, WhatIf,
+    OneService, Servers, Services, Status, WhatIf,
 };
 use sealane_trust::https::{self, Coming, GetError};
 use sealane_trust::tls::ALPN_HTTP1;
@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// How long connecting to one server may take.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -32,6 +32,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BUSY: Duration = Duration::from_secs(10);
 /// How long to wait before that. The servers themselves let a request wait for its turn.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How long a command waits for the list of members, and for each address that may be stale.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long one answer may be, which is far more than any federation has to say.
 const MOST: usize = 256 * 1024 * 1024;
 
@@ -100,12 +102,44 @@ impl StatusClient {
         self.answered.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Keeps where the servers are for the next time.
-    ///
-    /// # Errors
-    /// When the context can not be written.
-    pub fn remember(&mut self, servers: &[Server]) -> Result<bool> {
-        self.context.remember(servers.iter().filter_map(Reach::of).collect())
+    /// Asks for the current members and saves them in the context. A failure only means that the next command asks again.
+    pub async fn refresh_members(&mut self) {
+        let client = self.clone().consistent(false);
+        match timeout(REFRESH_TIMEOUT, client.servers()).await {
+            Ok(Ok(servers)) => self.update_members(&servers).await,
+            Ok(Err(error)) => {
+                tracing::info!(error = format!("{error:#}"), "cannot refresh the servers' addresses")
+            }
+            Err(_) => tracing::info!("no server sent the servers' addresses in time"),
+        }
+    }
+
+    /// Saves the members of an answer in the context.
+    pub async fn update_members(&mut self, answer: &Servers) {
+        let members =
+            answer.servers.iter().filter_map(|s| Some(MemberAddress { id: s.id, reach: Reach::of(s)? }));
+        let members: Vec<MemberAddress> = members.collect();
+        let answered = self.answered().map(|(server, _)| server);
+        let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
+        // Without a record of former members, only a probe tells a removed server from a tunnel.
+        let stale = if is_direct && !self.context.knows_members() {
+            self.unreachable_except(&members).await
+        } else {
+            Vec::new()
+        };
+        let has_leader = answer.freshness.leader.is_some();
+        self.context.update_members(&MemberUpdate { members, has_leader, answered, stale });
+    }
+
+    /// The context's addresses that are not among `members`, and do not answer.
+    async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<Reach> {
+        let others = self.context.servers().iter().filter(|server| !has_address(members, server));
+        let probes = others.map(|server| async move {
+            let client = StatusClient::new(self.context.clone()).at(server.clone());
+            let answers = matches!(timeout(REFRESH_TIMEOUT, client.servers()).await, Ok(Ok(_)));
+            (!answers).then(|| server.clone())
+        });
+        futures::future::join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// GET /api/v1/status.

@@ -29,8 +29,17 @@ use anyhow::{Result, bail};
 ///
 /// # Errors
 /// When nobody answers or what was asked about does not exist.
-pub async fn show(client: StatusClient, command: Command, format: Format) -> Result<()> {
-    command.watch().show(async || once(client.clone(), &command, format).await).await
+pub async fn show(mut client: StatusClient, command: Command, format: Format) -> Result<()> {
+    let watch = command.watch();
+    let show = async || {
+        let result = once(client.clone(), &command, format).await;
+        // `status` saves the members itself, but only in its own copy of the client.
+        if client.answered().is_some() && (watch.watch || !matches!(command, Command::Status(_))) {
+            client.refresh_members().await;
+        }
+        result
+    };
+    watch.show(show).await
 }
 
 async fn once(client: StatusClient, command: &Command, format: Format) -> Result<()> {

@@ -41,7 +41,67 @@ impl Reach {
 struct ContextFile {
     federation: String,
     trust_domain: String,
+    /// The addresses to try, in order.
     servers: Vec<Reach>,
+    /// The members' own addresses, as last reported. Other entries of `servers` are the user's: a port-forward, a tunnel or a
+    /// load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    members: Vec<MemberAddress>,
+}
+
+/// A member's own address. A server keeps it for as long as it has its id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberAddress {
+    /// The server's id.
+    pub id: u64,
+    /// Where it is reached.
+    #[serde(flatten)]
+    pub reach: Reach,
+}
+
+/// Whether one of these members has this address.
+pub(crate) fn has_address(members: &[MemberAddress], reach: &Reach) -> bool {
+    members.iter().any(|member| member.reach == *reach)
+}
+
+/// What a server reported of the federation's members.
+#[derive(Debug)]
+pub struct MemberUpdate {
+    /// The members' own addresses.
+    pub members: Vec<MemberAddress>,
+    /// Whether the server has a leader. Without one its list may be outdated, so nothing is removed.
+    pub has_leader: bool,
+    /// The address that answered. The next command tries it first.
+    pub answered: Option<Reach>,
+    /// Entries that belonged to members before the context recorded any.
+    pub stale: Vec<Reach>,
+}
+
+impl ContextFile {
+    /// Adds new members and removes former ones. The user's own entries stay.
+    fn apply(&mut self, update: &MemberUpdate) {
+        if update.members.is_empty() {
+            return;
+        }
+        if update.has_leader {
+            // By id: a user may have replaced an address everywhere in the file, also in `members`.
+            let mut removed = std::mem::take(&mut self.members);
+            removed.retain(|former| update.members.iter().all(|member| member.id != former.id));
+            self.servers.retain(|server| {
+                has_address(&update.members, server)
+                    || !(has_address(&removed, server) || update.stale.contains(server))
+            });
+        }
+        for member in &update.members {
+            if !self.servers.contains(&member.reach) {
+                self.servers.push(member.reach.clone());
+            }
+            if !self.members.contains(member) {
+                self.members.push(member.clone());
+            }
+        }
+        self.servers.sort_by_key(|server| Some(server) != update.answered.as_ref());
+    }
 }
 
 /// A context directory, read and checked.
@@ -111,7 +171,12 @@ impl Context {
     /// When it can not be written as JSON.
     pub fn file_text(federation: &str, trust_domain: &TrustDomain, servers: Vec<Reach>) -> Result<Vec<u8>> {
         let (federation, trust_domain) = (federation.to_owned(), trust_domain.to_string());
-        Ok(serde_json::to_vec_pretty(&ContextFile { federation, trust_domain, servers })?)
+        Ok(serde_json::to_vec_pretty(&ContextFile {
+            federation,
+            trust_domain,
+            servers,
+            members: Vec::new(),
+        })?)
     }
 
     /// The federation's id, in hexadecimal digits.
@@ -136,6 +201,20 @@ impl Context {
     #[must_use]
     pub fn servers(&self) -> &[Reach] {
         &self.file.servers
+    }
+
+    /// Whether the context has recorded the members' own addresses.
+    #[must_use]
+    pub fn knows_members(&self) -> bool {
+        !self.file.members.is_empty()
+    }
+
+    /// The addresses that must answer from this machine: the user's own entries if there are any, else all.
+    #[must_use]
+    pub fn required_servers(&self) -> Vec<&Reach> {
+        let own: Vec<&Reach> =
+            self.servers().iter().filter(|server| !has_address(&self.file.members, server)).collect();
+        if own.is_empty() { self.servers().iter().collect() } else { own }
     }
 
     /// Puts the servers with these gRPC addresses first.
@@ -221,22 +300,28 @@ impl Context {
         })
     }
 
-    /// Remembers where the servers are now. Nothing is written when nothing changed.
-    ///
-    /// # Errors
-    /// When the file can not be written.
-    pub fn remember(&mut self, mut servers: Vec<Reach>) -> Result<bool> {
-        servers.sort_by(|a, b| a.grpc.cmp(&b.grpc));
-        let mut known = self.file.servers.clone();
-        known.sort_by(|a, b| a.grpc.cmp(&b.grpc));
-        if servers.is_empty() || servers == known {
-            return Ok(false);
+    /// Takes the current members, and saves them for later commands. A context that cannot be written is no error.
+    pub fn update_members(&mut self, update: &MemberUpdate) {
+        self.file.apply(update);
+        if let Err(error) = save_members(&self.directory.join("context.json"), &self.file.federation, update)
+        {
+            tracing::info!(error = format!("{error:#}"), "cannot save the servers' addresses in the context");
         }
-        self.file.servers = servers;
-        let text = serde_json::to_vec_pretty(&self.file).context("context.json")?;
-        file::write(&self.directory.join("context.json"), &text, Access::Public)?;
-        Ok(true)
     }
+}
+
+/// Reads the file again: the user or another command may have changed it. Leaves a read-only file alone.
+fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<()> {
+    let stored: ContextFile = serde_json::from_slice(&file::read(path, MAX_FILE)?)?;
+    let mut updated = stored.clone();
+    updated.apply(update);
+    if updated != stored
+        && stored.federation == federation
+        && !std::fs::metadata(path)?.permissions().readonly()
+    {
+        file::write(path, &serde_json::to_vec_pretty(&updated)?, Access::Public)?;
+    }
+    Ok(())
 }
 
 /// The context directory when none is named: `~/.sealane`.
@@ -248,6 +333,33 @@ pub fn default_directory() -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn reaches(names: &[&str]) -> Vec<Reach> {
+        names
+            .iter()
+            .map(|name| Reach { grpc: format!("{name}:7443"), status: format!("{name}:7444") })
+            .collect()
+    }
+
+    #[test]
+    fn members_come_and_go_and_a_tunnel_stays() {
+        let (federation, trust_domain) = (String::new(), String::new());
+        let member = |id: &str, reach| MemberAddress { id: u64::from(id.as_bytes()[0]), reach };
+        // The user has replaced the address of server `a` in the whole file.
+        let servers = reaches(&["tunnel"]);
+        let members = vec![member("a", servers[0].clone())];
+        let mut file = ContextFile { federation, trust_domain, servers, members };
+        let mut apply = |members: &[&str], has_leader, answered: &str| {
+            let answered = reaches(&[answered]).pop();
+            let members = members.iter().zip(reaches(members)).map(|(id, reach)| member(id, reach)).collect();
+            file.apply(&MemberUpdate { members, has_leader, answered, stale: vec![] });
+            file.servers.clone()
+        };
+        assert_eq!(apply(&["a", "b"], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&[], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&["b", "c"], false, "tunnel"), reaches(&["tunnel", "a", "b", "c"]));
+        assert_eq!(apply(&["b", "c"], true, "c"), reaches(&["c", "tunnel", "b"]));
+    }
 
     #[test]
     fn who_has_no_context_is_told_where_there_is_one() {

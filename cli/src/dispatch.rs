@@ -6,6 +6,7 @@ use crate::args::{
 use crate::client::StatusClient;
 use crate::commands::reader::ReaderCommand;
 use crate::context::{Context as AdminContext, default_directory};
+use crate::exit::Failure;
 use crate::hub::{Hub, Servers};
 use crate::kubernetes::KubernetesCommand;
 use crate::output::Format;
@@ -146,13 +147,17 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
     let context = AdminContext::load(&directory)?;
     context.check_expiry()?;
     let format = global.output;
-    match command {
+    let mut client = StatusClient::new(context.clone());
+    let result = match command {
         Command::Token(command) => commands::token::run(&context, command, format).await,
         Command::Reader(ReaderCommand::Create(args)) => {
             commands::reader::create(Servers::Dialled(&context), &args, format).await
         }
         Command::Reader(ReaderCommand::Sign(who)) => commands::reader::sign(&context, &who, format).await,
-        Command::Ui(args) => commands::ui::run(StatusClient::new(context), args, format).await,
+        Command::Ui(args) => {
+            client.refresh_members().await;
+            return commands::ui::run(client, args, format).await;
+        }
         Command::Cluster(ClusterCommand::Remove { name, yes }) => {
             if !yes {
                 commands::remove::ask(Servers::Dialled(&context), &name).await?;
@@ -165,14 +170,16 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         Command::Upgrade(args) => commands::upgrade::run(Servers::Dialled(&context), args, format).await,
         Command::Cluster(ClusterCommand::ConfirmLapses) => commands::confirm::lapses(&context, format).await,
         Command::Backup(args) => backup::backup(&context, &args, format).await,
-        Command::Diagnose(args) => commands::diagnose::run(&StatusClient::new(context), &args, format).await,
+        Command::Diagnose(args) => commands::diagnose::run(&client, &args, format).await,
         Command::Server(ServerCommand::RaiseVersion) => commands::confirm::version(&context, format).await,
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
-        command => {
-            let client = StatusClient::new(context).consistent(global.consistent);
-            commands::show(client, command, format).await
-        }
+        command => return commands::show(client.consistent(global.consistent), command, format).await,
+    };
+    // Afterwards, because the command may have changed the members.
+    if !matches!(result.as_ref().map_err(anyhow::Error::downcast_ref), Err(Some(Failure::Unreachable(_)))) {
+        client.refresh_members().await;
     }
+    result
 }
 
 fn several() -> Result<Runtime> {

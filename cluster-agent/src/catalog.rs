@@ -10,7 +10,7 @@ pub use endpoints::{Backend, endpoint_id, locality_of};
 pub use labels::crosses;
 pub(crate) use labels::{flaw_of_annotation, flaw_of_label, is_protocol};
 
-use crate::gateways::Living;
+use crate::gateways::{GatewayState, Living};
 use crate::index::{Index, Policy, PolicyKey, Selector, ServiceExport, Touched};
 use crate::map::{self, Shared};
 use labels::Field;
@@ -79,12 +79,16 @@ impl Own {
     /// The gateways as the store knows them. A gateway has no locality or weight of its own yet.
     #[must_use]
     pub fn gateway_records(&self, living: &Living) -> Vec<Gateway> {
-        let gateway = |address: &GatewayAddress| Gateway {
-            address: address.clone(),
-            network: self.network.clone(),
-            locality: self.locality.clone(),
-            weight: 1,
-            ready: living.answer_at(address, &self.gateways),
+        let gateway = |address: &GatewayAddress| {
+            let state = living.state_at(address, &self.gateways);
+            Gateway {
+                address: address.clone(),
+                network: self.network.clone(),
+                locality: self.locality.clone(),
+                // See `Gateway::is_draining`.
+                weight: u32::from(state != GatewayState::Draining),
+                ready: state == GatewayState::Ready,
+            }
         };
         self.gateways.iter().map(gateway).collect()
     }

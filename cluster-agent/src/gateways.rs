@@ -2,6 +2,8 @@
 //!
 //! Where there is one agent, its gateways are connected to it. Of several replicas each has some of them: there the API server
 //! tells what all gateways of the chart answer to their readiness probes. Where nobody tells, they count as living.
+//!
+//! An address is draining when all gateways behind it are. A load balancer's address stays ready during a rolling update.
 
 mod ask;
 mod asking;
@@ -19,7 +21,7 @@ use crate::index::Index;
 use crate::news;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -42,14 +44,27 @@ pub enum Witness {
     Service(Arc<RwLock<Index>>, ServiceKey),
 }
 
-/// The gateways that live now.
+/// The state of a gateway, or of an address. An address has the best state of the gateways behind it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GatewayState {
+    /// It does not run.
+    Down,
+    /// It was told to stop, and may still accept connections.
+    Draining,
+    /// It accepts connections.
+    Ready,
+}
+
+/// Gateways by the address that each reports; `None` for those that do not know their address.
+type GatewayStates = BTreeMap<Option<SocketAddr>, GatewayState>;
+
+/// The gateways that live now. By default nothing is known, and every address counts as ready.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Living {
-    /// Nobody can tell.
-    #[default]
-    Unknown,
-    /// Where each says that it is reached; `None` for those that do not know it.
-    At(BTreeSet<Option<SocketAddr>>),
+pub struct Living {
+    /// Those that were seen lately.
+    pub gateways: GatewayStates,
+    /// Whether these are all, so that an address without any of them is down.
+    pub complete: bool,
 }
 
 impl Witness {
@@ -60,24 +75,39 @@ impl Witness {
     }
 
     /// Who lives by its word of now; `None` where it knows of no gateway at all.
-    fn say(&self) -> Option<BTreeSet<Option<SocketAddr>>> {
+    fn say(&self) -> Option<GatewayStates> {
         match self {
             Witness::Connections(proxies) => {
                 let proxies = proxies.borrow();
                 let gateways = proxies.values().filter(|proxy| proxy.role == "gateway");
-                Some(gateways.map(|gateway| place(&gateway.inbound_address)).collect())
+                Some(best_states(gateways.map(|gateway| {
+                    let state = if gateway.draining { GatewayState::Draining } else { GatewayState::Ready };
+                    (place(&gateway.inbound_address), state)
+                })))
             }
             Witness::Service(index, service) => {
                 let index = index.read().unwrap_or_else(PoisonError::into_inner);
                 let mut slices = index.slices_of(service).peekable();
                 slices.peek()?;
-                let mut endpoints = slices.flat_map(|(_, slice)| &slice.endpoints);
-                let ready = endpoints
-                    .any(|endpoint| index.is_ready(endpoint, index.pod_of(&service.namespace, endpoint)));
-                Some(ready.then_some(None).into_iter().collect())
+                let states = slices.flat_map(|(_, slice)| &slice.endpoints).filter_map(|endpoint| {
+                    if index.is_ready(endpoint, index.pod_of(&service.namespace, endpoint)) {
+                        return Some((None, GatewayState::Ready));
+                    }
+                    endpoint.terminating.then_some((None, GatewayState::Draining))
+                });
+                Some(best_states(states))
             }
         }
     }
+}
+
+/// Keeps the best state of each address.
+fn best_states(states: impl Iterator<Item = (Option<SocketAddr>, GatewayState)>) -> GatewayStates {
+    let mut best = GatewayStates::new();
+    for (address, state) in states {
+        best.entry(address).and_modify(|known| *known = state.max(*known)).or_insert(state);
+    }
+    best
 }
 
 /// Where a gateway is by its own word. One that listens on all addresses does not know which of them others dial.
@@ -86,27 +116,35 @@ fn place(inbound_address: &str) -> Option<SocketAddr> {
 }
 
 impl Living {
-    /// Whether connections to an address of this cluster's gateways, which are `all`, may be taken.
+    /// The state of one of this cluster's gateway addresses, which are `all`.
     #[must_use]
-    pub fn answer_at(&self, address: &GatewayAddress, all: &[GatewayAddress]) -> bool {
-        let Living::At(living) = self else { return true };
+    pub fn state_at(&self, address: &GatewayAddress, all: &[GatewayAddress]) -> GatewayState {
         let is_at = |address: &GatewayAddress, at: &SocketAddr| {
             address.host == GatewayHost::Ip(at.ip()) && address.port == at.port()
         };
-        living.iter().any(|gateway| match gateway {
+        let behind = self.gateways.iter().filter(|(gateway, _)| match gateway {
             Some(at) if is_at(address, at) => true,
             // One that is elsewhere may still be behind this address, unless it is another's, or its port is a wrong one.
             Some(at) => address.host != GatewayHost::Ip(at.ip()) && !all.iter().any(|other| is_at(other, at)),
             None => true,
-        })
+        });
+        let unseen = if self.complete { GatewayState::Down } else { GatewayState::Ready };
+        behind.map(|(_, state)| *state).max().unwrap_or(unseen)
+    }
+
+    /// The same for servers that would drop a draining gateway from views while it still accepts connections.
+    #[must_use]
+    pub fn with_draining_as_ready(&self) -> Self {
+        let gateways = self.gateways.keys().map(|address| (*address, GatewayState::Ready)).collect();
+        Living { gateways, complete: self.complete }
     }
 }
 
-/// When each gateway was seen last.
+/// When each gateway was seen last, and in which state.
 #[derive(Debug)]
 struct Seen {
     since: Instant,
-    last: BTreeMap<Option<SocketAddr>, Instant>,
+    last: BTreeMap<Option<SocketAddr>, (Instant, GatewayState)>,
 }
 
 impl Seen {
@@ -114,14 +152,14 @@ impl Seen {
         Seen { since: now, last: BTreeMap::new() }
     }
 
-    fn see(&mut self, now: Instant, said: Option<BTreeSet<Option<SocketAddr>>>) -> Living {
-        let Some(said) = said else { return Living::Unknown };
-        self.last.extend(said.into_iter().map(|gateway| (gateway, now)));
-        self.last.retain(|_, seen| now.duration_since(*seen) < GONE);
-        if now.duration_since(self.since) < GONE {
-            return Living::Unknown;
+    fn see(&mut self, now: Instant, said: Option<GatewayStates>) -> Living {
+        let Some(said) = said else { return Living::default() };
+        self.last.extend(said.into_iter().map(|(gateway, state)| (gateway, (now, state))));
+        self.last.retain(|_, (seen, _)| now.duration_since(*seen) < GONE);
+        Living {
+            gateways: self.last.iter().map(|(gateway, (_, state))| (*gateway, *state)).collect(),
+            complete: now.duration_since(self.since) >= GONE,
         }
-        Living::At(self.last.keys().copied().collect())
     }
 }
 
@@ -147,6 +185,7 @@ mod tests {
     use super::*;
     use crate::catalog::tests::{endpoint, key, slice};
     use crate::index::{Change, SliceEndpoint};
+    use GatewayState::{Down, Draining, Ready};
 
     fn at(address: &str) -> GatewayAddress {
         let at: SocketAddr = address.parse().unwrap();
@@ -157,7 +196,8 @@ mod tests {
     fn an_address_answers_where_a_living_gateway_may_be_behind_it() {
         let all = [at("10.0.0.1:15443"), at("10.0.0.2:15443")];
         let answers = |living: &[&str], address: &GatewayAddress| {
-            Living::At(living.iter().map(|at| place(at)).collect()).answer_at(address, &all)
+            let gateways = living.iter().map(|at| (place(at), Ready)).collect();
+            Living { gateways, complete: true }.state_at(address, &all) == Ready
         };
         let outside = at("203.0.113.1:443");
         let table: [(&[&str], &GatewayAddress, bool); 7] = [
@@ -174,7 +214,26 @@ mod tests {
         for (living, address, expected) in table {
             assert_eq!(answers(living, address), expected, "{living:?} {address}");
         }
-        assert!(Living::Unknown.answer_at(&all[0], &all));
+        assert_eq!(Living::default().state_at(&all[0], &all), Ready);
+    }
+
+    #[test]
+    fn an_address_is_draining_when_all_gateways_behind_it_are() {
+        let all = [at("10.0.0.1:15443"), at("10.0.0.2:15443")];
+        let living = |gateways: &[(&str, GatewayState)]| Living {
+            gateways: best_states(gateways.iter().map(|(at, state)| (place(at), *state))),
+            complete: false,
+        };
+        let states = |living: Living| all.each_ref().map(|address| living.state_at(address, &all));
+        let first = living(&[("10.0.0.1:15443", Draining)]);
+        assert_eq!(states(first.with_draining_as_ready()), [Ready, Ready]);
+        assert_eq!(states(first), [Draining, Ready]);
+        assert_eq!(states(living(&[("0.0.0.0:15443", Ready), ("0.0.0.0:15443", Draining)])), [Ready, Ready]);
+        assert_eq!(
+            states(living(&[("10.0.0.8:15443", Draining), ("10.0.0.9:15443", Ready)])),
+            [Ready, Ready]
+        );
+        assert_eq!(states(living(&[("0.0.0.0:15443", Draining)])), [Draining, Draining]);
     }
 
     #[test]
@@ -182,25 +241,37 @@ mod tests {
         let index = Arc::new(RwLock::new(Index::default()));
         let witness = Witness::Service(index.clone(), key());
         assert_eq!(witness.say(), None, "it has no such Service");
-        for ready in [true, false] {
-            let endpoint = SliceEndpoint { ready, ..endpoint("10.1.0.1", None) };
-            index.write().unwrap().apply(Change::Put(slice(vec![endpoint])));
-            assert_eq!(witness.say().map(|said| said.len()), Some(usize::from(ready)));
+        let ready = endpoint("10.1.0.1", None);
+        let starting = SliceEndpoint { ready: false, ..ready.clone() };
+        let lingering = SliceEndpoint { ready: false, terminating: true, ..endpoint("10.1.0.2", None) };
+        let table = [
+            (vec![ready, lingering.clone()], Some(Ready)),
+            (vec![starting.clone(), lingering], Some(Draining)),
+            (vec![starting], None),
+        ];
+        for (endpoints, expected) in table {
+            index.write().unwrap().apply(Change::Put(slice(endpoints)));
+            assert_eq!(witness.say().unwrap().get(&None).copied(), expected);
         }
     }
 
     #[test]
     fn a_gateway_is_gone_after_a_while_and_an_agent_that_just_started_does_not_know() {
-        let (begun, here) = (Instant::now(), place("10.0.0.1:15443"));
+        let (begun, all) = (Instant::now(), [at("10.0.0.1:15443")]);
         let mut seen = Seen::new(begun);
-        let mut see = |after: u64, said: &[Option<SocketAddr>]| {
-            seen.see(begun + Duration::from_secs(after), Some(said.iter().copied().collect()))
+        let mut see = |after: u64, said: Option<GatewayState>| {
+            let said = said.map(|state| (place("10.0.0.1:15443"), state)).into_iter().collect();
+            seen.see(begun + Duration::from_secs(after), Some(said)).state_at(&all[0], &all)
         };
-        assert_eq!(see(0, &[]), Living::Unknown);
-        assert_eq!(see(20, &[here]), Living::Unknown);
-        assert_eq!(see(49, &[]), Living::At([here].into()));
-        assert_eq!(see(50, &[]), Living::At(BTreeSet::new()));
-        assert_eq!(see(51, &[here]), Living::At([here].into()));
-        assert_eq!(seen.see(begun + 2 * GONE, None), Living::Unknown, "nobody tells");
+        assert_eq!(see(0, None), Ready);
+        assert_eq!(see(20, Some(Ready)), Ready);
+        assert_eq!(see(49, None), Ready);
+        assert_eq!(see(50, None), Down);
+        assert_eq!(see(51, Some(Ready)), Ready);
+        assert_eq!(see(52, Some(Draining)), Draining);
+        assert_eq!(see(200, Some(Draining)), Draining, "a long linger");
+        assert_eq!(see(229, None), Draining);
+        assert_eq!(see(230, None), Down);
+        assert_eq!(seen.see(begun + 10 * GONE, None), Living::default(), "nobody tells");
     }
 }

@@ -1,14 +1,13 @@
 //! How the agent reaches the store: its identity, the federation's roots and the servers, all of which may change.
 
 use crate::state::Membership;
-use arc_swap::ArcSwap;
-use sealane_core::time::Millis;
+use sealane_core::time::{Millis, Revision};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
 use sealane_trust::egress::Egress;
-use sealane_trust::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel};
+use sealane_trust::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
 use sealane_trust::tls::{self, FederationPeers, Identity};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::transport::Channel;
 
 /// How a server of the store is dialled: through a forward proxy, where the environment names one.
@@ -22,7 +21,14 @@ pub fn dialling() -> DialOptions {
 pub struct Store {
     identity: Identity,
     peers: Arc<FederationPeers>,
-    membership: ArcSwap<Membership>,
+    current: Mutex<CurrentMembership>,
+}
+
+#[derive(Debug)]
+struct CurrentMembership {
+    membership: Membership,
+    /// The revision of the last server list from the view stream.
+    servers_revision: Revision,
 }
 
 impl Store {
@@ -30,7 +36,12 @@ impl Store {
     #[must_use]
     pub fn new(membership: Membership, identity: Identity, roots: Bundle) -> Self {
         let peers = Arc::new(FederationPeers::servers(roots));
-        Store { identity, peers, membership: ArcSwap::from_pointee(membership) }
+        let current = Mutex::new(CurrentMembership { membership, servers_revision: Revision::default() });
+        Store { identity, peers, current }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, CurrentMembership> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A new channel to any server, beginning with one at random: a server that hangs is not chosen for ever.
@@ -38,7 +49,7 @@ impl Store {
     /// # Errors
     /// When the known servers' addresses are unusable.
     pub fn channel(&self) -> Result<Channel, ChannelError> {
-        let mut servers = self.membership.load().servers.clone();
+        let mut servers = self.membership().servers;
         if !servers.is_empty() {
             let first = rand::random_range(0..servers.len());
             servers.rotate_left(first);
@@ -61,10 +72,10 @@ impl Store {
         svid.is_expired(clock::now()).then_some(svid.not_after)
     }
 
-    /// What joining and renewing brought.
+    /// What joining and renewing brought, with the current servers.
     #[must_use]
     pub fn membership(&self) -> Membership {
-        Membership::clone(&self.membership.load())
+        self.lock().membership.clone()
     }
 
     /// The federation's roots.
@@ -73,9 +84,27 @@ impl Store {
         self.peers.bundle()
     }
 
-    /// Takes what renewing brought.
-    pub fn replace(&self, membership: Membership, roots: Bundle) {
-        self.membership.store(Arc::new(membership));
+    /// Takes a server list from the view stream, unless it is outdated. Malformed addresses are dropped: one of them would
+    /// make [`Store::channel`] fail.
+    pub fn update_servers(&self, revision: Revision, addresses: &[String]) {
+        let servers: Vec<String> = addresses.iter().filter(|address| is_address(address)).cloned().collect();
+        let mut current = self.lock();
+        if servers.is_empty() || revision < current.servers_revision {
+            return;
+        }
+        if servers != current.membership.servers {
+            tracing::info!(?servers, "the federation's servers changed");
+        }
+        (current.membership.servers, current.servers_revision) = (servers, revision);
+    }
+
+    /// Takes what renewing brought. If its servers are still the `stored` ones, the current list stays: it may be newer.
+    pub fn replace(&self, mut membership: Membership, stored: &[String], roots: Bundle) {
+        let mut current = self.lock();
+        if membership.servers == stored {
+            membership.servers = std::mem::take(&mut current.membership.servers);
+        }
+        current.membership = membership;
         self.peers.replace(roots);
     }
 }

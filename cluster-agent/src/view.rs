@@ -230,7 +230,7 @@ impl Receiver {
     fn hello(&self) -> wire::Hello {
         let mut hello = hello::hello(Some(self.federation));
         hello.features.push(hello::CHECKPOINTS.to_owned());
-        hello.features.push(hello::SUMMARIES.to_owned());
+        hello.features.extend([hello::SUMMARIES, hello::SERVER_LIST].map(str::to_owned));
         hello
     }
 
@@ -269,7 +269,7 @@ impl Receiver {
             }
             Kind::CheckpointRequest(_) => Ok(Step::Report(self.checkpoint_report())),
             // It is not about the view.
-            Kind::Ask(_) => Ok(Step::Wait),
+            Kind::Ask(_) | Kind::Servers(_) => Ok(Step::Wait),
             Kind::Synced(synced) => {
                 let revision: Revision = field::present(synced.revision, "synced.revision")?;
                 self.forward(revision)?;

@@ -21,6 +21,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+pub use profile::MAX_PROBES;
 pub use session::FENCE_MS;
 
 use crate::command::{Action, Command, Refusal, Reply, VERSION};

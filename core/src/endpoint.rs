@@ -111,6 +111,16 @@ pub struct Gateway {
     pub ready: bool,
 }
 
+impl Gateway {
+    /// Whether it was told to stop. It may still accept connections, so callers use it as a last resort.
+    ///
+    /// Agents publish this as not ready with weight 0, which every version of the log and of the records can store.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        !self.ready && self.weight == 0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,6 +110,10 @@ pub enum Subject {
 
 /// What became of a candidate.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most endpoints are chosen, and a box would cost each an allocation"
+)]
 pub enum Outcome {
     /// It is in the view.
     Chosen(Candidate),

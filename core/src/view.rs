@@ -81,6 +81,9 @@ impl Import {
     }
 }
 
+/// The weight of one endpoint in the `milli_weights` of a [`Path::Gateway`].
+pub const MILLI: u32 = 1_000;
+
 /// The tier of a candidate: connections go to the lowest tier that has a working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tier {
@@ -95,7 +98,7 @@ pub enum Tier {
 /// One place that a connection to an import may go to. In their order the best tier is first, and whatever drains is last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {
-    /// Whether its pods end and still answer: it is used while no other is left.
+    /// Whether its pods or its gateway are terminating: it is used while no other is left.
     pub draining: bool,
     /// Its tier.
     pub tier: Tier,
@@ -133,9 +136,12 @@ pub enum Path {
         address: GatewayAddress,
         /// Where the gateway is.
         locality: Locality,
-        /// For each Service port name, this gateway's share: the shares of a cluster's gateways sum to its ready
-        /// endpoints for that port, or to those that drain. Zero is left out.
+        /// For each Service port name, this gateway's share of the ready endpoints, or of those that drain. It is at least 1,
+        /// so that callers can fail over to every gateway.
         weights: BTreeMap<PortName, u32>,
+        /// The exact shares, in units of 1/[`MILLI`] endpoint, of the ports where some gateway's weight was rounded up to 1.
+        /// With them, a cluster gets no more traffic for having more gateways than endpoints.
+        milli_weights: BTreeMap<PortName, u32>,
         /// The identities that may answer behind it: those that these endpoints publish.
         identities: BTreeSet<SpiffeId>,
         /// By whom the connections to a Service port are answered, by its name, where endpoints with and without a proxy are

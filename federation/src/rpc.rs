@@ -10,6 +10,7 @@ mod discovery;
 mod enroll;
 mod export;
 mod holders;
+mod leaderless;
 mod peer;
 mod servers;
 mod streams;
@@ -156,7 +157,7 @@ impl Serving {
     pub(crate) fn greet(&self, theirs: Option<&Hello>) -> Result<Hello, Status> {
         let theirs = theirs.ok_or_else(|| Status::invalid_argument("hello: is missing"))?;
         let mut ours = hello::hello(Some(self.federation));
-        ours.features.push(hello::SUMMARIES.to_owned());
+        ours.features.extend([hello::SUMMARIES, hello::DRAINING_GATEWAYS].map(str::to_owned));
         // Older servers of the same federation could not read them.
         if !self.takes_long_names() {
             ours.features.retain(|feature| feature != hello::LONG_NAMES);

@@ -2,6 +2,8 @@
 //! the whole message. Whoever takes them says so in its hello ([`crate::hello::LONG_NAMES`]).
 //!
 //! Law: what is left is what such a peer would have been told if the clusters with longer names did not exist.
+//!
+//! Such a peer also ignores draining candidates. If an import has no others, it gets the draining gateways as ordinary ones.
 
 use crate::agent::v1 as agent;
 use crate::federation::v1::{ViewDelta, Write};
@@ -95,6 +97,12 @@ fn trim(import: &mut wire::Import) -> bool {
     import.clusters.retain(|name| is_short(name));
     import.candidates.retain(|candidate| is_short(&candidate.cluster));
     import.draining.retain(|candidate| is_short(&candidate.cluster));
+    if import.candidates.is_empty() {
+        let is_gateway =
+            |candidate: &wire::Candidate| matches!(candidate.path, Some(wire::candidate::Path::Gateway(_)));
+        (import.candidates, import.draining) =
+            std::mem::take(&mut import.draining).into_iter().partition(is_gateway);
+    }
     import.unreached.retain(|unreached| is_short(&unreached.cluster));
     !import.clusters.is_empty()
 }
@@ -106,6 +114,18 @@ fn is_short(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_draining_gateway_becomes_a_candidate_only_if_there_is_no_other() {
+        let path = Some(wire::candidate::Path::Gateway(wire::GatewayPath::default()));
+        let gateway = wire::Candidate { path, ..wire::Candidate::default() };
+        for (ready, draining_after) in [(0, 0), (1, 1)] {
+            let (candidates, draining) = (vec![gateway.clone(); ready], vec![gateway.clone()]);
+            let mut import = wire::Import { candidates, draining, ..wire::Import::default() };
+            trim(&mut import);
+            assert_eq!((import.candidates.len(), import.draining.len()), (1, draining_after));
+        }
+    }
 
     fn long() -> String {
         "w".repeat(41)

@@ -20,6 +20,10 @@ pub const GATEWAY_PORTS: &str = "gateway-ports";
 pub const ACCESS_POLICIES: &str = "access-policies";
 /// The feature of whoever takes summaries of what proxies experience, or answers questions about them.
 pub const SUMMARIES: &str = "summaries";
+/// The feature of an agent that takes the servers' addresses from its view stream.
+pub const SERVER_LIST: &str = "server-list";
+/// The feature of a server that keeps draining gateways in views, as a last resort.
+pub const DRAINING_GATEWAYS: &str = "draining-gateways";
 
 /// Two sides that have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

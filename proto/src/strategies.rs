@@ -585,19 +585,23 @@ fn candidate() -> impl Strategy<Value = Candidate> {
         gateway_address(),
         locality(),
         btree_map(label(), any::<u32>(), 0..3),
+        btree_map(label(), any::<u32>(), 0..3),
         btree_set(spiffe_id(), 0..3),
         btree_map(label(), (any::<u32>(), any::<u32>()), 0..3),
         vec((named("e-[a-z2-7]{13}"), option::of(label())), 0..3),
     )
-        .prop_map(|(address, locality, weights, identities, answered, endpoints)| Path::Gateway {
-            address,
-            locality,
-            weights,
-            identities,
-            answered: (answered.into_iter())
-                .map(|(port, (by_proxies, by_gateway))| (port, Answered { by_proxies, by_gateway }))
-                .collect(),
-            endpoints,
+        .prop_map(|(address, locality, weights, milli_weights, identities, answered, endpoints)| {
+            Path::Gateway {
+                address,
+                locality,
+                weights,
+                milli_weights,
+                identities,
+                answered: (answered.into_iter())
+                    .map(|(port, (by_proxies, by_gateway))| (port, Answered { by_proxies, by_gateway }))
+                    .collect(),
+                endpoints,
+            }
         });
     let tier = select(vec![Tier::Local, Tier::Remote, Tier::Avoided]);
     (any::<bool>(), label(), tier, prop_oneof![direct, through])

@@ -235,11 +235,7 @@ impl Traffic {
 async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let directory = args.dir.as_deref().map(take_directory).transpose()?;
     let mut background = Background { tasks: Vec::new(), _directory: directory };
-    if args.role == Role::Sidecar && args.pod.is_none() {
-        tracing::warn!(
-            "--pod is missing, so this sidecar belongs to no Service and refuses all connections to one at --inbound"
-        );
-    }
+    warn_without_pod(&args);
     let listeners = Listeners::bind(&args)?;
     let own = listeners.own(args.advertise)?;
     let metrics = Arc::new(Metrics::new());
@@ -295,6 +291,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     );
     discovery.has(AppPorts::taken_at(args.capture_inbound));
     discovery.answer_by(Answers::new(Arc::clone(&context), behalves.clone()));
+    discovery.report_drain(context.drain.clone());
     discovery.restore();
     discovery.tells(Teller::new(Arc::clone(&context.connections), context.identity.clone()));
     let (results, probed) = mpsc::channel(PROBE_RESULTS);
@@ -321,6 +318,14 @@ fn admin_proxy_header(args: &Args) -> admin::ProxyHeader {
     match args.proxy_protocol_from.is_empty() {
         true => admin::ProxyHeader::Rejected,
         false => admin::ProxyHeader::Optional,
+    }
+}
+
+fn warn_without_pod(args: &Args) {
+    if args.role == Role::Sidecar && args.pod.is_none() {
+        tracing::warn!(
+            "--pod is missing, so this sidecar belongs to no Service and refuses all connections to one at --inbound"
+        );
     }
 }
 

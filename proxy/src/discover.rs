@@ -8,6 +8,7 @@ pub(crate) mod items;
 pub(crate) mod persist;
 
 use crate::answers::Answers;
+use crate::drain::Drain;
 use crate::experience::Teller;
 use crate::listen::inbound_capture::AppPorts;
 use crate::probe::Round;
@@ -94,6 +95,7 @@ pub(crate) struct Discovery {
     app_ports: AppPorts,
     /// Who answers what people ask by way of the agent.
     answers: Option<Answers>,
+    drain: Drain,
 }
 
 impl Discovery {
@@ -122,7 +124,13 @@ impl Discovery {
             answered: CancellationToken::new(),
             app_ports: AppPorts::Open,
             answers: None,
+            drain: Drain::default(),
         }
+    }
+
+    /// Reports to the agent when this drain begins.
+    pub(crate) fn report_drain(&mut self, drain: Drain) {
+        self.drain = drain;
     }
 
     /// Says who answers questions.
@@ -203,6 +211,7 @@ impl Discovery {
         let mut judged_next = Instant::now();
         // Before the first delta there is nothing that the agent could refer a report to.
         let mut has_delta = false;
+        let mut drain_reported = false;
         let listens = self.welcome.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::SUMMARIES));
         if let Some(teller) = &mut self.teller {
             teller.begin();
@@ -230,6 +239,10 @@ impl Discovery {
                 () = tokio::time::sleep_until(report.next), if report.applied.is_some() => {}
                 Ok(()) = doors.changed(), if has_delta => report.applied = Some(self.report()),
                 Ok(()) = proved.changed(), if has_delta => report.applied = Some(self.report()),
+                () = self.drain.wait_leaving(), if has_delta && !drain_reported => {
+                    drain_reported = true;
+                    report.applied = Some(self.report());
+                }
                 Ok(()) = after(judged_next, judged.changed()), if has_delta => {
                     judged_next = Instant::now() + JUDGED_INTERVAL;
                     report.applied = Some(self.report());
@@ -296,6 +309,7 @@ impl Discovery {
             capture: self.app_ports.gap(self.current.load().mtls).to_owned(),
             judged: self.metrics.judged.report(),
             bypass: self.metrics.proof.gap().to_owned(),
+            draining: self.drain.leaving(),
         }
     }
 

@@ -38,6 +38,14 @@ impl Drain {
         self.leaving.is_cancelled() || self.draining()
     }
 
+    /// Waits until [`Drain::leaving`] is true.
+    pub(crate) async fn wait_leaving(&self) {
+        tokio::select! {
+            () = self.leaving.cancelled() => {}
+            () = self.stop.cancelled() => {}
+        }
+    }
+
     /// Takes nothing new of others from now on.
     pub(crate) fn begin(&self) {
         if !self.stop.is_cancelled() {

@@ -8,7 +8,7 @@ mod date;
 mod heard;
 
 pub use crate::cause::{causes, root_cause};
-pub use channel::{ChannelError, DialOptions, MAX_ADDRESSES, channel};
+pub use channel::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
 pub use date::{time_at, time_of};
 pub use heard::Heard;
 

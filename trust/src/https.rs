@@ -128,8 +128,9 @@ impl Client {
 
     async fn reach(&self, target: &Target) -> Result<TlsStream<Stream>, GetError> {
         let name = ServerName::try_from(target.host.clone()).map_err(|_| GetError::Address)?;
-        let stream = self.egress.connect(target, None).await.map_err(|e| failed(&e))?;
-        TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await.map_err(|e| failed(&e))
+        let tls = TlsConnector::from(Arc::clone(&self.tls));
+        let handshake = move |stream| tls.connect(name.clone(), stream);
+        crate::handshake::connect(&self.egress, target, None, handshake).await.map_err(|e| failed(&e))
     }
 
     async fn ask(

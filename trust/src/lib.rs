@@ -15,6 +15,7 @@ pub mod file;
 mod fixture;
 pub mod grpc;
 mod guarded;
+mod handshake;
 pub mod https;
 pub mod issue;
 pub mod join;

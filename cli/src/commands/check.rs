@@ -117,11 +117,14 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     }
     let context = AdminContext::load(&global.context.unwrap_or_else(default_directory))?;
     let (Some(service), Some(from)) = (service, from) else {
-        let client = StatusClient::new(context).consistent(global.consistent);
+        let mut client = StatusClient::new(context).consistent(global.consistent);
+        client.refresh_members().await;
         return Report::new(federation::groups(&client).await).print(format);
     };
     context.check_expiry()?;
-    call::run(&StatusClient::new(context), (&service, &from), &call, format).await
+    let mut client = StatusClient::new(context);
+    client.refresh_members().await;
+    call::run(&client, (&service, &from), &call, format).await
 }
 
 #[cfg(test)]

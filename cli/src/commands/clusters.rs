@@ -130,7 +130,11 @@ fn text(c: &Cluster) -> String {
         text.push_str(&format!("{:<18} {trouble}\n", "trouble"));
     }
     for gateway in &c.gateways {
-        let ready = if gateway.ready { "ready" } else { "not ready" };
+        let ready = match (gateway.ready, gateway.draining) {
+            (true, _) => "ready",
+            (false, true) => "not ready (draining)",
+            (false, false) => "not ready",
+        };
         let unreached = match &gateway.unreached_from[..] {
             [] => String::new(),
             [one] => format!("; {one} does not reach it"),
@@ -220,6 +224,7 @@ pub(super) mod tests {
                 weight: 1,
                 ready: true,
                 reached_from: Vec::new(),
+                draining: false,
                 unreached_from: unreached.iter().map(|&name| name.to_owned()).collect(),
             };
             let cluster = cluster(Standing::Live, LeaseState::Live, None);

@@ -109,11 +109,12 @@ impl Glance {
     /// How things are, from whoever knows most. Where the problems must be known, it is an error that nobody tells them.
     async fn now(client: &mut StatusClient, must_judge: bool) -> Result<Self> {
         // The servers' list comes at once. A status waits for half a second for servers that may be frozen.
-        let Servers { freshness, servers } = client.servers().await?;
+        let answer = client.servers().await?;
         let (asked, took) = client.answered().unzip();
         let [least, most] = LEADER;
         let patience = (took.unwrap_or_default() * 4).clamp(least, most);
-        client.remember(&servers)?;
+        client.update_members(&answer).await;
+        let Servers { freshness, servers } = answer;
         let client = &*client;
 
         let (is_led, leader) = (freshness.leader.is_some(), leader_elsewhere(&servers, asked.as_ref()));

@@ -129,6 +129,7 @@ mod tests {
             spiffe_id: String::new(),
             pod: pod.map(str::to_owned),
             inbound_address: inbound_address.to_owned(),
+            draining: false,
             sent_version: 0,
             applied_version: 0,
             applied_revision: String::new(),

@@ -76,6 +76,7 @@ pub(crate) fn endpoint(address: &str, pod: Option<&str>) -> SliceEndpoint {
         address: address.parse().unwrap(),
         ready: true,
         draining: false,
+        terminating: false,
         hostname: None,
         node: None,
         zone: topology("z-slice"),

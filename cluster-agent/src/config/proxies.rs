@@ -22,6 +22,9 @@ pub struct ProxyStatus {
     pub pod: Option<String>,
     /// Where it says that it is reached.
     pub inbound_address: String,
+    /// Whether it was told to stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub draining: bool,
     /// The version of its configuration that was sent last.
     pub sent_version: u64,
     /// The version that it runs.
@@ -151,6 +154,7 @@ impl Proxies {
         let shortened = |text: &str| text.chars().take(500).collect::<String>();
         self.change(id, |proxy| {
             proxy.applied_version = applied.version;
+            proxy.draining = applied.draining;
             proxy.applied_revision = revision.to_string();
             proxy.error = shortened(&applied.error);
             let reason = |text: &str| (!text.is_empty()).then(|| shortened(text));

@@ -142,6 +142,7 @@ impl Config for ConfigService {
                     _ => None,
                 },
                 inbound_address: proxy.inbound_address.clone(),
+                draining: false,
                 sent_version: 0,
                 applied_version: 0,
                 applied_revision: Revision::default().to_string(),

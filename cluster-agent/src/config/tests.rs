@@ -57,6 +57,7 @@ pub(crate) fn gateway_candidate(cluster: &str, tier: Tier) -> Candidate {
         address: GatewayAddress { host: GatewayHost::Ip("10.9.0.1".parse().unwrap()), port: 15443 },
         locality: Locality::default(),
         weights: BTreeMap::from([(name("http"), 2)]),
+        milli_weights: BTreeMap::new(),
         identities: BTreeSet::new(),
         answered: BTreeMap::new(),
         endpoints: vec![],

@@ -45,6 +45,7 @@ pub(super) fn gateway(cluster: &str, host: u8, endpoints: &[(&str, Option<&str>)
         address: GatewayAddress { host: GatewayHost::Ip(IpAddr::from([10, 9, 0, host])), port: 15443 },
         locality: Locality::default(),
         weights: BTreeMap::from([(name("tcp"), 2)]),
+        milli_weights: BTreeMap::new(),
         identities: BTreeSet::new(),
         answered: BTreeMap::new(),
         endpoints: endpoints.iter().map(|(seed, host)| (endpoint_id(seed), host.map(name))).collect(),

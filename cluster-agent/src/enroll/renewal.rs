@@ -1,4 +1,4 @@
-//! Keeping the certificate that joining brought, for as long as the agent runs.
+//! Keeps the stored credentials current: renews the certificate, and saves changes of the server list.
 
 use super::readmission::Readmission;
 use super::{EnrollError, GivenToken, Projected, Ticket, admit, ask, load};
@@ -17,6 +17,7 @@ use sealane_trust::key::PrivateKey;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The least time between two renewals, whatever the certificates say.
@@ -25,6 +26,8 @@ const AFTER: Duration = Duration::from_millis(500);
 const FOLLOW: Duration = Duration::from_secs(5);
 /// How often the certificate is looked at.
 const LOOK: Duration = Duration::from_secs(1);
+/// How long to wait after the server list could not be saved.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// What renewing needs.
 pub struct Renewal {
@@ -71,12 +74,19 @@ pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
     // Of all tries to join again: a token is used by one key.
     let mut joining = None;
     let mut back = renewal.given.clone().map(Readmission::by);
+    let mut next_save = Instant::now();
     loop {
         let left = Duration::from_millis(renewal.store.identity().current().half_life().since(clock::now()));
         let wait = left.min(LOOK);
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
+        }
+        if Instant::now() >= next_save
+            && let Some(Err(error)) = stop.run_until_cancelled(renewal.save_servers()).await
+        {
+            tracing::warn!(%error, "cannot save the addresses of the federation's servers");
+            next_save = Instant::now() + SAVE_RETRY_DELAY;
         }
         let removed = renewal.projected.is_some() && renewal.removal.is_told();
         if left > wait && !removed {
@@ -157,6 +167,20 @@ impl Renewal {
                 tracing::warn!(%error, expires, "cannot renew the agent's certificate");
             }
         }
+    }
+
+    /// Saves the server list if it changed, so that a restart finds the current servers. Only the leading replica writes.
+    async fn save_servers(&mut self) -> Result<(), EnrollError> {
+        let servers = self.store.membership().servers;
+        if servers == self.kept.membership.servers || self.leadership.term().is_none() {
+            return Ok(());
+        }
+        // Another replica may have renewed the certificate since this one read it.
+        let stored = self.vault.credentials().await?.unwrap_or_else(|| self.kept.clone());
+        let membership = Membership { servers: servers.clone(), ..stored.membership.clone() };
+        self.vault.keep(Some(&stored), Credentials { membership, ..stored.clone() }).await?;
+        self.kept.membership.servers = servers;
+        Ok(())
     }
 
     /// Waits until somebody gives the agent another join token, where it needs one.
@@ -257,7 +281,7 @@ impl Renewal {
             }
             return Ok(Turn::Another(next.membership));
         }
-        self.store.replace(next.membership.clone(), roots);
+        self.store.replace(next.membership.clone(), &was.servers, roots);
         self.store.identity().replace(renewed.chain(), &PrivateKey::from_pem(&next.identity)?)?;
         self.kept = next;
         let not_after = rfc3339(renewed.current().not_after);

@@ -16,6 +16,7 @@ fn proxy(pod: &str, sent: u64, applied: u64) -> ProxyStatus {
         spiffe_id: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
         pod: Some(pod.to_owned()),
         inbound_address: "10.0.0.1:15008".to_owned(),
+        draining: false,
         sent_version: sent,
         applied_version: applied,
         applied_revision: "1.7".to_owned(),

@@ -63,6 +63,8 @@ pub struct SliceEndpoint {
     pub ready: bool,
     /// Whether its pod ends and still answers, while it is not ready.
     pub draining: bool,
+    /// Whether its pod is terminating, even if it fails its readiness probe.
+    pub terminating: bool,
     /// Its hostname.
     pub hostname: Option<Hostname>,
     /// Its node.
@@ -171,9 +173,10 @@ fn endpoint(
     let zone = zone.and_then(|text| TopologyName::parse(&text).map_err(|e| told("zone", e)).ok());
     let conditions = given.conditions.unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);
-    let draining = !ready && conditions.serving == Some(true) && conditions.terminating == Some(true);
+    let terminating = conditions.terminating == Some(true);
+    let draining = !ready && conditions.serving == Some(true) && terminating;
     let node = given.node_name.filter(|text| !text.is_empty());
-    Ok(SliceEndpoint { address, ready, draining, hostname, node, zone, pod })
+    Ok(SliceEndpoint { address, ready, draining, terminating, hostname, node, zone, pod })
 }
 
 /// The pod that an endpoint of this namespace names; `None` where it names something else.

@@ -11,6 +11,7 @@ pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> Part {
         address: address.parse().unwrap(),
         ready: true,
         draining: false,
+        terminating: false,
         hostname: None,
         node: None,
         zone: None,

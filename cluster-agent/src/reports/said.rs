@@ -120,6 +120,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         spiffe_id: String::new(),
         pod,
         inbound_address: String::new(),
+        draining: false,
         sent_version: 0,
         applied_version: 0,
         applied_revision: String::new(),

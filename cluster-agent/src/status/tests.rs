@@ -19,6 +19,7 @@ fn proxy() -> ProxyStatus {
         spiffe_id: "spiffe://east.fed/ns/shop/sa/web".to_owned(),
         pod: None,
         inbound_address: "10.1.0.1:15008".to_owned(),
+        draining: false,
         sent_version: 2,
         applied_version: 1,
         applied_revision: Revision::default().to_string(),

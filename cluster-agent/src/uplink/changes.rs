@@ -3,8 +3,9 @@
 use crate::catalog::{Catalog, Own, Shard};
 use crate::lanes::Verdicts;
 use crate::map;
+use sealane_core::apply::MAX_PROBES;
 use sealane_core::command::{CatalogChange, Refusal, RefusalCode};
-use sealane_core::endpoint::{Endpoint, Gateway};
+use sealane_core::endpoint::{Endpoint, Gateway, GatewayAddress};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::state::LaneVerdict;
 use sealane_proto::digest;
@@ -40,7 +41,7 @@ impl Upward {
         let own = &self.own;
         wire::Digests {
             shards: self.catalog.shards.iter().map(shard).collect(),
-            profile: digest::profile(&own.network, &own.locality, &own.gateways).to_vec(),
+            profile: digest::profile(&own.network, &own.locality, self.probes()).to_vec(),
             gateways: digest::gateways(&self.gateways).to_vec(),
             bundle: digest::bundle(Some(&own.bundle)).to_vec(),
             interest: digest::interest(&self.catalog.interest).to_vec(),
@@ -76,9 +77,14 @@ impl Upward {
         Ok(out)
     }
 
+    /// The gateway addresses that other clusters probe. The servers refuse a whole profile that has too many.
+    fn probes(&self) -> &[GatewayAddress] {
+        &self.own.gateways[..self.own.gateways.len().min(MAX_PROBES)]
+    }
+
     fn put_profile(&self) -> CatalogChange {
         let own = &self.own;
-        let (network, locality, probes) = (own.network.clone(), own.locality.clone(), own.gateways.clone());
+        let (network, locality, probes) = (own.network.clone(), own.locality.clone(), self.probes().to_vec());
         CatalogChange::PutProfile { network, locality, probes }
     }
 

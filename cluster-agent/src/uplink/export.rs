@@ -180,12 +180,16 @@ fn pause(error: &StreamError, backoff: &mut Backoff) -> Duration {
 }
 
 impl ExportLoop {
-    fn upward(&mut self) -> Upward {
+    fn upward(&mut self, server: &wire::Hello) -> Upward {
         let catalog = self.catalog.borrow_and_update().clone().unwrap_or_default();
         let lanes = self.lanes.borrow_and_update().clone();
         let outside = self.outside.borrow_and_update().clone().unwrap_or_default();
         self.own = self.own.with_roots(&self.roots.borrow_and_update().bundle).with_gateways(&outside);
-        let gateways = self.own.gateway_records(&self.gateways.borrow_and_update());
+        let mut living = self.gateways.borrow_and_update().clone();
+        if !hello::has(server, hello::DRAINING_GATEWAYS) {
+            living = living.with_draining_as_ready();
+        }
+        let gateways = self.own.gateway_records(&living);
         Upward { own: self.own.clone(), catalog, lanes, gateways }
     }
 
@@ -204,26 +208,26 @@ impl ExportLoop {
         let mut client = CatalogClient::new(self.store.channel()?).max_decoding_message_size(MAX_MESSAGE);
         let opening = async {
             let mut replies = client.export(ReceiverStream::new(receiver)).await?.into_inner();
-            let takes_long_names = opened(next(&mut replies).await?, federation)?;
-            let digested = self.upward();
+            let server = opened(next(&mut replies).await?, federation)?;
+            let digested = self.upward(&server);
             send(&sender, Request::Digests(digested.digests())).await?;
             match next(&mut replies).await? {
-                Reply::Want(want) => Ok((replies, Session::begin(digested, want)?, takes_long_names)),
+                Reply::Want(want) => Ok((replies, Session::begin(digested, want)?, server)),
                 _ => Err(StreamError::Protocol("something else than what it wants".to_owned())),
             }
         };
-        let (replies, session, takes_long_names) =
+        let (replies, session, server) =
             timeout(OPENING, opening).await.unwrap_or(Err(StreamError::Silent(OPENING)))?;
         self.answers.opened(id);
         self.removal.over();
         tracing::info!(session = %id, "the session with the federation is open");
-        self.converse(session, takes_long_names, sender, replies).await
+        self.converse(session, server, sender, replies).await
     }
 
     async fn converse(
         &mut self,
         mut session: Session,
-        takes_long_names: bool,
+        server: wire::Hello,
         sender: mpsc::Sender<wire::ExportRequest>,
         mut replies: Streaming<wire::ExportReply>,
     ) -> Result<std::convert::Infallible, StreamError> {
@@ -234,12 +238,12 @@ impl ExportLoop {
         let mut stored = Stored::default();
         let mut heard = Instant::now();
         loop {
-            let desired = self.upward();
+            let desired = self.upward(&server);
             // Before more is sent, and again: what changed may be nothing to the store.
             self.acknowledge(&mut session);
             stored.follow(&session, &desired.own.bundle);
             if let Some(mut write) = session.next(&desired) {
-                if !takes_long_names {
+                if !hello::has(&server, hello::LONG_NAMES) {
                     former::write(&mut write);
                 }
                 send(&sender, Request::Write(write)).await?;
@@ -324,15 +328,15 @@ impl Stored {
     }
 }
 
-/// Whether the store takes cluster names of more than 40 characters.
-fn opened(reply: Reply, federation: FederationId) -> Result<bool, StreamError> {
+/// The server's hello, checked.
+fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamError> {
     let Reply::Opened(opened) = reply else {
         return Err(StreamError::Protocol("something else than an opening".to_owned()));
     };
     let theirs = opened.hello.unwrap_or_default();
     hello::negotiate(&hello::hello(None), &theirs).map_err(crate::view::ViewError::from)?;
     match hello::federation(&theirs)? {
-        Some(id) if id == federation => Ok(hello::has(&theirs, hello::LONG_NAMES)),
+        Some(id) if id == federation => Ok(theirs),
         found => Err(crate::view::ViewError::WrongFederation {
             found: found.map_or_else(|| "none".to_owned(), |id| id.to_string()),
             pinned: federation,

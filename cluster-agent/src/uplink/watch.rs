@@ -12,6 +12,7 @@ use crate::lease::Leadership;
 use crate::store::Store;
 use crate::view::{Held, Origin, Receiver, Step};
 use sealane_core::time::{Millis, Revision};
+use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::discovery_client::DiscoveryClient;
 use sealane_proto::federation::v1::watch_reply::Kind as Reply;
@@ -223,6 +224,10 @@ impl WatchLoop {
                     listens = theirs.hello.as_ref().is_some_and(|h| hello::has(h, hello::SUMMARIES));
                 }
                 Reply::Ask(ask) => self.answers.take(ask.clone(), answered.clone()),
+                Reply::Servers(list) => {
+                    self.store
+                        .update_servers(field::present(list.revision, "servers.revision")?, &list.addresses);
+                }
                 _ => {}
             }
             match receiver.on(kind) {

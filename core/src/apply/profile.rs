@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The most probe endpoints of a cluster.
-const MAX_PROBES: usize = 8;
+pub const MAX_PROBES: usize = 8;
 /// The most roots of a bundle, and the most bytes of each.
 const MAX_ROOTS: usize = 8;
 const MAX_ROOT_BYTES: usize = 8 * 1024;

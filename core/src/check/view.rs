@@ -8,7 +8,7 @@ use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceKey};
 use crate::report::{Outcome, Rejection, Report, Subject};
 use crate::service::{Protocol, ServiceType};
 use crate::state::{Cluster, LaneVerdict, Shard, State};
-use crate::view::{Candidate, Import, Path, Peer, Standing, Tier, View, ViewItem};
+use crate::view::{Candidate, Import, MILLI, Path, Peer, Standing, Tier, View, ViewItem};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A view with all that it can be held against.
@@ -181,13 +181,21 @@ type Shares<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool)
 fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
     let mut given: Shares<'_> = BTreeMap::new();
     for (import, candidate) in seen.candidates() {
-        if let Path::Gateway { weights, .. } = &candidate.path {
-            for (port, share) in weights {
-                *given.entry((&import.service, &candidate.cluster, port, candidate.draining)).or_default() +=
-                    share;
-            }
+        let Path::Gateway { address, weights, milli_weights, .. } = &candidate.path else { continue };
+        let mut gateways =
+            seen.state.cluster_named(&candidate.cluster).into_iter().flat_map(|c| c.gateways.iter());
+        // Draining gateways are a last resort: their shares come on top.
+        if gateways.any(|gateway| gateway.address == *address && gateway.is_draining()) {
+            continue;
+        }
+        for (port, weight) in weights {
+            let milli = milli_weights.get(port).copied().unwrap_or(weight.saturating_mul(MILLI));
+            let sum =
+                given.entry((&import.service, &candidate.cluster, port, candidate.draining)).or_default();
+            *sum = sum.saturating_add(milli);
         }
     }
+    given.values_mut().for_each(|milli| *milli /= MILLI);
     let wrong = given.into_iter().filter(|((service, name, port, draining), share)| {
         let behind = seen.exporter(service, name).and_then(|(cluster, shard)| {
             let import = seen.imports().find(|import| import.service == **service)?;

@@ -48,7 +48,7 @@ struct Meeting<'a> {
     exposed: Exposed<'a>,
     /// Whether gateways keep away from stray endpoints.
     strict: bool,
-    /// The gateways that take connections, by network.
+    /// The gateways that take connections, ready or draining, by network.
     serving: BTreeMap<&'a NetworkName, Vec<&'a Gateway>>,
     /// What is ready behind them, and what drains.
     behind: BTreeMap<(&'a NetworkName, Draining), Behind<'a>>,
@@ -153,8 +153,9 @@ fn tier(importer: &Cluster, exporter: &Cluster) -> Tier {
 /// The gateways that take an importer's connections, by network, in an order that publishing them again does not change.
 fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a NetworkName, Vec<&'a Gateway>> {
     let mut serving: BTreeMap<&NetworkName, Vec<&Gateway>> = BTreeMap::new();
-    let takes =
-        |gateway: &&Gateway| gateway.ready && gateway.weight > 0 && !shuns(importer, &gateway.address);
+    let takes = |gateway: &&Gateway| {
+        ((gateway.ready && gateway.weight > 0) || gateway.is_draining()) && !shuns(importer, &gateway.address)
+    };
     for gateway in gateways.iter().filter(takes) {
         serving.entry(&gateway.network).or_default().push(gateway);
     }
@@ -308,45 +309,45 @@ impl<'a> Meeting<'a> {
         if self.near(&gateway.network) {
             return Outcome::Rejected(Rejection::SameNetwork);
         }
-        if !gateway.ready {
+        if !gateway.ready && !gateway.is_draining() {
             return Outcome::Rejected(Rejection::NotReady);
         }
         if shuns(self.importer, &gateway.address) {
             return Outcome::Rejected(Rejection::OwnMachine);
         }
-        let weights = self.weights(gateway);
-        let Some((behind, draining)) = self.behind(&gateway.network).filter(|_| !weights.is_empty()) else {
+        let shares = self.shares(gateway);
+        let Some((behind, draining)) = self.behind(&gateway.network).filter(|_| !shares.is_empty()) else {
             return Outcome::Rejected(Rejection::NoWeight);
         };
-        let mut answered = behind.answered();
-        answered.retain(|port, _| weights.contains_key(port));
         let path = Path::Gateway {
             address: gateway.address.clone(),
             locality: effective(&gateway.locality, &self.exporter.locality),
-            weights,
+            weights: shares.iter().map(|(port, share)| (PortName::clone(port), share.weight)).collect(),
+            milli_weights: shares
+                .iter()
+                .filter_map(|(port, share)| Some((PortName::clone(port), share.milli?)))
+                .collect(),
             identities: behind.identities.clone(),
-            answered,
+            answered: behind.answered(),
             endpoints: if self.exposed.headless || self.exposed.kept { behind.named() } else { Vec::new() },
         };
-        self.choose(path, draining)
+        self.choose(path, draining || gateway.is_draining())
     }
 
     fn choose(&self, path: Path, draining: Draining) -> Outcome {
         Outcome::Chosen(Candidate { draining, cluster: self.exporter.name.clone(), tier: self.tier, path })
     }
 
-    /// One gateway's share of each port; shares of 0 are left out.
-    fn weights(&self, gateway: &'a Gateway) -> BTreeMap<PortName, u32> {
-        let serving = self.serving.get(&gateway.network).map_or(&[][..], Vec::as_slice);
-        let place = serving.iter().position(|other| other.address == gateway.address);
-        let (Some(place), Some((behind, _))) = (place, self.behind(&gateway.network)) else {
-            return BTreeMap::new();
+    /// One gateway's share of each port. Ready gateways split the endpoints by weight; draining ones split them again, equally.
+    fn shares(&self, gateway: &'a Gateway) -> Vec<(&'a PortName, shares::Share)> {
+        let serving = self.serving.get(&gateway.network).into_iter().flatten();
+        let group: Vec<_> = serving.filter(|other| other.ready == gateway.ready).collect();
+        let index = group.iter().position(|other| other.address == gateway.address);
+        let (Some(index), Some((behind, _))) = (index, self.behind(&gateway.network)) else {
+            return Vec::new();
         };
-        let weights: Vec<u32> = serving.iter().map(|gateway| gateway.weight).collect();
-        let share = |(port, count): (&&PortName, &u32)| {
-            (PortName::clone(port), shares::split(*count, &weights)[place])
-        };
-        behind.counts.iter().map(share).filter(|(_, share)| *share > 0).collect()
+        let weights: Vec<u32> = group.iter().map(|gateway| gateway.weight.max(1)).collect();
+        behind.counts.iter().map(|(port, count)| (*port, shares::share(*count, &weights, index))).collect()
     }
 }
 

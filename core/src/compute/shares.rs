@@ -1,8 +1,26 @@
 //! Gateways' shares of the endpoints behind them.
 
+use crate::view::MILLI;
+
+/// One gateway's share of the endpoints of one port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Share {
+    /// In whole endpoints, at least 1.
+    pub(super) weight: u32,
+    /// In thousandths of an endpoint, if the weight of this or another gateway was rounded up to 1.
+    pub(super) milli: Option<u32>,
+}
+
+/// The share of the gateway at `index`. It is never 0: callers do not fail over to a gateway without a share.
+pub(super) fn share(endpoints: u32, weights: &[u32], index: usize) -> Share {
+    let whole = split(endpoints, weights);
+    let milli = whole.contains(&0).then(|| split(endpoints.saturating_mul(MILLI), weights)[index].max(1));
+    Share { weight: whole[index].max(1), milli }
+}
+
 /// Splits `total` in proportion to `weights`: the shares sum to `total` exactly (largest remainder; of equal
 /// remainders the earlier wins). All shares are 0 when all weights are.
-pub(super) fn split(total: u32, weights: &[u32]) -> Vec<u32> {
+fn split(total: u32, weights: &[u32]) -> Vec<u32> {
     let sum: u64 = weights.iter().map(|w| u64::from(*w)).sum();
     if sum == 0 {
         return vec![0; weights.len()];

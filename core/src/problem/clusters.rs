@@ -90,7 +90,9 @@ fn most_silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Option<Problem> 
     let is_failing = state.clusters.values().any(|cluster| calls.are_failing(&cluster.name));
     let affects = match scene.cut.len() {
         0 if is_failing => "no cluster is withdrawn".to_owned(),
-        0 => "nobody now: calls go on, and no cluster is withdrawn".to_owned(),
+        0 => {
+            "these clusters: no change arrives or leaves; calls go on, and no cluster is withdrawn".to_owned()
+        }
         _ => joined([hit.sentence(), remaining(scene, scene.cut.iter().copied(), &only)]),
     };
     Some(Problem {

@@ -8,6 +8,7 @@ use super::clusters::remaining;
 use super::scene::Scene;
 use super::words::{joined, list, told};
 use super::{Code, Problem, Severity, Subject};
+use crate::endpoint::Gateway;
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::{Cluster, LaneVerdict};
@@ -33,12 +34,16 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
         let gateways = Gateways::of(cluster, summaries.get(&cluster.id).copied(), patience);
         if gateways.are_down() {
             problems.push(unreachable(scene, calls, cluster, &gateways, &from));
+        } else if gateways.are_draining() {
+            problems.push(all_draining(scene, calls, cluster, &gateways, &from));
         } else if let Some(other) = other_way(cluster, &from, &mut cuts) {
             problems.push(parted(calls, cluster, other, &from));
         } else if !from.is_empty() {
             problems.push(unreachable(scene, calls, cluster, &gateways, &from));
         } else if !gateways.down.is_empty() {
             problems.push(one_down(cluster, &gateways));
+        } else if !gateways.draining.is_empty() {
+            problems.push(some_draining(cluster, &gateways));
         }
     }
     problems
@@ -185,27 +190,39 @@ struct Gateways {
     all: usize,
     /// Those that do not work, by address or by pod.
     down: BTreeSet<String>,
-    /// Whether one is known to work.
+    /// Whether one is known to work, even if it is draining.
     works: bool,
+    /// The addresses whose gateways are draining.
+    draining: BTreeSet<String>,
+    /// Whether any address is ready.
+    ready: bool,
 }
 
 impl Gateways {
     /// A proxy counts as down once its agent has missed it for longer than `patience`, in milliseconds.
     fn of(cluster: &Cluster, summary: Option<&Summary>, patience: u64) -> Self {
-        let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready);
-        let unready: BTreeSet<String> = unready.map(|gateway| gateway.address.to_string()).collect();
-        let (all, ready) = (cluster.gateways.len(), cluster.gateways.len() > unready.len());
+        let address = |gateway: &Gateway| gateway.address.to_string();
+        let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready && !gateway.is_draining());
+        let unready: BTreeSet<String> = unready.map(address).collect();
+        let draining = cluster.gateways.iter().filter(|gateway| gateway.is_draining()).map(address).collect();
+        let (all, running) = (cluster.gateways.len(), cluster.gateways.len() > unready.len());
+        let ready = cluster.gateways.iter().any(|gateway| gateway.ready);
         let proxies = summary.into_iter().flat_map(|summary| &summary.proxies);
         let proxies: Vec<&Proxy> = proxies.filter(|proxy| proxy.role == ProxyRole::Gateway).collect();
         let lost = proxies.iter().filter(|proxy| proxy.lost_ms.is_some_and(|ms| ms >= patience));
         let lost: BTreeSet<String> = lost.map(|proxy| told(&proxy.pod)).collect();
         if lost.is_empty() {
-            return Gateways { all, down: unready, works: ready };
+            return Gateways { all, down: unready, works: running, draining, ready };
         }
         // Behind one address there may be several, and those that are well may not be listed.
         let unlisted = summary.is_some_and(|summary| summary.more_proxies > 0);
-        let works = lost.len() < proxies.len() || (unlisted && ready);
-        Gateways { all: all.max(proxies.len()), down: lost, works }
+        let works = lost.len() < proxies.len() || (unlisted && running);
+        Gateways { all: all.max(proxies.len()), down: lost, works, draining, ready }
+    }
+
+    /// Whether all gateways that still run are draining.
+    fn are_draining(&self) -> bool {
+        !self.draining.is_empty() && !self.ready
     }
 
     /// Whether there are gateways, and none of them works.
@@ -254,6 +271,42 @@ fn unreachable<'a>(
         affects: joined([hit.sentence(), remaining(scene, [cluster.id], &only)]),
         message,
         next_step,
+    }
+}
+
+/// No gateway is ready, because all that run were told to stop. They accept connections until the end of their `--linger`.
+fn all_draining<'a>(
+    scene: &Scene<'a>,
+    calls: &mut Calls<'a>,
+    cluster: &Cluster,
+    gateways: &Gateways,
+    from: &Cut<'a>,
+) -> Problem {
+    let name = &cluster.name;
+    let mut problem = unreachable(scene, calls, cluster, gateways, from);
+    if from.is_empty() && problem.severity == Severity::Warning {
+        problem.affects =
+            format!("services that only {name} has: new calls fail once its gateways stop listening");
+    }
+    let verb = if gateways.draining.len() == 1 { "is" } else { "are" };
+    Problem {
+        message: format!("no gateway of {name} is ready: {} {verb} draining", list(&gateways.draining)),
+        next_step: format!("start another gateway of {name}, or wait for the replacement"),
+        ..problem
+    }
+}
+
+fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
+    let (name, count) = (&cluster.name, gateways.draining.len());
+    let verb = if count == 1 { "is" } else { "are" };
+    Problem {
+        message: format!(
+            "{count} of {} gateways of {name} {verb} draining: {}",
+            gateways.all,
+            list(&gateways.draining)
+        ),
+        next_step: "nothing during a restart or an upgrade. Otherwise start the gateway again".to_owned(),
+        ..one_down(cluster, gateways)
     }
 }
 

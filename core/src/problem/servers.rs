@@ -4,7 +4,9 @@ use super::scene::Scene;
 use super::words::{list, told};
 use super::{Code, Facts, Health, Problem, Server, Severity, Subject};
 use crate::identity::ServerId;
-use crate::time::spoken;
+use crate::name::ClusterName;
+use crate::state::Lease;
+use crate::time::{Millis, spoken};
 use std::collections::BTreeSet;
 
 /// For how long nothing may be heard of a server that says something every second.
@@ -74,22 +76,48 @@ fn severity(facts: &Facts<'_>) -> Severity {
 fn unreachable(scene: &Scene<'_>, id: ServerId, spare: bool) -> Problem {
     let facts = scene.facts;
     let heard = facts.servers.get(&id).and_then(|server| server.heard_ms);
+    let since = heard.map(|ms| scene.ago(ms));
+    let disconnected = disconnected_since(scene, since);
     let affects = match () {
-        () if !facts.has_leader => "nothing can be changed; calls go on",
-        () if spare => "nobody now: enough other servers run",
-        () => "nobody now; if one more server fails, nothing can be changed",
+        () if !facts.has_leader => "nothing can be changed; calls go on".to_owned(),
+        () if !disconnected.is_empty() => {
+            format!(
+                "{}: no agent is connected to another server, so no change arrives or leaves; calls go on",
+                list(disconnected)
+            )
+        }
+        () if spare => "nobody now: enough other servers run".to_owned(),
+        () => "nobody now; if one more server fails, nothing can be changed".to_owned(),
     };
     Problem {
         code: Code::ServerUnreachable,
         severity: severity(facts),
         subject: Subject::Server(id),
-        since: heard.map(|ms| scene.ago(ms)),
-        affects: affects.to_owned(),
+        since,
+        affects,
         message: format!("{} does not answer", named(facts, id)),
         next_step: format!(
             "start it, or repair its network. If its disk is lost, run `sealane server remove {id}` and let a new server join"
         ),
     }
+}
+
+/// The clusters whose agents reach no server, except those whose leases had lapsed before `since`.
+fn disconnected_since<'a>(scene: &Scene<'a>, since: Option<Millis>) -> Vec<&'a ClusterName> {
+    let facts = scene.facts;
+    let disconnected = facts.state.clusters.values().filter(|cluster| match cluster.lease {
+        Lease::Never => false,
+        Lease::Lapsed { since: lapsed } => since.is_none_or(|since| lapsed >= since),
+        Lease::Live { .. } => {
+            // A follower's `heard_ms` is outdated once the agent has moved on. A newer summary shows that it has.
+            let is_unheard = facts.clusters.get(&cluster.id).is_some_and(|seen| {
+                let summary_at = seen.summary.as_ref().map(|(_, age)| scene.ago(*age));
+                seen.heard_ms.is_some_and(|ms| ms > UNHEARD_MS) && summary_at <= since
+            });
+            is_unheard || scene.silent.contains(&cluster.id)
+        }
+    });
+    disconnected.map(|cluster| &cluster.name).collect()
 }
 
 fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {

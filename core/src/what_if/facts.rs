@@ -53,8 +53,9 @@ pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<V
             let mut gateways = (*cluster.gateways).clone();
             let known = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
             check(&cluster.name, "gateway", which, &known)?;
-            for gateway in &mut gateways {
-                gateway.ready &= !which.has(&gateway.address.to_string());
+            for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
+                // With weight 0 it would count as draining.
+                (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
             }
             Ok(vec![CatalogChange::PutGateways { gateways }])
         }

@@ -271,6 +271,7 @@ fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &F
         locality: locality(&gateway.locality),
         weight: gateway.weight,
         ready: gateway.ready && liveness.standing != Standing::Withdrawn && is_reached,
+        draining: gateway.is_draining(),
         reached_from: reached.into_iter().map(ToString::to_string).collect(),
         unreached_from: unreached.into_iter().map(ToString::to_string).collect(),
     }

@@ -270,8 +270,10 @@ fn decision(
                 access = *through;
                 (DecisionOutcome::BehindGateway, why_behind(&decision.subject, access, report.front), None)
             }
-            // Gateways are left alone only while what is behind them drains.
-            None => (DecisionOutcome::Rejected, Rejection::Draining.message().to_owned(), None),
+            None => {
+                let reason = format!("its gateways are draining or {}", Rejection::Draining.message());
+                (DecisionOutcome::Rejected, reason, None)
+            }
         },
         Outcome::Rejected(rejection) => (DecisionOutcome::Rejected, rejection.message().to_owned(), None),
     };
@@ -349,7 +351,7 @@ fn why_drained(
 ) -> Result<String, String> {
     let what = match &candidate.path {
         Way::Direct { .. } => "its pod is terminating",
-        Way::Gateway { .. } => "the pods behind it are terminating",
+        Way::Gateway { .. } => "it is draining or the pods behind it are terminating",
     };
     let with_sidecar = access.is_some_and(|access| access.with_sidecar.is_ok());
     let without = front == Front::KubeProxy && access.is_some_and(|access| access.without.is_ok());
@@ -419,6 +421,7 @@ mod tests {
             address: GatewayAddress { host: GatewayHost::Ip([192, 0, 2, 1].into()), port: 443 },
             locality: Locality::default(),
             weights: [].into(),
+            milli_weights: [].into(),
             identities: [].into(),
             answered: [].into(),
             endpoints: vec![],
@@ -585,9 +588,12 @@ mod tests {
             let told = why_drained(&candidate, access, (front, false), served);
             told.map(|reason| reason.split(';').next().unwrap_or_default().to_owned())
         };
-        let left = "the pods behind it are terminating, but no ready endpoint is left";
+        let left = "it is draining or the pods behind it are terminating, but no ready endpoint is left";
         let used = |whose: &str| Ok(format!("{left}{whose}"));
-        let idle = || Err("the pods behind it are terminating, and ready endpoints are left".to_owned());
+        let idle = || {
+            Err("it is draining or the pods behind it are terminating, and ready endpoints are left"
+                .to_owned())
+        };
         assert_eq!(told(all, Front::KubeProxy, [false, false]), used(""));
         assert_eq!(told(all, Front::KubeProxy, [true, false]), used(" for clients without a sidecar"));
         assert_eq!(told(all, Front::KubeProxy, [false, true]), used(" for clients with a sidecar"));

@@ -368,6 +368,9 @@ pub struct Gateway {
     /// Whether it takes new connections: its cluster says so and is not withdrawn, and another cluster reaches it or fewer than two
     /// fail to.
     pub ready: bool,
+    /// Whether it was told to stop. Callers then use it only as a last resort.
+    #[serde(default)]
+    pub draining: bool,
     /// The clusters that reach it, or another gateway of the cluster.
     #[serde(default)]
     pub reached_from: Vec<String>,
@@ -546,7 +549,7 @@ pub struct Candidate {
     pub cluster: String,
     /// Its tier.
     pub tier: Tier,
-    /// Whether its pods are terminating: it is here only while no ready endpoint is left.
+    /// Whether its pods or its gateway are terminating: it is here only while no ready endpoint is left.
     #[serde(default)]
     pub draining: bool,
     /// Whether no client gets there; `/explain` says why.

@@ -4,6 +4,7 @@
 //! channel, where a newer value replaces the older.
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
+use super::leaderless::LeaderlessTimer;
 use super::streams::Streams;
 use super::{AgentIdentity, Serving, invalid};
 use crate::metrics::{Call, ViewMessage};
@@ -133,7 +134,7 @@ impl Watch {
             }
             Kind::Subscribed(_) | Kind::ResumeRefused(_) => ViewMessage::Opening,
             // It has nothing to do with the view.
-            Kind::Ask(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
+            Kind::Ask(_) | Kind::Servers(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
         };
         let reply = pb::WatchReply { kind: Some(kind) };
         self.serving.metrics.view_sent(message, prost::Message::encoded_len(&reply));
@@ -153,6 +154,7 @@ impl Watch {
         let subscribe = self.read_subscribe().await?;
         let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has(h, feature));
         self.takes_long_names = has(hello::LONG_NAMES);
+        let takes_server_list = has(hello::SERVER_LIST);
         let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::SUMMARIES));
         self.serving.has_room()?;
         let mut checkpoints = CheckpointSender::new(self.checkpoints.clone(), has(hello::CHECKPOINTS));
@@ -167,6 +169,7 @@ impl Watch {
         // Not all at once, where all came at once.
         let mut looks = self.agent.id.0;
         let (mut more, mut asked) = (true, None);
+        let (mut sent_servers, mut leaderless) = (Vec::new(), LeaderlessTimer::default());
         loop {
             tokio::select! {
                 biased;
@@ -209,6 +212,10 @@ impl Watch {
                 }
                 _ = progress.tick(), if !more => {
                     self.serving.has_room()?;
+                    leaderless.check(&self.serving)?;
+                    if takes_server_list && asked.is_none() {
+                        asked = self.changed_servers(&mut sent_servers);
+                    }
                     if checkpoints.has_new(&self.serving) {
                         more = true;
                         continue;
@@ -224,6 +231,21 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// The server list, if it differs from the one that was sent last.
+    fn changed_servers(&self, sent: &mut Vec<String>) -> Option<Kind> {
+        let machine = self.serving.replica.state();
+        let state = &machine.1.state;
+        let addresses = || state.servers.values().map(|server| &server.address);
+        if addresses().eq(sent.iter()) {
+            return None;
+        }
+        *sent = addresses().cloned().collect();
+        Some(Kind::Servers(pb::ServerList {
+            revision: Some(state.meta.revision.to_wire()),
+            addresses: sent.clone(),
+        }))
     }
 
     /// What an agent says beside how it wants its view.
@@ -266,7 +288,7 @@ impl Watch {
         let (federation, cluster, version) =
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
         let names = if self.takes_long_names { " with long names" } else { "" };
-        sha256(format!("view 2 of {federation} for cluster {cluster} by {version}{names}").as_bytes())
+        sha256(format!("view 3 of {federation} for cluster {cluster} by {version}{names}").as_bytes())
             .to_vec()
     }
 

@@ -3,6 +3,7 @@
 //! Writes are proposed as they come, up to a window, and answered in their order once they are applied. One that met
 //! an election is tried again when all before it are answered; the state knows a sequence that it has seen.
 
+use super::leaderless::LeaderlessTimer;
 use super::{AgentIdentity, Serving, invalid, refused, unexpected};
 use crate::certificates;
 use crate::writer::{WriteError, Written};
@@ -47,6 +48,7 @@ pub(super) struct Export {
     opened: Opened,
     /// Whether the agent was told that it may not name clusters by more than 40 characters, and would.
     named_short: bool,
+    leaderless: LeaderlessTimer,
 }
 
 /// The session that a stream opened, for whoever looks after its end.
@@ -69,7 +71,15 @@ impl Export {
         answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
         opened: Opened,
     ) -> Self {
-        Export { serving, agent, requests, answers, opened, named_short: false }
+        Export {
+            serving,
+            agent,
+            requests,
+            answers,
+            opened,
+            named_short: false,
+            leaderless: LeaderlessTimer::default(),
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<(), Status> {
@@ -183,6 +193,7 @@ impl Export {
         self.serving.leasing.heard(self.agent.id, session);
         match message.kind {
             Some(Kind::Heartbeat(beat)) => {
+                self.leaderless.check(&self.serving)?;
                 let holders = match beat.published {
                     Some(published) => self.serving.holders(&self.agent, published)?,
                     None => None,

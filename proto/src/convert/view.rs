@@ -215,7 +215,7 @@ fn to_path(path: &Path) -> wire::candidate::Path {
                 stray: *stray,
             })
         }
-        Path::Gateway { address, locality, weights, identities, answered, endpoints } => {
+        Path::Gateway { address, locality, weights, milli_weights, identities, answered, endpoints } => {
             let weight = |(name, weight): (&_, &u32)| wire::PortWeight {
                 name: ToString::to_string(name),
                 weight: *weight,
@@ -233,6 +233,7 @@ fn to_path(path: &Path) -> wire::candidate::Path {
                 address: Some(address.to_wire()),
                 locality: Some(locality.to_wire()),
                 weights: weights.iter().map(weight).collect(),
+                milli_weights: milli_weights.iter().map(weight).collect(),
                 identities: texts(identities),
                 endpoints: endpoints.iter().map(endpoint).collect(),
                 answered: answered.iter().map(answered_port).collect(),
@@ -261,10 +262,13 @@ fn gateway(m: wire::GatewayPath) -> Result<Path, Invalid> {
             optional_name(m.hostname.as_deref(), &format!("endpoints[{i}].hostname"))?,
         ))
     };
+    let weight =
+        |m: wire::PortWeight| -> Result<(PortName, u32), Invalid> { Ok((name(&m.name, "name")?, m.weight)) };
     Ok(Path::Gateway {
         address: present(m.address, "address")?,
         locality: present(m.locality, "locality")?,
-        weights: map(m.weights.into_iter().map(|m| Ok((name(&m.name, "name")?, m.weight))), "weights")?,
+        weights: map(m.weights.into_iter().map(weight), "weights")?,
+        milli_weights: map(m.milli_weights.into_iter().map(weight), "milli_weights")?,
         identities: names(&m.identities, "identities")?,
         answered: map(m.answered.into_iter().map(answered), "answered")?,
         endpoints: m.endpoints.into_iter().enumerate().map(endpoint).collect::<Result<_, _>>()?,

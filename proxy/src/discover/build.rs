@@ -20,6 +20,7 @@ use crate::tls::server::Admission;
 use doors::Doors;
 use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
+use sealane_core::apply::MAX_PROBES;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
@@ -27,7 +28,7 @@ use sealane_core::reach::{self, Door};
 use sealane_core::service::{Port, Protocol, ServiceType, SessionAffinity, Traffic, Turn};
 use sealane_core::sni::{self, ServerName, Target};
 use sealane_core::time::Revision;
-use sealane_core::view::{Answered, Candidate, Path};
+use sealane_core::view::{Answered, Candidate, MILLI, Path};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +36,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use tokio_util::sync::CancellationToken;
-
-/// The most gateways of a cluster that stand in for an endpoint without an inbound proxy.
-const MAX_STAND_INS: usize = 4;
 
 /// Places that are remembered without a look at whether they are still used.
 const SWEEP: usize = 256;
@@ -482,10 +480,11 @@ impl Builder {
                     }),
                 }
             }
-            Path::Gateway { address, weights, identities, answered, .. } => {
-                let endpoints = weights.get(&port.name).copied().unwrap_or(0);
+            Path::Gateway { address, weights, milli_weights, identities, answered, .. } => {
+                let whole = || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI));
+                let milli_weight = milli_weights.get(&port.name).copied().unwrap_or_else(whole);
                 let by = answered.get(&port.name).copied();
-                self.led(candidate, (address, identities), endpoints, by, &mut wanted);
+                self.led(candidate, (address, identities), milli_weight, by, &mut wanted);
             }
         }
         let turn = self.turn(candidate, traffic);
@@ -505,7 +504,7 @@ impl Builder {
         &self,
         candidate: &Candidate,
         (address, identities): (&GatewayAddress, &BTreeSet<SpiffeId>),
-        endpoints: u32,
+        milli_weight: u32,
         by: Option<Answered>,
         into: &mut Vec<Wanted>,
     ) {
@@ -513,19 +512,19 @@ impl Builder {
             into.push(Wanted { via, share, place: Ok(address.clone()), identities });
         };
         let Some(Answered { by_proxies, by_gateway }) = by else {
-            return add(Via::Gateway, share(endpoints, 1, 1), identities.clone());
+            return add(Via::Gateway, share(milli_weight, 1, MILLI), identities.clone());
         };
-        let all = by_proxies.saturating_add(by_gateway);
+        let all = by_proxies.saturating_add(by_gateway).saturating_mul(MILLI);
         let gateway = self.peers.get(&candidate.cluster).map(|peer| gateway_identity(peer));
         let proxies = identities.iter().filter(|id| gateway.as_ref() != Some(*id)).cloned().collect();
-        add(Via::Gateway, share(endpoints, by_proxies, all), proxies);
-        add(Via::GatewayItself, share(endpoints, by_gateway, all), identities.clone());
+        add(Via::Gateway, share(milli_weight, by_proxies, all), proxies);
+        add(Via::GatewayItself, share(milli_weight, by_gateway, all), identities.clone());
     }
 
     /// An endpoint without an inbound proxy is reached by its own cluster's gateways, which terminate for it.
     fn stand_ins(&self, candidate: &Candidate, endpoint: &EndpointId, into: &mut Vec<Wanted>) {
         let Some(peer) = self.peers.get(&candidate.cluster) else { return };
-        let gateways = &peer.probes[..peer.probes.len().min(MAX_STAND_INS)];
+        let gateways = &peer.probes[..peer.probes.len().min(MAX_PROBES)];
         let several = u32::try_from(gateways.len()).unwrap_or(u32::MAX);
         into.extend(gateways.iter().map(|address| Wanted {
             via: Via::GatewayFor(endpoint.clone()),

@@ -258,6 +258,7 @@ pub(crate) fn by_gateway(
         address: gateway_address(gateway),
         locality: Locality::default(),
         weights: BTreeMap::from([(port_name(), 1)]),
+        milli_weights: BTreeMap::new(),
         identities: identities.iter().cloned().collect(),
         answered: BTreeMap::new(),
         endpoints: Vec::new(),

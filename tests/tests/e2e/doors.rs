@@ -133,6 +133,7 @@ fn import(of: &Site) -> Result<wire::ProxyItem> {
         address: GatewayAddress { host: GatewayHost::Ip(gateway.ip()), port: gateway.port() },
         locality: Locality::default(),
         weights: BTreeMap::from([(port.clone(), 1)]),
+        milli_weights: BTreeMap::new(),
         identities: BTreeSet::from([identity]),
         answered: BTreeMap::new(),
         endpoints: Vec::new(),

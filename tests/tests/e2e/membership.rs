@@ -5,10 +5,12 @@ use rustix::process::Signal;
 use sealane::commands::admin;
 use sealane::context::Context;
 use sealane::local::caller::{Caller, Refused};
-use sealane::local::{Federation, Lab, Site, SiteSpec, Traffic, http, inspect, wait};
+use sealane::local::{Federation, Lab, Relay, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_proto::federation::v1::RemoveClusterRequest;
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, Pair, TTL, call, in_lab};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use tonic::Code;
 
 /// A cluster is removed while requests go to it: they end, everybody else's go on, and it can not come back by itself.
@@ -110,6 +112,61 @@ fn a_server_that_runs_is_taken_out_and_ends() {
         })
         .await?;
         federation.voting(2).await
+    });
+}
+
+/// The order after a restore: clusters join one server, two more are added, and the first is lost.
+#[test]
+fn agents_and_contexts_learn_of_added_servers() {
+    in_lab(async |lab| {
+        let mut federation = Federation::found(lab, &[]).await?;
+        let mut west = Site::enrol(&federation, lab, SiteSpec::new("west", 3).without_gateway()).await?;
+        let file = federation.context.join("context.json");
+        let founding = std::fs::read_to_string(&file)?;
+        federation.join().await?;
+        federation.join().await?;
+        federation.voting(3).await?;
+        let third = federation.servers[2].grpc.to_string();
+        wait::until_true("the agent has saved the third server", PATIENCE, async || {
+            let saved = sealane_agent::state::StateDir::at(&west.state()).membership()?;
+            Ok(saved.is_some_and(|membership| membership.servers.contains(&third)))
+        })
+        .await?;
+
+        // A context that reaches the first server only through a port-forward.
+        let (forward, first) = (lab.socket(0, 99, 7444), federation.servers[0].status);
+        let _relay = Relay::start(forward, first).await?;
+        let forwarded = founding.replace(&first.to_string(), &forward.to_string());
+        std::fs::write(&file, &forwarded)?;
+        std::fs::set_permissions(&file, Permissions::from_mode(0o444))?;
+        federation.sealane(&["status"]).await?;
+        ensure!(std::fs::read_to_string(&file)? == forwarded, "a read-only context was changed");
+        std::fs::set_permissions(&file, Permissions::from_mode(0o644))?;
+        federation.sealane(&["clusters"]).await?;
+        let learned = std::fs::read_to_string(&file)?;
+        ensure!(learned.contains(&forward.to_string()) && learned.contains(&third), "{learned}");
+
+        // A context of an earlier version, which still names a former server.
+        let mut outdated: serde_json::Value = serde_json::from_str(&founding)?;
+        outdated.as_object_mut().context("no object")?.remove("members");
+        let former = lab.socket(0, 98, 7444).to_string();
+        let servers = outdated["servers"].as_array_mut().context("no servers")?;
+        servers.push(serde_json::json!({"grpc": former, "status": former}));
+        std::fs::write(&file, outdated.to_string())?;
+        federation.sealane(&["token", "create", "--cluster", "north"]).await?;
+        let learned = std::fs::read_to_string(&file)?;
+        ensure!(!learned.contains(&former) && learned.contains(&third), "{learned}");
+
+        federation.kill(0);
+        west.kill_agent();
+        west.start_agent().await?;
+        west.serve("shop", "echo", 80)?;
+        west.export("shop", "echo")?;
+        wait::until_true("a new export reaches the other servers", PATIENCE, async || {
+            Ok(federation.sealane(&["services"]).await?.contains("shop/echo"))
+        })
+        .await
+        .map(drop)
     });
 }
 

@@ -122,6 +122,12 @@ pub fn channel(
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
+/// Whether [`channel`] accepts this address.
+#[must_use]
+pub fn is_address(address: &str) -> bool {
+    target(address).is_ok()
+}
+
 pub(super) fn target(address: &str) -> Result<Target, ChannelError> {
     let bad = || ChannelError::BadAddress(address.chars().take(80).collect());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -166,10 +172,19 @@ impl Dialler {
     }
 
     async fn dial_one(&self, target: &Target) -> io::Result<Expiring> {
-        let stream = self.egress.connect(&target.place, self.mark).await?;
-        crate::acceptor::tune(stream.tcp(), self.silence)?;
-        let handshake = self.tls.connect(target.name.clone(), stream).await;
-        let mut stream = handshake?;
+        let (tls, name, silence) = (self.tls.clone(), target.name.clone(), self.silence);
+        let handshake = move |stream| Self::handshake(tls.clone(), name.clone(), silence, stream);
+        crate::handshake::connect(&self.egress, &target.place, self.mark, handshake).await
+    }
+
+    async fn handshake(
+        tls: TlsConnector,
+        name: ServerName<'static>,
+        silence: Duration,
+        stream: Stream,
+    ) -> io::Result<Expiring> {
+        crate::acceptor::tune(stream.tcp(), silence)?;
+        let mut stream = tls.connect(name, stream).await?;
         // In TLS 1.3 a server refuses our certificate only after our end of the handshake: who sent a request by then would
         // learn no more than that the connection was closed. One that takes it begins to speak at once.
         if stream.fill_buf().await?.is_empty() {

@@ -45,7 +45,7 @@ pub(super) async fn groups(client: &StatusClient) -> Vec<Group> {
         checks.extend(compared(time));
         return vec![Group { name: "certificates", checks }];
     }
-    let each = client.context().servers().iter().map(|server| async move {
+    let each = client.context().required_servers().into_iter().map(|server| async move {
         let asked = client.clone().at(server.clone());
         let answer = match timeout(PATIENCE, asked.status()).await {
             Ok(answer) => answer.map_err(|error| format!("{error:#}")),

@@ -98,6 +98,7 @@ mod tests {
             spiffe_id: "spiffe://east.fed/ns/shop/sa/cart".to_owned(),
             pod: pod.map(str::to_owned),
             inbound_address: "10.1.0.1:15008".to_owned(),
+            draining: false,
             sent_version: 1,
             applied_version: 1,
             applied_revision: "0.1".to_owned(),

@@ -41,6 +41,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<Judged>) -> ProxySta
         spiffe_id: String::new(),
         pod: pod.map(str::to_owned),
         inbound_address: String::new(),
+        draining: false,
         sent_version: 1,
         applied_version: 1,
         applied_revision: String::new(),

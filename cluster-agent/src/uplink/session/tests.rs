@@ -94,7 +94,7 @@ fn a_gateway_that_died_is_told_to_an_open_session() {
     let address = GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port: 15443 };
     let own = Arc::new(Own { gateways: vec![address], ..own() });
     let with = |living: Living| Upward { gateways: own.gateway_records(&living), ..upward(&[]) };
-    let (unknown, dead) = (with(Living::Unknown), with(Living::At(BTreeSet::new())));
+    let (unknown, dead) = (with(Living::default()), with(Living { complete: true, ..Living::default() }));
     assert!(unknown.gateways[0].ready && !dead.gateways[0].ready);
     let mut session = Session::begin(unknown.clone(), wire::Want::default()).unwrap();
     session.next(&unknown).unwrap();
@@ -105,11 +105,22 @@ fn a_gateway_that_died_is_told_to_an_open_session() {
 }
 
 #[test]
+fn more_gateways_than_probes_do_not_get_the_profile_refused() {
+    let address = |port| GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port };
+    let own = Arc::new(Own { gateways: (1..=20).map(address).collect(), ..own() });
+    let many = Upward { gateways: own.gateway_records(&Living::default()), own, ..upward(&[]) };
+    let changes = many.answer(wire::Want { profile: true, ..wire::Want::default() }).unwrap();
+    let CatalogChange::PutProfile { network, locality, probes } = &changes[1] else { panic!("{changes:?}") };
+    assert_eq!((probes.len(), many.gateways.len()), (sealane_core::apply::MAX_PROBES, 20));
+    assert_eq!(many.digests().profile, sealane_proto::digest::profile(network, locality, probes));
+}
+
+#[test]
 fn gateways_that_are_reached_elsewhere_are_told_to_an_open_session() {
     let address = GatewayAddress { host: GatewayHost::Ip("10.0.0.1".parse().unwrap()), port: 15443 };
     let start = upward(&[]);
     let own = start.own.with_gateways(&[address]);
-    let moved = Upward { gateways: own.gateway_records(&Living::Unknown), own, ..start.clone() };
+    let moved = Upward { gateways: own.gateway_records(&Living::default()), own, ..start.clone() };
     let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
     session.next(&start).unwrap();
     session.on_written(written(1, vec![])).unwrap();

@@ -34,6 +34,7 @@ fn by_gateway(cluster: &str, n: u8, weights: &[(&str, u32)], identities: &[Spiff
         address: address(n),
         locality: Locality::default(),
         weights: weights.iter().map(|(port, share)| (port_name(port), *share)).collect(),
+        milli_weights: BTreeMap::new(),
         identities: identities.iter().cloned().collect(),
         answered: BTreeMap::new(),
         endpoints: Vec::new(),
@@ -146,10 +147,29 @@ fn across_networks_gateways_share_the_ready_endpoints() {
 }
 
 #[test]
-fn a_gateway_without_a_share_is_left_out() {
-    let world = scene(http(), vec![endpoint("west", 1)], vec![gateway("west", 1, 1), gateway("west", 2, 1)]);
-    assert_eq!(candidates(&world), [by_gateway("west", 1, &[("http", 1)], &[cart_identity("west")])]);
-    assert_eq!(outcomes(&world), [Ok("behind"), Ok("chosen"), Err(Rejection::NoWeight)]);
+fn every_ready_gateway_is_a_candidate_even_with_fewer_endpoints_than_gateways() {
+    let world = scene(http(), vec![endpoint("west", 1)], vec![gateway("west", 1, 1), gateway("west", 2, 3)]);
+    let expected = [(1, 250), (2, 750)].map(|(n, milli)| {
+        let mut candidate = by_gateway("west", n, &[("http", 1)], &[cart_identity("west")]);
+        let Path::Gateway { milli_weights, .. } = &mut candidate.path else { unreachable!() };
+        milli_weights.insert(port_name("http"), milli);
+        candidate
+    });
+    assert_eq!(candidates(&world), expected);
+    assert_eq!(outcomes(&world), [Ok("behind"), Ok("chosen"), Ok("chosen")]);
+}
+
+#[test]
+fn a_draining_gateway_is_a_last_resort() {
+    let draining = Gateway { ready: false, ..gateway("west", 1, 0) };
+    let via = |n| by_gateway("west", n, &[("http", 1)], &[cart_identity("west")]);
+    let last_resort = Candidate { draining: true, ..via(1) };
+    let world = scene(http(), vec![endpoint("west", 1)], vec![draining.clone(), gateway("west", 2, 1)]);
+    assert_eq!(world.import("east", "shop/cart").unwrap().candidates, [via(2), last_resort.clone()]);
+    let alone = scene(http(), vec![endpoint("west", 1)], vec![draining]);
+    let import = alone.import("east", "shop/cart").unwrap();
+    assert_eq!(import.candidates, [last_resort]);
+    assert!(import.unreached.is_empty());
 }
 
 #[test]
@@ -211,9 +231,7 @@ fn beside_endpoints_with_a_proxy_the_gateway_answers_for_the_others_alone() {
     };
     let by = |by_proxies, by_gateway| Answered { by_proxies, by_gateway };
     let all = BTreeMap::from([(port_name("a"), by(2, 1)), (port_name("b"), by(1, 0))]);
-    // The second gateway has no share of b.
-    let second = BTreeMap::from([(port_name("a"), by(2, 1))]);
-    assert_eq!(answered(endpoints.clone()), [all, second]);
+    assert_eq!(answered(endpoints.clone()), [all.clone(), all]);
     for alike in [&endpoints[..2], &endpoints[2..]] {
         assert!(answered(alike.to_vec()).iter().all(BTreeMap::is_empty), "one answers for all: {alike:?}");
     }

@@ -124,6 +124,39 @@ fn a_server_that_is_gone_is_named_with_its_address() {
 }
 
 #[test]
+fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
+    let mut bench = Bench::shop();
+    bench.stop(2, 9_000);
+    bench.seen("west").heard_ms = Some(9_000);
+    assert!(bench.problems()[0].affects.starts_with("nobody now"), "it has sent a summary since");
+    bench.seen("west").summary = None;
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(found.affects.starts_with("west: no agent is connected to another server"), "{found:?}");
+    bench.suspected = Some(NOW);
+    bench.seen("east").heard_ms = None;
+    let problems = bench.problems();
+    assert_eq!(problems.len(), 2);
+    assert!(problems.iter().all(|problem| !problem.affects.contains("nobody")), "{problems:?}");
+}
+
+#[test]
+fn a_draining_gateway_is_not_taken_for_a_firewall() {
+    let mut bench = Bench::shop();
+    let draining = crate::endpoint::Gateway { ready: false, ..gateway("west", 1, 0) };
+    let mut publish = |gateways, lane| {
+        bench.world.put("west", vec![CatalogChange::PutGateways { gateways }]);
+        bench.world.put("east", vec![lanes(&[("west", lane)])]);
+        let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+        (found.code, found.severity, found.message.clone())
+    };
+    let one = "1 of 2 gateways of west is draining: 192.0.2.1:15443".to_owned();
+    assert_eq!(publish(vec![draining.clone(), gateway("west", 2, 1)], Up), (Code::GatewayDown, Warning, one));
+    let all = "no gateway of west is ready: 192.0.2.1:15443 is draining".to_owned();
+    assert_eq!(publish(vec![draining.clone()], Up), (Code::GatewayUnreachable, Warning, all.clone()));
+    assert_eq!(publish(vec![draining], Down), (Code::GatewayUnreachable, Error, all));
+}
+
+#[test]
 fn two_servers_of_three_that_are_gone_are_one_problem() {
     let mut bench = Bench::shop();
     bench.has_leader = false;

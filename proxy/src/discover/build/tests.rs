@@ -238,6 +238,33 @@ fn every_ready_endpoint_has_the_same_share() {
 }
 
 #[test]
+fn every_gateway_is_a_choice_and_more_gateways_attract_no_more_traffic() {
+    let [east, west, edge] = ["east", "west", "edge"].map(Cluster::new);
+    let at = |port| SocketAddr::new(LOCALHOST, port);
+    // West has one endpoint without a sidecar, and six gateways. Edge has one endpoint behind two gateways.
+    let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
+    if let Path::Direct { inbound_port, .. } = &mut bare.path {
+        *inbound_port = None;
+    }
+    let half = |port| {
+        let mut behind = by_gateway("edge", Tier::Remote, at(port), &[edge.id("ns/shop/sa/cart")]);
+        if let Path::Gateway { milli_weights, .. } = &mut behind.path {
+            milli_weights.insert(port_name(), MILLI / 2);
+        }
+        behind
+    };
+    let mut peer = west.peer(false);
+    peer.probes = (4..10).map(|port| gateway_address(at(port))).collect();
+    let Item::Outbound(item) = outbound(vec![bare, half(2), half(3)]) else { panic!("an import") };
+    let peers = [east.peer(true), peer, edge.peer(false)];
+    let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
+    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
+    assert_eq!(snapshot.outbound[&crate::role::tests::service()].ports[&80].choices.len(), 8);
+    assert_eq!(shares(&snapshot).into_values().collect::<Vec<_>>(), [SHARE, SHARE]);
+}
+
+#[test]
 fn a_gateway_is_accepted_for_the_part_of_the_calls_that_it_answers_itself() {
     let (east, west) = (Cluster::new("east"), Cluster::new("west"));
     let identities = [west.id("ns/shop/sa/cart"), west.id("sealane/gateway")];

@@ -13,6 +13,7 @@ fn away(name: &str, service_type: ServiceType) -> Import {
         address: GatewayAddress { host: GatewayHost::Ip([192, 0, 2, 1].into()), port: 15_443 },
         locality: Locality::default(),
         weights: BTreeMap::from([("http".parse().unwrap(), 1)]),
+        milli_weights: BTreeMap::new(),
         identities: BTreeSet::new(),
         answered: BTreeMap::new(),
         endpoints: vec![(endpoint, Some("web-0".parse().unwrap()))],

@@ -1,0 +1,91 @@
+//! Connects to a host and completes a handshake, with failover between the addresses of its name.
+//!
+//! The kernel of a frozen server still accepts TCP connections. So an address wins only when its handshake is complete.
+
+use crate::egress::{DnsCache, Egress, Stream, Target, first};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// How long one address may be silent before the next one is tried in parallel.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
+
+/// Connects by name. If that stalls, it also tries each address of the name. The caller sets the timeout.
+pub(crate) async fn connect<T, F>(
+    egress: &Egress,
+    target: &Target,
+    mark: Option<u32>,
+    handshake: impl Fn(Stream) -> F + Clone + Send + 'static,
+) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
+    let by_name = {
+        let handshake = handshake.clone();
+        async move {
+            let stream = egress.connect(target, mark).await?;
+            handshake(stream).await
+        }
+    };
+    // A forward proxy resolves the name itself.
+    if target.host.parse::<IpAddr>().is_ok() || !matches!(egress.proxy(target), Ok(None)) {
+        return by_name.await;
+    }
+    let by_address = async move {
+        tokio::time::sleep(ATTEMPT_DELAY).await;
+        let addresses = DnsCache::system().resolve_fresh(&target.host, target.port).await.ok()?;
+        if addresses.len() < 2 {
+            return None;
+        }
+        race(addresses, mark, handshake).await.ok()
+    };
+    tokio::select! {
+        result = by_name => result,
+        Some(connection) = by_address => Ok(connection),
+    }
+}
+
+/// Tries all addresses, each a little later than the one before it.
+async fn race<T, F>(
+    addresses: Vec<SocketAddr>,
+    mark: Option<u32>,
+    handshake: impl Fn(Stream) -> F + Clone + Send + 'static,
+) -> Result<T, Vec<io::Error>>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
+    let mut attempts = Vec::new();
+    for address in addresses {
+        let host = match address {
+            SocketAddr::V6(v6) if v6.scope_id() != 0 => format!("{}%{}", v6.ip(), v6.scope_id()),
+            _ => address.ip().to_string(),
+        };
+        let (target, handshake) = (Target { host, port: address.port(), tls: true }, handshake.clone());
+        attempts.push(async move {
+            let stream = Egress::default().connect(&target, mark).await?;
+            handshake(stream).await
+        });
+    }
+    first(attempts.into_iter(), ATTEMPT_DELAY).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_frozen_and_a_dead_address_are_skipped() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (frozen, live) = (bind().await, bind().await);
+        let dead = tokio::net::TcpSocket::new_v4().unwrap();
+        dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addresses = [frozen.local_addr(), dead.local_addr(), live.local_addr()].map(Result::unwrap);
+        tokio::spawn(async move { live.accept().await.unwrap().0.write_u8(7).await.unwrap() });
+        let raced = race(addresses.into(), None, |mut stream| async move { stream.read_u8().await });
+        assert_eq!(tokio::time::timeout(Duration::from_secs(30), raced).await.unwrap().unwrap(), 7);
+    }
+}
