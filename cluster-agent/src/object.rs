@@ -42,26 +42,21 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// An object's spec with the `null` values that its author wrote.
 ///
 /// `kubectl apply` drops them before the API server can refuse them, so only its annotation has them. The annotation counts
-/// while it describes the stored spec. `defaulted` is the field that the API server fills in.
+/// for each field of the spec that nobody has changed since.
 #[must_use]
-pub fn spec_with_nulls(metadata: &ObjectMeta, stored: Value, defaulted: &str) -> Value {
+pub fn spec_with_nulls(metadata: &ObjectMeta, mut stored: Value) -> Value {
     let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));
-    let applied = applied.and_then(|text| serde_json::from_str::<Map<String, Value>>(text).ok());
-    let Some(Value::Object(mut written)) = applied.and_then(|mut object| object.remove("spec")) else {
-        return stored;
-    };
-    if let Some(default) = stored.get(defaulted) {
-        written.entry(defaulted).or_insert_with(|| default.clone());
-    }
-    let written = Value::Object(written);
-    let (mut pruned, mut current) = (without_nulls(&written), without_nulls(&stored));
-    let has_nulls = pruned != written;
-    if written[defaulted].is_null() {
-        for spec in [&mut pruned, &mut current].into_iter().filter_map(Value::as_object_mut) {
-            spec.remove(defaulted);
+    let applied: Value = applied.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    if let (Some(written), Some(fields)) = (applied["spec"].as_object(), stored.as_object_mut()) {
+        for (name, value) in written {
+            let pruned = without_nulls(value);
+            let has_nulls = value.is_null() || pruned != *value;
+            if has_nulls && pruned == *fields.get(name).unwrap_or(&Value::Null) {
+                fields.insert(name.clone(), value.clone());
+            }
         }
     }
-    if has_nulls && pruned == current { written } else { stored }
+    stored
 }
 
 fn without_nulls(value: &Value) -> Value {
@@ -115,14 +110,15 @@ mod tests {
 
     #[test]
     fn nulls_that_kubectl_dropped_count_until_the_spec_changes() {
-        let applied = json!({"spec": {"rules": [{"clusters": ["east"], "namespaces": null}]}});
+        let applied =
+            json!({"spec": {"mode": "Audit", "rules": [{"clusters": ["east"], "namespaces": null}]}});
         let annotations = Some([(LAST_APPLIED.to_owned(), applied.to_string())].into());
         let metadata = ObjectMeta { annotations, ..ObjectMeta::default() };
         let stored = json!({"mode": "Enforce", "rules": [{"clusters": ["east"]}]});
         let written = json!({"mode": "Enforce", "rules": applied["spec"]["rules"]});
-        assert_eq!(spec_with_nulls(&metadata, stored, "mode"), written);
+        assert_eq!(spec_with_nulls(&metadata, stored), written);
         let edited = json!({"mode": "Enforce", "rules": [{"clusters": ["east"], "namespaces": ["web"]}]});
-        assert_eq!(spec_with_nulls(&metadata, edited.clone(), "mode"), edited);
+        assert_eq!(spec_with_nulls(&metadata, edited.clone()), edited);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 mod decide;
 
 use crate::client::StatusClient;
+use crate::commands::add::AGENT;
 use crate::commands::admin;
 use crate::context::Context as AdminContext;
 use crate::exit::Failure;
@@ -165,7 +166,12 @@ impl Admissions {
 
 /// What an object says. One that cannot be read is there all the same, and asks for nothing that could be done.
 fn wanted(object: Object) -> Option<Wanted> {
-    let spec = Spec::parse(&spec_with_nulls(&object.metadata, object.data["spec"].clone(), "subject"));
+    let mut stored = object.data["spec"].clone();
+    // The API server fills in the default subject, also where kubectl dropped a null.
+    if let Some(fields) = stored.as_object_mut() {
+        fields.retain(|name, value| name != "subject" || *value != AGENT);
+    }
+    let spec = Spec::parse(&spec_with_nulls(&object.metadata, stored));
     let name = object.metadata.name?;
     let status = object.data["status"].clone();
     let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();

@@ -55,7 +55,7 @@ impl Policy {
     pub fn reduce(object: AccessPolicyObject, flaws: &mut Flaws) -> Result<(PolicyKey, Self), FieldError> {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
-        let mut spec = Spec::of(object.spec.map(|stored| spec_with_nulls(&meta, stored, "mode")));
+        let mut spec = Spec::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
         // The default mode is the strictest one, so an empty value is safe here.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
