@@ -119,9 +119,11 @@ data:
                     - Permissive
                     - Audit
                     - Strict
+                    nullable: true
                     type: string
                   podSelector:
                     description: The pods that the policy applies to; without it, all.
+                    nullable: true
                     properties:
                       matchExpressions:
                         description: What else a pod's labels must be.
@@ -153,24 +155,55 @@ data:
                           - key
                           - operator
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                           x-kubernetes-validations:
+                          - message: has an unknown field, or a field without a value;
+                              its fields are key, operator, values
+                            rule: 'size(dyn(self)) == (has(self.key) ? 1 : 0) + (has(self.operator)
+                              ? 1 : 0) + (has(self.values) ? 1 : 0)'
                           - message: In and NotIn need values; Exists and DoesNotExist
                               take none
                             rule: (self.operator in ['In', 'NotIn']) == (has(self.values)
                               && size(self.values) > 0)
                         maxItems: 64
+                        nullable: true
                         type: array
                         x-kubernetes-list-type: atomic
+                        x-kubernetes-validations:
+                        - message: an update cannot make matchExpressions empty; fill
+                            it in, or remove the field
+                          rule: size(self) > 0 || size(oldSelf) == 0
+                        - message: an update cannot add an empty text to values
+                          rule: '!self.exists(e, has(e.values) && '''' in e.values) ||
+                            oldSelf.exists(e, has(e.values) && '''' in e.values)'
                       matchLabels:
                         additionalProperties:
                           maxLength: 63
+                          nullable: true
                           type: string
                         description: Labels that a pod must have.
                         maxProperties: 64
+                        nullable: true
                         type: object
+                        x-kubernetes-validations:
+                        - message: a label has no value
+                          rule: self.all(key, type(self[key]) == string)
+                        - message: an update cannot make matchLabels empty; fill it in,
+                            or remove the field
+                          rule: size(self) > 0 || size(oldSelf) == 0
+                        - message: an update cannot make the value of a label empty
+                          rule: self.all(key, self[key] != '' || !(key in oldSelf) ||
+                            oldSelf[key] == '')
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field, or a field without a value; its fields
+                        are matchLabels, matchExpressions
+                      rule: 'size(dyn(self)) == (has(self.matchLabels) ? 1 : 0) + (has(self.matchExpressions)
+                        ? 1 : 0)'
                   rules:
                     description: Who may call. A caller is admitted if one rule fits.
+                      An empty list admits nobody.
                     items:
                       description: Of each list that is given, one item has to fit.
                       properties:
@@ -182,6 +215,7 @@ data:
                             type: string
                           maxItems: 64
                           minItems: 1
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         identities:
@@ -197,6 +231,7 @@ data:
                               rule: self.startsWith('spiffe://') || self.startsWith('*')
                           maxItems: 64
                           minItems: 1
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         namespaces:
@@ -207,6 +242,7 @@ data:
                             type: string
                           maxItems: 64
                           minItems: 1
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                         ports:
@@ -218,18 +254,46 @@ data:
                             type: integer
                           maxItems: 64
                           minItems: 1
+                          nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
+                      - message: has an unknown field, or a field without a value; its
+                          fields are identities, clusters, namespaces, ports
+                        rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) + (has(self.clusters)
+                          ? 1 : 0) + (has(self.namespaces) ? 1 : 0) + (has(self.ports)
+                          ? 1 : 0)'
                       - message: 'a rule must say whom it admits; a rule for every caller
                           is identities: ["*"]'
                         rule: has(self.identities) || has(self.clusters) || has(self.namespaces)
                           || has(self.ports)
                     maxItems: 64
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: has an unknown field, or a field without a value; its fields
+                    are podSelector, mode, mtls, rules
+                  rule: 'size(dyn(self)) == (has(self.podSelector) ? 1 : 0) + (has(self.mode)
+                    ? 1 : 0) + (has(self.mtls) ? 1 : 0) + (has(self.rules) ? 1 : 0)'
+                - message: 'an update cannot remove spec.rules; a rule for every caller
+                    is identities: ["*"]'
+                  rule: '!has(oldSelf.rules) || has(self.rules)'
+                - message: 'an update cannot remove spec.mtls: Strict; set it to Permissive
+                    first'
+                  rule: '!has(oldSelf.mtls) || oldSelf.mtls != ''Strict'' || has(self.mtls)'
+                - message: an update cannot empty spec.podSelector; to select all pods,
+                    create a new policy and delete this one
+                  rule: '!has(oldSelf.podSelector) || !(has(oldSelf.podSelector.matchLabels)
+                    && size(oldSelf.podSelector.matchLabels) > 0 || has(oldSelf.podSelector.matchExpressions)
+                    && size(oldSelf.podSelector.matchExpressions) > 0) || has(self.podSelector)
+                    && (has(self.podSelector.matchLabels) && size(self.podSelector.matchLabels)
+                    > 0 || has(self.podSelector.matchExpressions) && size(self.podSelector.matchExpressions)
+                    > 0)'
               status:
                 description: How the policy stands; written by the agent.
                 properties:
@@ -282,6 +346,16 @@ data:
                     x-kubernetes-list-type: map
                 type: object
             type: object
+            x-kubernetes-preserve-unknown-fields: true
+            x-kubernetes-validations:
+            - message: has an unknown field, or a field without a value; the top-level
+                fields are apiVersion, kind, metadata, spec, status
+              rule: 'size(dyn(self)) == (has(self.apiVersion) ? 1 : 0) + (has(self.kind)
+                ? 1 : 0) + (has(self.metadata) ? 1 : 0) + (has(self.spec) ? 1 : 0) + (has(self.status)
+                ? 1 : 0)'
+            - message: spec is missing or has no value; to admit every caller, delete
+                the policy
+              rule: '!has(oldSelf.spec) || has(self.spec)'
         served: true
         storage: true
         subresources:
@@ -349,6 +423,7 @@ data:
                       minLength: 1
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                   imports:
@@ -360,6 +435,7 @@ data:
                       minLength: 1
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                     x-kubernetes-list-type: atomic
                   issuer:
@@ -367,17 +443,20 @@ data:
                       must be an https URL where the servers can fetch the issuer's keys.
                     maxLength: 2048
                     minLength: 1
+                    nullable: true
                     type: string
                   jwks:
                     description: The issuer's public keys, as the cluster's API server
                       shows them at /openid/v1/jwks.
                     maxLength: 65536
                     minLength: 1
+                    nullable: true
                     type: string
                   removed:
                     description: 'Removes the cluster from the federation, as `sealane
                       cluster remove` does: the others lose its services, and it cannot
                       join again.'
+                    nullable: true
                     type: boolean
                   subject:
                     default: system:serviceaccount:sealane-system:sealane-agent
@@ -385,9 +464,24 @@ data:
                       of the cluster's agent.
                     maxLength: 512
                     minLength: 1
+                    nullable: true
                     type: string
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
+                - message: has an unknown field, or a field without a value; its fields
+                    are issuer, jwks, subject, exports, imports, removed
+                  rule: 'size(dyn(self)) == (has(self.issuer) ? 1 : 0) + (has(self.jwks)
+                    ? 1 : 0) + (has(self.subject) ? 1 : 0) + (has(self.exports) ? 1 :
+                    0) + (has(self.imports) ? 1 : 0) + (has(self.removed) ? 1 : 0)'
+                - message: an update cannot empty spec.exports; list the namespaces, or
+                    delete the object and create it again
+                  rule: '!has(oldSelf.exports) || size(oldSelf.exports) == 0 || has(self.exports)
+                    && size(self.exports) > 0 || has(self.removed) && self.removed'
+                - message: an update cannot empty spec.imports; list the namespaces, or
+                    delete the object and create it again
+                  rule: '!has(oldSelf.imports) || size(oldSelf.imports) == 0 || has(self.imports)
+                    && size(self.imports) > 0 || has(self.removed) && self.removed'
                 - message: give an issuer, or its keys as jwks
                   rule: has(self.issuer) || has(self.jwks) || (has(self.removed) && self.removed)
               status:
@@ -463,7 +557,13 @@ data:
             required:
             - spec
             type: object
+            x-kubernetes-preserve-unknown-fields: true
             x-kubernetes-validations:
+            - message: has an unknown field, or a field without a value; the top-level
+                fields are apiVersion, kind, metadata, spec, status
+              rule: 'size(dyn(self)) == (has(self.apiVersion) ? 1 : 0) + (has(self.kind)
+                ? 1 : 0) + (has(self.metadata) ? 1 : 0) + (has(self.spec) ? 1 : 0) + (has(self.status)
+                ? 1 : 0)'
             - message: the name is that of the cluster, with at most 63 characters and
                 no dots
               rule: self.metadata.name.size() <= 63 && !self.metadata.name.contains('.')
@@ -1255,7 +1355,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job can not be changed, so that another content has another name.
-  name: sealane-crds-6daa89f77b
+  name: sealane-crds-ec7f1a971a
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
