@@ -59,6 +59,11 @@ const EARLY_DATA_WINDOW: u32 = 20;
 /// The lower bound of that window, well above the resolution of the clock.
 const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
+/// How long a slot is avoided after a slow handshake, in milliseconds. Released gateways keep a frozen endpoint in its slot.
+const SLOT_AVOIDANCE_MS: u64 = 30_000;
+/// The connections that an avoided slot counts as having in addition, so that every other slot comes first.
+const SLOT_AVOIDANCE_PENALTY: u32 = 1 << 24;
+
 /// For whom a session is: nobody else's streams go by it.
 #[derive(Clone)]
 pub(crate) struct Whose {
@@ -356,6 +361,8 @@ type SlotTable = BTreeMap<(Option<IpAddr>, u16), Arc<SlotUsage>>;
 struct SlotUsage {
     connections: AtomicU32,
     openings: AtomicU32,
+    /// 0 if it is not avoided.
+    avoided_until: AtomicU64,
 }
 
 /// Counts one connection against its slot until it is dropped.
@@ -364,6 +371,18 @@ pub(crate) struct SlotLease {
     /// The slot.
     pub(crate) slot: Slot,
     usage: Arc<SlotUsage>,
+}
+
+impl SlotLease {
+    /// A handshake in this slot is slow: new connections prefer all other slots for a while.
+    pub(crate) fn avoid(&self) {
+        self.usage.avoided_until.store(now_ms() + SLOT_AVOIDANCE_MS, Ordering::Relaxed);
+    }
+
+    /// A handshake in this slot succeeded.
+    pub(crate) fn restore(&self) {
+        self.usage.avoided_until.store(0, Ordering::Relaxed);
+    }
 }
 
 impl Drop for SlotLease {
@@ -553,10 +572,13 @@ fn slot_states(
     sessions: &[&Arc<Session>],
     life: Duration,
 ) -> Vec<SlotState> {
-    let mut states = vec![SlotState::default(); of.into()];
+    let (mut states, now) = (vec![SlotState::default(); of.into()], now_ms());
     for ((_, number), usage) in table.range((whose.origin, 0)..(whose.origin, of)) {
         let state = &mut states[usize::from(*number)];
         state.connections = usage.connections.load(Ordering::Relaxed);
+        if now < usage.avoided_until.load(Ordering::Relaxed) {
+            state.connections += SLOT_AVOIDANCE_PENALTY;
+        }
         state.is_opening = usage.openings.load(Ordering::Relaxed) > 0;
     }
     for (index, session) in sessions.iter().enumerate() {

@@ -325,6 +325,7 @@ enum AttemptError {
     Handshake(DialError),
 }
 
+type RunningAttempts<'a, 'f> = HedgedAttempts<'f, (Candidate<'a>, AttemptKind), Result<Opened, AttemptError>>;
 type CandidateAttempt<'a> = Attempt<(Candidate<'a>, AttemptKind)>;
 
 impl<'a> Attempts<'a> {
@@ -403,35 +404,39 @@ impl<'a> Attempts<'a> {
         connection: &Connection,
         first: (Candidate<'a>, Prepared),
     ) -> Option<(Opened, Candidate<'a>)> {
-        let (call, mut attempts, mut next) = (self.call, HedgedAttempts::new(), Some(first));
+        let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
         // A stalled stream is hedged by a new connection to the same candidate and slot. That shows whether the candidate is
         // silent or only an endpoint behind it, and lets a gateway eject that endpoint.
-        let mut reconnect = None;
+        let (mut reconnect, mut has_stream) = (None, false);
+        // Tried again when nothing else runs: the candidate of a stream that failed after it was hedged.
+        let mut deferred: Option<(Candidate<'a>, String)> = None;
+        // Tried once when no other candidate is left: another slot of a slow gateway. Released gateways do not hedge.
+        let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
-            match next.take() {
-                Some((candidate, Prepared::Ready(opened))) => {
-                    let key = (candidate, AttemptKind::Stream);
-                    attempts.start(key, CALLER_HEDGE_DELAY, std::future::ready(Ok(opened)));
+            if let Some((candidate, prepared)) = next.take() {
+                // A new session replaces a waiting stream only once its own stream is accepted.
+                let must_confirm = std::mem::take(&mut has_stream) && !self.opens;
+                match &prepared {
+                    Prepared::Ready(_) => {}
+                    Prepared::Unconfirmed(opened, _) => {
+                        (reconnect, has_stream) =
+                            (Some((candidate, PoolPolicy::Bypass(opened.reached.slot))), true);
+                    }
+                    Prepared::Connect(plan) => {
+                        other_slot = (plan.has_slot() && !has_changed_slot)
+                            .then_some((candidate, PoolPolicy::Bypass(None)));
+                    }
                 }
-                Some((candidate, Prepared::Unconfirmed(mut opened, stall_timeout))) => {
-                    reconnect = Some((candidate, PoolPolicy::Bypass(opened.reached.slot)));
-                    attempts.start((candidate, AttemptKind::Stream), stall_timeout, async move {
-                        opened.line.taken().await.map(|()| opened).map_err(AttemptError::Stream)
-                    });
-                }
-                Some((candidate @ Candidate { choice, dial, .. }, Prepared::Connect(plan))) => {
-                    let deadline = self.deadline_for(choice);
-                    attempts.start((candidate, AttemptKind::Handshake), CALLER_HEDGE_DELAY, async move {
-                        let connecting =
-                            line::connect(context, call, connection, (choice, dial), plan, deadline);
-                        connecting.await.map_err(AttemptError::Handshake)
-                    });
-                }
-                None => {}
+                self.start(&mut attempts, (context, connection), (candidate, prepared), must_confirm);
             }
-            match attempts.next().await {
+            let event = attempts.next().await;
+            let is_slow = matches!(event, HedgeEvent::Slow);
+            match event {
                 HedgeEvent::Slow => {}
-                HedgeEvent::Exhausted => return None,
+                HedgeEvent::Exhausted => {
+                    let (candidate, why) = deferred.take()?;
+                    self.again(candidate.choice, &why);
+                }
                 HedgeEvent::Finished(winner, Ok(opened)) => {
                     attempts.cancel().for_each(|loser| self.cancelled(context, &loser, &winner));
                     self.began = winner.started_ms;
@@ -441,13 +446,53 @@ impl<'a> Attempts<'a> {
                     let failed = attempt.key.0;
                     if reconnect.take_if(|(candidate, _)| candidate.index == failed.index).is_some() {
                         self.again(failed.choice, &tls::why(&error));
+                    } else {
+                        deferred = Some((failed, tls::why(&error)));
                     }
                 }
                 HedgeEvent::Finished(attempt, Err(AttemptError::Handshake(error))) => {
+                    other_slot = None;
                     self.dial_failed(context, &attempt, error);
                 }
             }
             next = self.prepare(context, connection, reconnect.take()).await;
+            if next.is_none() && other_slot.is_some() && is_slow {
+                has_changed_slot = true;
+                next = self.prepare(context, connection, other_slot.take()).await;
+            }
+        }
+    }
+
+    /// Starts a prepared attempt. With `must_confirm`, a new session counts as connected only when its stream is accepted.
+    fn start<'f>(
+        &self,
+        attempts: &mut RunningAttempts<'a, 'f>,
+        (context, connection): (&'f Context, &'f Connection),
+        (candidate, prepared): (Candidate<'a>, Prepared),
+        must_confirm: bool,
+    ) where
+        'a: 'f,
+    {
+        match prepared {
+            Prepared::Ready(opened) => {
+                attempts.start(
+                    (candidate, AttemptKind::Stream),
+                    CALLER_HEDGE_DELAY,
+                    std::future::ready(Ok(opened)),
+                );
+            }
+            Prepared::Unconfirmed(opened, stall_timeout) => {
+                attempts.start((candidate, AttemptKind::Stream), stall_timeout, confirm(opened));
+            }
+            Prepared::Connect(plan) => {
+                let Candidate { choice, dial, .. } = candidate;
+                let (call, deadline) = (self.call, self.deadline_for(choice));
+                attempts.start((candidate, AttemptKind::Handshake), CALLER_HEDGE_DELAY, async move {
+                    let connecting = line::connect(context, call, connection, (choice, dial), plan, deadline);
+                    let opened = connecting.await.map_err(AttemptError::Handshake)?;
+                    if must_confirm { confirm(opened).await } else { Ok(opened) }
+                });
+            }
         }
     }
 
@@ -461,7 +506,7 @@ impl<'a> Attempts<'a> {
     fn cancelled(&mut self, context: &Context, loser: &CandidateAttempt<'a>, winner: &CandidateAttempt<'a>) {
         let (Candidate { index, choice, dial }, kind) = loser.key;
         self.tried[index] = index == winner.key.0.index;
-        if kind == AttemptKind::Handshake && loser.is_overtaken_by(winner) {
+        if kind == AttemptKind::Handshake && index != winner.key.0.index && loser.is_overtaken_by(winner) {
             let why = "it did not answer before another candidate did";
             self.eject(context, loser, why);
             self.missed(choice, why, Failure::new(Reason::PlaceUnreachable, why).at(&dial.address));
@@ -541,6 +586,12 @@ impl<'a> Attempts<'a> {
         note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.failures.push(failure.of(&choice.cluster));
     }
+}
+
+/// Waits until the other end has accepted a line.
+async fn confirm(mut opened: Opened) -> Result<Opened, AttemptError> {
+    opened.line.taken().await.map_err(AttemptError::Stream)?;
+    Ok(opened)
 }
 
 fn eject(context: &Context, choice: &Choice, began: u64, why: &str) {

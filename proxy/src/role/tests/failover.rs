@@ -190,6 +190,39 @@ async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
     .await;
 }
 
+/// A gateway that always leads slot `i` to sidecar `i`, as released gateways do while a sidecar accepts connections.
+async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
+    let (listener, address) = listener().await;
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let sidecars = sidecars.clone();
+            tokio::spawn(async move {
+                let Ok(hello) = crate::tls::read::hello(&mut near).await else { return };
+                let slot = hello.asks.server_name.as_ref().unwrap().as_bytes()[1] - b'0';
+                let mut far = TcpStream::connect(sidecars[usize::from(slot)]).await.unwrap();
+                far.write_all(hello.bytes.rest()).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_caller_changes_the_slot_if_its_gateway_does_not_pass_by_a_frozen_sidecar() {
+    join_all(MODES.map(async |carries| {
+        let (mut chain, freezers) = pods(&applications(3).await, carries).await;
+        let gateway = gateway_without_hedging(freezers.iter().map(|freezer| freezer.address).collect()).await;
+        let via = via_gateway(&chain, Tier::Remote, gateway, 3);
+        chain.client.tell(vec![outbound(vec![via])]);
+        answers(chain.entry, 6).await;
+        freezers[0].freeze().await;
+        assert!(!answers(chain.entry, 12).await.contains(&b'a'));
+        assert_eq!(chain.client.context.metrics.ejections.get(), 0, "the gateway is not to blame");
+    }))
+    .await;
+}
+
 /// Dials the chain's gateway by a DNS name. Its name server gives these answers, and is silent after the last.
 struct NamedGateway {
     dialer: Dialer,

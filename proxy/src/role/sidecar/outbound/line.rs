@@ -4,6 +4,7 @@
 //! shared only where the gateway knows slots: else all of a caller's connections would go to one endpoint.
 
 use super::Call;
+use crate::balance::timeouts::ADDRESS_HEDGE_DELAY;
 use crate::connections::Connection;
 use crate::role::Context;
 use crate::session::held::Holder;
@@ -22,7 +23,7 @@ use sealane_trust::egress::DnsCache;
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 use std::time::{Duration, Instant};
@@ -73,6 +74,13 @@ pub(super) struct ConnectPlan {
     whose: Whose,
     opening: shelf::Opening,
     lease: Option<SlotLease>,
+}
+
+impl ConnectPlan {
+    /// Whether the gateway has other slots than the planned one.
+    pub(super) fn has_slot(&self) -> bool {
+        self.lease.is_some()
+    }
 }
 
 /// How the sessions with a place are shared.
@@ -183,7 +191,8 @@ pub(super) async fn connect(
     let ConnectPlan { sharing, whose, opening, lease } = plan;
     let slot = lease.as_ref().map(|lease| lease.slot);
     let began = Instant::now();
-    let (stream, reached, connected) = reach(context, call, dial, slot, deadline).await?;
+    let reaching = reach(context, call, dial, slot, deadline);
+    let (stream, reached, connected) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
     let carries = if client::is_session(&stream) { Carries::Sessions } else { Carries::Single };
     dial.shelf.carries(carries);
     if carries == Carries::Single {
@@ -211,6 +220,23 @@ pub(super) async fn connect(
         dial.shelf.keep(whose, &session);
     }
     Ok(Opened { line: Line::Shared(Box::new(Movable::new(tunnel))), reached, connected, lease })
+}
+
+/// Waits for a handshake. If it is slow, its slot is avoided from before the caller hedges.
+async fn avoid_slot_while_slow<T>(
+    lease: Option<&SlotLease>,
+    handshake: impl Future<Output = Result<T, DialError>>,
+) -> Result<T, DialError> {
+    let mut handshake = pin!(handshake);
+    let Some(lease) = lease else { return handshake.await };
+    let result = match timeout(ADDRESS_HEDGE_DELAY, &mut handshake).await {
+        Ok(result) => result,
+        Err(_) => {
+            lease.avoid();
+            handshake.await
+        }
+    };
+    result.inspect(|_| lease.restore())
 }
 
 /// Connects to a place, by a slot where it knows them.
