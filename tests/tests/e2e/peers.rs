@@ -32,6 +32,7 @@ fn inside_the_namespace() {
         let port = pod.spec.app.context("it has an application")?;
         let application = TcpListener::bind((pod.spec.address, port)).await?;
         let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
+        answers_early(entry, &application).await?;
         reads_nothing(entry, &application).await?;
         dies(entry, &application, pair.west.gateway_listen()).await
     });
@@ -41,6 +42,26 @@ async fn connected(entry: SocketAddr, application: &TcpListener) -> Result<(TcpS
     let client = TcpStream::connect(entry).await?;
     let (server, _) = timeout(PATIENCE, application.accept()).await.context("nobody came")??;
     Ok((client, server))
+}
+
+/// The application rejects an upload without reading it. Its answer arrives, and ends in order.
+async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<()> {
+    const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
+    let piece = vec![7u8; 64 * 1024];
+    for _ in 0..3 {
+        let (mut client, mut server) = connected(entry, application).await?;
+        // Until the path is full, so that the proxy's next write fails.
+        while let Ok(written) = timeout(Duration::from_millis(200), client.write(&piece)).await {
+            written?;
+        }
+        server.write_all(ANSWER).await?;
+        server.shutdown().await?;
+        drop(server);
+        let mut heard = Vec::new();
+        let ended = timeout(PATIENCE, client.read_to_end(&mut heard)).await?;
+        ensure!(heard == ANSWER && ended.is_ok(), "{} bytes of the answer, then {ended:?}", heard.len());
+    }
+    Ok(())
 }
 
 /// All buffers between the two fill up, and nothing is lost.
