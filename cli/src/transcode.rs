@@ -86,11 +86,12 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A file that never reaches a disk, that only this user can open, and that ends with this process.
+/// A file that never reaches a disk, that only this user can open, and that ends with this process. Child processes
+/// inherit the descriptor: they may not open /proc/PID/fd of this process, which is not dumpable.
 fn memory_file(content: &[u8]) -> io::Result<PathBuf> {
-    let mut file = File::from(memfd_create("sealane", MemfdFlags::CLOEXEC)?);
+    let mut file = File::from(memfd_create("sealane", MemfdFlags::empty())?);
     file.write_all(content)?;
-    Ok(format!("/proc/{}/fd/{}", std::process::id(), file.into_raw_fd()).into())
+    Ok(format!("/proc/self/fd/{}", file.into_raw_fd()).into())
 }
 
 #[cfg(test)]
