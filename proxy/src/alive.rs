@@ -7,6 +7,7 @@
 //! The same look finds a socket that was reset while nobody reads it: its direction has ended, or is blocked.
 #![allow(unsafe_code)]
 
+use crate::balance::timeouts::APP_CONNECT_TIMEOUT;
 use crate::on_call::{OnCall, on_call};
 use crate::tcp::reset_on_drop;
 use pin_project_lite::pin_project;
@@ -35,6 +36,8 @@ const TCP_CLOSE: u8 = 7;
 struct Seen {
     /// Whether the connection is over: in order, by a reset, or by a timeout.
     is_closed: bool,
+    /// Whether the peer has acknowledged only our SYN. A full listen queue drops all that follows, so it may just be busy.
+    is_unconfirmed: bool,
     /// Bytes that were not sent yet.
     unsent: u32,
     /// Whether something is on its way to it.
@@ -80,7 +83,8 @@ fn judge(seen: Seen) -> Peer {
     };
     // All pauses but the one that lasts, when each was half of the next.
     let tried_for = pause - pause / 2u32.saturating_pow(lost);
-    if lost >= LOST && tried_for >= GIVE_UP { Peer::Gone } else { Peer::Owes }
+    let limit = if seen.is_unconfirmed { APP_CONNECT_TIMEOUT } else { GIVE_UP };
+    if lost >= LOST && tried_for >= limit { Peer::Gone } else { Peer::Owes }
 }
 
 /// Asks the kernel; a socket of which it tells nothing is left to it.
@@ -90,6 +94,8 @@ fn look(socket: BorrowedFd<'_>) -> Seen {
     Seen {
         in_flight: info.tcpi_unacked > 0,
         is_closed: info.tcpi_state == TCP_CLOSE,
+        // The SYN counts as one byte.
+        is_unconfirmed: info.tcpi_bytes_acked == 1 && info.tcpi_bytes_received == 0,
         unsent: info.tcpi_notsent_bytes,
         resent: info.tcpi_retransmits.into(),
         asked: info.tcpi_probes.into(),
@@ -240,6 +246,19 @@ mod tests {
     use std::os::fd::AsFd;
     use tokio::io::AsyncWriteExt;
     use tokio::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn a_peer_that_has_acknowledged_only_the_syn_may_have_a_full_listen_queue() {
+        let after = |seconds, is_unconfirmed| {
+            let (pause, heard) = (Duration::from_secs(seconds), Duration::from_secs(seconds));
+            let sent = ROUND_TRIP;
+            judge(Seen { is_unconfirmed, in_flight: true, resent: 6, pause, sent, heard, ..Seen::default() })
+        };
+        assert_eq!(
+            [after(13, false), after(13, true), after(52, true)],
+            [Peer::Gone, Peer::Owes, Peer::Gone]
+        );
+    }
 
     #[test]
     fn only_a_peer_that_answers_no_try_is_gone() {
