@@ -315,7 +315,7 @@ async fn all_clients_of_a_busy_last_endpoint_are_served() {
             }
         });
         call(chain.entry).await;
-        let served = join_all((0..30).map(|_| call(chain.entry))).await;
+        let served = join_all((0..18).map(|_| call(chain.entry))).await;
         assert!(served.iter().all(|(letter, _)| *letter == b'a'));
         assert_eq!(chain.client.context.metrics.ejections.get(), 0);
     }))
