@@ -12,6 +12,7 @@ pub(crate) mod flush;
 pub(crate) mod keepalive;
 
 use crate::alive::{Fault, Watch};
+use crate::balance::timeouts::CLIENT_RESET_DELAY;
 use crate::connections::Traffic;
 use crate::wire::{Far, Filled, Lent, PLAIN, poll_read_lent};
 use broken::{flush_to_application, flush_to_peer};
@@ -22,7 +23,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 
 /// A piece of TLS from here on is part of a stream rather than a message: it waits for what else is there already.
@@ -30,6 +31,14 @@ const STREAM: usize = 8 * 1024;
 
 /// The most that is kept of what an application said first: a request with its headers.
 const OPENING: usize = 8 * 1024;
+
+/// Resolves with the reason when a client has reset its connection while the proxy still connects for it. Such a call must not be
+/// delivered late: the client may have retried it.
+pub(crate) async fn abandoned(client: &TcpStream) -> &'static str {
+    tokio::time::sleep(CLIENT_RESET_DELAY).await;
+    let _any_error = client.ready(Interest::ERROR).await;
+    "the client reset the connection before it was established"
+}
 
 /// What an application said before its peer said anything: there to be said to another one, when the first refuses us. It is
 /// kept until there is an answer.

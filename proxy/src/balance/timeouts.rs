@@ -30,6 +30,9 @@ pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a caller waits for a candidate that is known to be silent. It is tried only if nothing else answers.
 pub(crate) const SILENT_CANDIDATE_TIMEOUT: Duration = HANDSHAKE;
 
+/// How long a connect goes on for a client that has reset. What it sent before a quick reset is delivered, as without a proxy.
+pub(crate) const CLIENT_RESET_DELAY: Duration = Duration::from_secs(1);
+
 /// How long a proxy waits for room in an application's listen queue.
 pub(crate) const APP_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a gateway waits for a sidecar, which connects to its application before it answers.

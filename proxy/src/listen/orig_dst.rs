@@ -93,9 +93,10 @@ pub(crate) async fn pass_on(context: &Context, stream: TcpStream, to: SocketAddr
         facts.upstream = Some(to.to_string());
         facts.route = Some(Route::Direct);
     });
-    let far = match connect(to, context.mark).await {
-        Ok(far) => far,
-        Err(error) => {
+    let far = match until(connect(to, context.mark), crate::tcp::abandoned(&stream)).await {
+        Ok(Ok(far)) => far,
+        Err(why) => return connection.end(Verdict::Failed, why),
+        Ok(Err(error)) => {
             crate::tcp::reset_on_drop(&stream);
             return connection.end(Verdict::Failed, crate::tls::why(&error));
         }

@@ -33,7 +33,7 @@ use crate::role::Context;
 use crate::session::refusal::Ending;
 use crate::session::shelf::{Reached, Whose};
 use crate::snapshot::{Choice, Dial, Via};
-use crate::tcp::{Opening, Side, relay, reset_on_drop};
+use crate::tcp::{Opening, Side, abandoned, relay, reset_on_drop};
 use crate::telemetry::{Direction, Route, Verdict};
 use crate::tls;
 use crate::tls::client::DialError;
@@ -163,8 +163,11 @@ pub(crate) async fn opaque(
     let mut attempts = Attempts::new(call);
     let mut opening = Opening::default();
     loop {
+        let next = match until(attempts.next(context, &connection), abandoned(&client)).await {
+            Ok(next) => next,
+            Err(why) => return connection.end(Verdict::Failed, why),
+        };
         // The connection keeps only the address of what it reached.
-        let next = attempts.next(context, &connection).await;
         let next = next
             .map(|(opened, choice, dial)| (opened.line, opened.lease, opened.reached.address, choice, dial));
         let Some((line, _lease, address, choice, dial)) = next else {

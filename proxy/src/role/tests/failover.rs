@@ -323,6 +323,26 @@ async fn all_clients_of_a_busy_last_endpoint_are_served() {
 }
 
 #[tokio::test]
+async fn a_call_that_its_client_resets_while_it_waits_is_given_up() {
+    let (_listener, hung) = listener_with_backlog(0);
+    let _queued = TcpStream::connect(hung).await.unwrap();
+    let (chain, _freezers) = pods(&[hung], Carries::Single).await;
+    let mut client = TcpStream::connect(chain.entry).await.unwrap();
+    client.write_u8(b'?').await.unwrap();
+    let connections = &chain.client.context.connections;
+    while connections.open().is_empty() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    crate::tcp::reset_on_drop(&client);
+    drop(client);
+    while !connections.open().is_empty() {
+        sleep(Duration::from_millis(10)).await;
+    }
+    let recorded = serde_json::to_string(&connections.dump()).unwrap();
+    assert!(recorded.contains("the client reset the connection before"), "{recorded}");
+}
+
+#[tokio::test]
 async fn a_burst_passes_by_an_application_whose_listen_queue_stays_full() {
     join_all(MODES.map(async |carries| {
         let (_listener, hung) = listener_with_backlog(0);
