@@ -44,6 +44,9 @@ pub(super) enum ReviewError {
     /// The checks are late, or too many are waiting already.
     #[error("the API server did not answer a dry run in time")]
     Timeout,
+    /// No variant of the pod passed, and `failurePolicy` forbids admitting it without a sidecar.
+    #[error("a dry run refused the pod even without a sidecar: {0}")]
+    PodRefused(String),
 }
 
 /// Pods that share a cached verdict: same namespace and ServiceAccount, and whether they ask for capture.
@@ -169,6 +172,11 @@ impl Injector {
                 (Verdict::fallback(reason, [explicit, pod_uid, bare]), is_admitted)
             }
         };
+        if let Verdict::PodRefused(reason) = &verdict
+            && !*self.fails_open.borrow()
+        {
+            return Err(ReviewError::PodRefused(reason.clone()));
+        }
         if is_admitted {
             self.cache().verdicts.insert(verdict_key(review, &wish), (state.marks.labels, verdict.clone()));
         }

@@ -55,9 +55,13 @@ impl Verdict {
     }
 }
 
-/// Compares refusals without the amounts that a quota lists.
+/// Compares refusals without the amounts that a quota lists, and without the list indexes, which the sidecar shifts.
 fn is_same_cause(one: &str, other: &str) -> bool {
-    one.split(", requested: ").next() == other.split(", requested: ").next()
+    let cause = |refusal: &str| {
+        let text = refusal.split(", requested: ").next().unwrap_or_default();
+        text.split('[').map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit())).collect::<String>()
+    };
+    cause(one) == cause(other)
 }
 
 /// The answer to the API server.

@@ -72,7 +72,8 @@ fn a_refusal_is_blamed_on_the_sidecar_only_if_the_bare_pod_passes() {
         ("label", ["label", "label", "label"], Verdict::Requested),
         (quota[0], [quota[0], quota[0], quota[1]], Verdict::Requested),
         ("caps", ["label", "label", "label"], Verdict::Explicit(text("caps"))),
-        ("init[2]", ["init[1]", "init[1]", "init[0]"], Verdict::PodRefused(text("init[0]"))),
+        ("init[2]", ["init[1]", "init[1]", "init[0]"], Verdict::Requested),
+        ("name a", ["name b", "name c", "name d"], Verdict::PodRefused(text("name d"))),
     ];
     for (requested, others, expected) in table {
         let others = others.map(|reason| (!reason.is_empty()).then(|| text(reason)));
