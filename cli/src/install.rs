@@ -56,7 +56,7 @@ pub struct Common {
     /// Change nothing, and print what would be installed: the chart's values as comments, and the manifests.
     #[arg(long)]
     pub dry_run: bool,
-    /// Install also on a platform that is not supported, such as EKS Fargate or AKS Automatic.
+    /// Install also on a platform that is not supported, such as EKS Fargate or AKS Automatic, or that cannot be detected.
     #[arg(long, requires = "kube_context")]
     pub skip_platform_check: bool,
 }

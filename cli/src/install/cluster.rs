@@ -45,7 +45,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     let (cluster, charts) = (Cluster::new(context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
     let known = step("look at the cluster", release.values()).await?;
-    let platform = step("detect the platform", Platform::of(&cluster)).await?;
+    let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let known = known.unwrap_or_else(|| json!({}));
     let standing = Standing::of(servers, &cluster);

@@ -144,12 +144,19 @@ impl Platform {
         Ok(Self::from_responses(&Responses(found.collect())))
     }
 
-    /// Detects it by kubectl.
-    pub(super) async fn of(cluster: &Cluster) -> Result<Self> {
-        Self::detect(async |path| {
+    /// Detects it by kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
+    pub(super) async fn of(cluster: &Cluster, common: &super::Common) -> Result<Self> {
+        let get = async |path: &str| -> Result<Option<Value>> {
             let text = unless_hidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
             text.map(|text| serde_json::from_str(&text).with_context(|| format!("{path} is not JSON")))
                 .transpose()
+        };
+        Self::detect(async |path| match get(path).await {
+            Err(error) if common.skip_platform_check => {
+                say(&format!("  warning: cannot read {path}: {error:#}"));
+                Ok(None)
+            }
+            result => result.context("cannot detect the platform (--skip-platform-check goes on without it)"),
         })
         .await
     }

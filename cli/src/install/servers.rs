@@ -86,7 +86,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     let (cluster, charts) = (Cluster::new(&args.kube_context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
     let known = step("look for servers that are installed", release.values()).await?;
-    let platform = step("detect the platform", Platform::of(&cluster)).await?;
+    let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let values = match known {
         Some(known) => {
