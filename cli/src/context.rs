@@ -312,7 +312,7 @@ impl Context {
 
 /// Reads the file again: the user or another command may have changed it. Leaves a read-only file alone.
 fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<()> {
-    let stored: ContextFile = serde_json::from_slice(&file::read(path, MAX_FILE)?)?;
+    let stored: ContextFile = serde_json::from_str(&file::read_text(path, MAX_FILE)?)?;
     let mut updated = stored.clone();
     updated.apply(update);
     if updated != stored
