@@ -20,6 +20,24 @@ pub fn one_line(text: String) -> String {
     escaped(text, is_obeyed)
 }
 
+/// Whether two names differ by no more than people mistype: one or two letters, and at most half of them.
+#[must_use]
+pub fn is_near(one: &str, other: &str) -> bool {
+    // How many letters must change to make the first ones of one name the first ones of the other.
+    let mut before: Vec<usize> = (0..=other.len()).collect();
+    for (row, letter) in one.bytes().enumerate() {
+        let (mut corner, mut left) = (row, row + 1);
+        let mut now = vec![left];
+        for (above, kept) in before.iter().skip(1).zip(other.bytes().map(|other| other == letter)) {
+            let least = (corner + usize::from(!kept)).min(above + 1).min(left + 1);
+            (corner, left) = (*above, least);
+            now.push(least);
+        }
+        before = now;
+    }
+    before.last().is_some_and(|changes| *changes <= 2 && changes * 2 <= one.len().min(other.len()))
+}
+
 fn is_obeyed(c: char) -> bool {
     // Marks of direction, alone or around a text, and the separators of lines and paragraphs.
     let turns =

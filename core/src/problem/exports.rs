@@ -9,7 +9,7 @@ use crate::name::{ClusterName, ServiceKey};
 use crate::service::{ExportSpec, Invalid};
 use crate::state::{Cluster, Shard, State};
 use crate::summary::{Reason, Side};
-use crate::text::one_line;
+use crate::text::{is_near, one_line};
 use crate::view::ConflictField;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,23 +169,6 @@ pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
     Some(format!(
         "{cluster} exports {export}, but it has no Service of that name: if {service} is meant, correct the ServiceExport"
     ))
-}
-
-/// Whether two names differ by no more than people mistype: one or two letters, and at most half of them.
-fn is_near(one: &str, other: &str) -> bool {
-    // How many letters must change to make the first ones of one name the first ones of the other.
-    let mut before: Vec<usize> = (0..=other.len()).collect();
-    for (row, letter) in one.bytes().enumerate() {
-        let (mut corner, mut left) = (row, row + 1);
-        let mut now = vec![left];
-        for (above, kept) in before.iter().skip(1).zip(other.bytes().map(|other| other == letter)) {
-            let least = (corner + usize::from(!kept)).min(above + 1).min(left + 1);
-            (corner, left) = (*above, least);
-            now.push(least);
-        }
-        before = now;
-    }
-    before.last().is_some_and(|changes| *changes <= 2 && changes * 2 <= one.len().min(other.len()))
 }
 
 fn idle<'a>(

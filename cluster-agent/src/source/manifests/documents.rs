@@ -12,6 +12,7 @@ use crate::index::{
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sealane_core::name::{Namespace, ServiceKey, ServiceName};
+use sealane_core::text::is_near;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
@@ -422,7 +423,7 @@ impl Header {
     fn resembles_policy(&self) -> bool {
         let is_ours = self.api_version.to_lowercase().starts_with("sealane.");
         (is_ours && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
-            || ["accesspolicy", "accesspolicies"].contains(&self.kind.to_lowercase().as_str())
+            || ["accesspolicy", "accesspolicies"].iter().any(|kind| is_near(&self.kind.to_lowercase(), kind))
     }
 
     /// The document, which can not be used.

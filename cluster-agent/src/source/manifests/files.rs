@@ -2,6 +2,8 @@
 //!
 //! One object belongs to one file: where several name it, the first by file name counts and the others are reported.
 
+mod deleted;
+
 use super::documents::{About, Document, Meant, Placed, in_force, parse};
 use super::folders::{Listing, list, manifest_name};
 use super::kept::{Due, Kept};
@@ -53,6 +55,8 @@ pub struct Files {
     /// What can not be read or named there, and why.
     unlisted: BTreeMap<String, String>,
     files: BTreeMap<String, File>,
+    /// Those of them that were deleted, and whose AccessPolicies may still count.
+    deleted_with_policies: BTreeSet<String>,
     /// Links that lead to something else than was read, as that was when it was last looked at.
     exchanged: BTreeMap<String, Option<Stamp>>,
     /// For how long a file must be missing to count as deleted: not at all, unless somebody looks again later.
@@ -88,6 +92,7 @@ impl Files {
             folders: BTreeSet::new(),
             unlisted: BTreeMap::new(),
             files: BTreeMap::new(),
+            deleted_with_policies: BTreeSet::new(),
             exchanged: BTreeMap::new(),
             patience: Duration::ZERO,
             owners: BTreeMap::new(),
@@ -163,7 +168,8 @@ impl Files {
         }
         // What has a copy and was not read is gone.
         for name in std::mem::take(&mut self.former) {
-            self.due(name, None);
+            let copy = self.copy_of(&name);
+            self.delete(name, copy.unwrap_or_default());
         }
         Ok(())
     }
@@ -199,8 +205,11 @@ impl Files {
     /// The files that have been missing for long enough to count as deleted, without those that are being written anew.
     pub(super) fn deleted(&self) -> BTreeSet<PathBuf> {
         let is_due = |file: &File| file.missing.is_some_and(|since| since.elapsed() >= self.patience);
-        let due =
-            self.files.iter().filter(|(_, file)| is_due(file)).map(|(name, _)| self.directory.join(name));
+        let due = self
+            .files
+            .iter()
+            .filter(|(name, file)| is_due(file) && !self.deleted_with_policies.contains(*name));
+        let due = due.map(|(name, _)| self.directory.join(name));
         let is_begun =
             |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
         due.filter(|path| !is_begun(path)).collect()
@@ -251,7 +260,9 @@ impl Files {
         let before = self.take(&name);
         match &looked {
             // A link that leads nowhere is still there.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link => return self.due(name, None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link => {
+                return self.delete(name, before.unwrap_or_default());
+            }
             Ok(metadata) if metadata.is_dir() => return,
             _ if before.is_none() && !self.has_room() => {
                 let first = self.unread.clone().unwrap_or(name);
@@ -280,9 +291,7 @@ impl Files {
         let needs_copy =
             !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
         if self.former.remove(&name) && needs_copy {
-            let copy = self.kept.as_ref().and_then(|kept| kept.text(&name));
-            // A copy has what is good and what was: together more than a file may have.
-            file = copy.map_or(file, |copy| after(updated(&name, Ok(&copy), File::default(), usize::MAX)));
+            file = self.copy_of(&name).map_or(file, after);
         }
         match text {
             Ok(text) if file.problems.is_empty() => self.due(name.clone(), Some(text)),
@@ -290,6 +299,13 @@ impl Files {
             _ => {}
         }
         self.put(name, File { is_link, ..file });
+    }
+
+    /// A file as its saved copy has it.
+    fn copy_of(&self, name: &str) -> Option<File> {
+        let copy = self.kept.as_ref()?.text(name)?;
+        // A copy has what is good and what was: together more than a file may have.
+        Some(updated(name, Ok(&copy), File::default(), usize::MAX))
     }
 
     fn due(&mut self, name: String, text: Option<String>) {
@@ -335,6 +351,7 @@ impl Files {
     /// Takes a file away, and with it its part in what there is.
     fn take(&mut self, name: &str) -> Option<File> {
         let file = self.files.remove(name)?;
+        self.deleted_with_policies.remove(name);
         self.problems_changed |= !file.problems.is_empty();
         for key in file.parts.keys() {
             if let Some(owners) = self.owners.get_mut(key) {
@@ -362,6 +379,7 @@ impl Files {
 
     /// What changed since the last call, as events; problems only when they changed.
     pub fn take_events(&mut self) -> Vec<SourceEvent> {
+        self.release_deleted_policies();
         let mut changes = Vec::new();
         for key in std::mem::take(&mut self.changed) {
             let first = self.owners.get(&key).and_then(|owners| self.first(owners));

@@ -155,6 +155,9 @@ impl Watch {
             }
             // A volume of Kubernetes swaps the link `..data`: every file behind it changes at once.
             everything |= event.paths.iter().any(|p| name(p).starts_with(".."));
+            // Only a listing reports a name that is not UTF-8.
+            everything |=
+                event.paths.iter().any(|p| p.file_name().is_some_and(|name| name.to_str().is_none()));
             everything |= self.folders.as_ref().is_some_and(|folders| touches_folder(&event, folders));
             let (now, before) =
                 if has_left(&event) { (&mut left, &mut whole) } else { (&mut whole, &mut left) };

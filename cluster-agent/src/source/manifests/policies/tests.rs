@@ -10,6 +10,8 @@ use proptest::sample::{Index as Pick, select};
 use proptest::test_runner::{Config, RngSeed};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 const POLICY: &str = "\
 apiVersion: sealane.dev/v1alpha1
@@ -247,6 +249,7 @@ fn a_mistake_outside_the_spec_keeps_the_last_valid_policy() {
         (POLICY.replace("AccessPolicy", "Accesspolicy"), "kind"),
         (POLICY.replace("AccessPolicy", "AccessPolicyList"), "kind"),
         (POLICY.replace("sealane.dev", "sealane.io"), "apiVersion"),
+        (POLICY.replace("sealane.dev", "selane.dev").replace("AccessPolicy", "AccesPolicy"), "kind"),
         (POLICY.replace("namespace: shop", "namespace: Shop"), "metadata.namespace"),
         (POLICY.replace("namespace: shop", "namspace: shop"), "metadata.namspace"),
         (POLICY.replace("  namespace: shop", "    namespace: shop"), "metadata.labels[namespace]"),
@@ -265,6 +268,34 @@ fn a_mistake_outside_the_spec_keeps_the_last_valid_policy() {
             assert_eq!(agent.admitted(), before, "{edited}");
             assert_eq!(agent.problems.first().map(|problem| problem.field.as_str()), Some(field), "{edited}");
             agent.restart();
+        }
+    }
+}
+
+#[test]
+fn a_policy_that_moves_to_an_unreadable_file_stays_until_that_file_is_corrected_or_deleted() {
+    let (broken, wider) =
+        (POLICY.replace("    namespaces:", "\tnamespaces:"), POLICY.replace("[east]", "[west]"));
+    for (name, text) in [(&b"moved.yaml"[..], broken.as_str()), (b"f\xfcr.yaml", POLICY)] {
+        for correction in [Some(&wider), None] {
+            let mut agent = Agent::new(POLICY);
+            let (before, directory) = (agent.admitted(), agent.files.directory().to_owned());
+            let moved = directory.join(OsStr::from_bytes(name));
+            std::fs::remove_file(directory.join("policy.yaml")).unwrap();
+            std::fs::write(&moved, text).unwrap();
+            agent.files.scan().unwrap();
+            agent.apply();
+            for _ in 0..2 {
+                assert_eq!(agent.admitted(), before, "{moved:?}");
+                assert!(agent.problems.iter().any(|problem| problem.file == "policy.yaml"), "{moved:?}");
+                agent.restart();
+            }
+            std::fs::remove_file(&moved).unwrap();
+            correction.inspect(|text| std::fs::write(directory.join("new.yaml"), text).unwrap());
+            agent.files.scan().unwrap();
+            agent.apply();
+            let expected = Agent::new(correction.map_or("# no policy\n", String::as_str)).admitted();
+            assert_eq!((agent.admitted(), &agent.problems), (expected, &vec![]), "{moved:?}");
         }
     }
 }
