@@ -81,6 +81,9 @@ async fn roll(world: &World, site: &Site, gateways: &mut [Gateway; 2]) -> Result
         ensure!(status.success() && !said.contains("did not end in time"), "{name}, {status}:\n{said}");
         eprintln!("sessions: {name} drained in {took:.1?}");
         *gateway = world.gateway(site, gateway.address, gateway.version.other()).await?;
+        // Callers drop a draining gateway. These gateways do not linger, so the next one must not stop before callers have
+        // this one back.
+        world.wait_for_both_gateways(site).await?;
     }
     Ok(())
 }

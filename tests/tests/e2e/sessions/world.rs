@@ -152,14 +152,10 @@ impl World {
         Ok(routes)
     }
 
-    async fn settle(&self, gateways: &Gateways) -> Result<()> {
-        for site in [&self.east, &self.north, &self.west] {
-            for (name, pod) in &site.pods {
-                let version = version_of(pod.admin).await?.name();
-                ensure!(name.starts_with(version), "the sidecar of {name} is {version}");
-            }
-        }
-        for route in self.routes()? {
+    /// Waits until every caller of `site` has both of its gateways, with all endpoints.
+    pub(super) async fn wait_for_both_gateways(&self, site: &Site) -> Result<()> {
+        let prefix = format!("{}/", site.name());
+        for route in self.routes()?.iter().filter(|route| route.pods[0].starts_with(&prefix)) {
             eventually(&format!("{route} has two gateways with all endpoints"), async || {
                 let config = inspect::config(route.admin).await?;
                 let weights: Vec<_> = config.candidates(&route.service).map(|c| c.weight as usize).collect();
@@ -170,7 +166,18 @@ impl World {
             })
             .await?;
         }
+        Ok(())
+    }
+
+    async fn settle(&self, gateways: &Gateways) -> Result<()> {
+        for site in [&self.east, &self.north, &self.west] {
+            for (name, pod) in &site.pods {
+                let version = version_of(pod.admin).await?.name();
+                ensure!(name.starts_with(version), "the sidecar of {name} is {version}");
+            }
+        }
         for (site, gateways) in [(&self.north, &gateways.north), (&self.west, &gateways.west)] {
+            self.wait_for_both_gateways(site).await?;
             for (kind, pods) in SERVICES {
                 let service = service(site, kind);
                 for gateway in gateways {
