@@ -198,13 +198,18 @@ async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_ends_hands_over_without_an_election_timeout() {
-    let mut cluster = Cluster::found(3).await;
+    // The election timeout takes hours, so only a leadership transfer can elect another server. A single voter elects itself.
+    let mut cluster = Cluster::with_election_ticks(1, 1_000_000).await;
     let leader = cluster.leader().await;
+    leader.propose(cluster::set("a", "1")).await.unwrap();
+    for id in [2, 3].map(ServerId) {
+        cluster.start(id, &crate::consensus::open::Bootstrap::Join).await.unwrap();
+        leader.add_server(id, deadline(20)).await.unwrap();
+    }
     cluster.converged().await;
     let other = cluster.follower().await;
     let mut status = other.status();
-    let started = Instant::now();
     cluster.stop(leader.id()).await;
-    status.wait_for(|s| s.leader.is_some_and(|l| l != leader.id())).await.unwrap();
-    assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
+    let elected = status.wait_for(|s| s.leader.is_some_and(|l| l != leader.id()));
+    tokio::time::timeout_at(deadline(20), elected).await.expect("no leadership transfer").unwrap();
 }

@@ -163,12 +163,17 @@ pub(crate) struct Cluster {
     pub(crate) root: tempfile::TempDir,
     pub(crate) net: Net,
     pub(crate) replicas: BTreeMap<ServerId, Replica<Kv>>,
+    election_ticks: usize,
 }
 
 impl Cluster {
     pub(crate) async fn found(servers: u64) -> Self {
+        Self::with_election_ticks(servers, 10).await
+    }
+
+    pub(crate) async fn with_election_ticks(servers: u64, election_ticks: usize) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let mut cluster = Cluster { root, net: Net::default(), replicas: BTreeMap::new() };
+        let mut cluster = Cluster { root, net: Net::default(), replicas: BTreeMap::new(), election_ticks };
         let voters: BTreeSet<_> = (1..=servers).map(ServerId).collect();
         for id in voters.clone() {
             cluster.start(id, &Bootstrap::Found { voters: voters.clone() }).await.unwrap();
@@ -182,7 +187,7 @@ impl Cluster {
 
     pub(crate) fn config(&self, id: ServerId) -> Config {
         let node = NodeConfig {
-            election_ticks: 10,
+            election_ticks: self.election_ticks,
             snapshot_entries: 60,
             tail_entries: 10,
             ..NodeConfig::default()
