@@ -268,7 +268,7 @@ impl Environment {
             .and_then(|()| file.rewind())
             .context("can not keep the manifests")?;
         let mut command = self.command("kubectl")?;
-        command.args(["--context", cluster, "apply", "--server-side", "--force-conflicts", "--filename=-"]);
+        command.args(["--context", cluster]).args(command::APPLY).args(["--force-conflicts", "--filename=-"]);
         command.stdin(file);
         run(&mut command.into(), QUICK).await.map(|_| ())
     }

@@ -14,6 +14,12 @@ const PROXIES: [&str; 6] =
 /// How long a command may take that only asks or sets something.
 pub const QUICK: Duration = Duration::from_secs(60);
 
+/// Arguments of kubectl for a server-side apply. The API server validates the objects. Client-side validation would download the
+/// OpenAPI document, which times out on a busy machine.
+pub(super) const APPLY: [&str; 3] = ["apply", "--server-side", "--validate=false"];
+/// Keeps Helm from downloading the OpenAPI document, for the same reason.
+pub(super) const NO_OPENAPI: &str = "--disable-openapi-validation";
+
 /// Words of a command.
 pub(super) fn words<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]) -> Command {
     let mut command = Command::new(program);

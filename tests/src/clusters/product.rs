@@ -9,7 +9,7 @@ mod rollout;
 mod upgrade;
 mod values;
 
-use super::command::{QUICK, run};
+use super::command::{APPLY, NO_OPENAPI, QUICK, run};
 use super::layout::{Plan, Topology};
 use super::{Environment, space};
 use crate::charts::packages::Packages;
@@ -109,10 +109,10 @@ pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Re
     let file = NamedTempFile::new().context("no temporary file")?;
     std::fs::write(file.path(), namespace.to_string()).context("can not write the namespace")?;
     let path = file.path().display().to_string();
-    let words = ["--kubeconfig", &config, "apply", "--server-side", "--filename", &path];
+    let words = [&APPLY[..], &["--kubeconfig", &config, "--filename", &path]].concat();
     run(&mut space::inside(hub, tools::KUBECTL.ready().await?, &words), QUICK).await?;
     let chart = product.chart(CRDS);
-    let words = ["--kubeconfig", &config, "install", CRDS, &chart, "--namespace", NAMESPACE];
+    let words = ["--kubeconfig", &config, "install", CRDS, &chart, "--namespace", NAMESPACE, NO_OPENAPI];
     let mut helm = space::inside(hub, tools::HELM.ready().await?, &words);
     for file in product.files(CRDS) {
         helm.arg("--values").arg(file);
@@ -246,7 +246,7 @@ impl Environment {
     ) -> Result<()> {
         let own = self.place.cluster(&plan.name).join(format!("{chart}.json"));
         std::fs::write(&own, format!("{values:#}")).context("can not write the values")?;
-        let mut words = vec![verb.to_owned(), chart.to_owned(), product.chart(chart)];
+        let mut words = vec![verb.to_owned(), chart.to_owned(), product.chart(chart), NO_OPENAPI.to_owned()];
         for file in std::iter::once(own.as_path()).chain(product.files(chart)) {
             words.extend(["--values".to_owned(), file.display().to_string()]);
         }

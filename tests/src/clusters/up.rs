@@ -1,7 +1,7 @@
 //! Bringing clusters up, all of them at the same time.
 
 use super::cgroup::Groups;
-use super::command::{QUICK, run};
+use super::command::{APPLY, QUICK, run};
 use super::images;
 use super::layout::Plan;
 use super::node::Node;
@@ -105,7 +105,7 @@ async fn cluster(order: &Order<'_>, plan: &Plan, archives: &[PathBuf]) -> Result
     };
     let manifests = state.join("cluster.json");
     std::fs::write(&manifests, objects(plan).to_string()).context("can not write cluster.json")?;
-    run(&mut ask(&["apply", "--server-side", "--filename", &manifests.display().to_string()]), QUICK).await?;
+    run(ask(&APPLY).arg("--filename").arg(&manifests), QUICK).await?;
     for node in &mut nodes {
         let name = node.plan.name();
         node.ready(&format!("the node {name} is ready"), async || {
