@@ -215,9 +215,15 @@ fn the_kernel_leads_callers_of_a_pod_to_its_sidecar() {
 
 /// Calls ports of the pod from a network of its own, as another pod does, and gives what is heard there.
 async fn called(ports: &str) -> Result<String> {
+    // The kernel activates the ends of a veth pair asynchronously, and drops packets until both are in the state UP.
     let script = format!(
-        "nsenter --net=/proc/{}/ns/net ip link set other netns $$ && ip address add 10.9.0.2/24 dev other \
+        "pod=/proc/{}/ns/net
+         nsenter --net=$pod ip link set other netns $$ && ip address add 10.9.0.2/24 dev other \
          && ip link set other up || exit 1
+         for _ in $(seq 600); do
+             [[ $(ip -brief link show other) == *' UP '* && $(nsenter --net=$pod ip -brief link show pod) == *' UP '* ]] && break
+             sleep 0.1
+         done
          for port in {ports}; do exec 3<>/dev/tcp/10.9.0.1/$port && read -r heard <&3 && echo \"$heard\"; done",
         std::process::id()
     );
