@@ -4,6 +4,7 @@
 //! has a deadline, and what it can not do here it says loudly (and fails by it with `CI=true`).
 
 pub mod applications;
+pub mod benchmark;
 pub mod binary;
 pub mod browser;
 pub mod buckets;
@@ -61,7 +62,7 @@ fn is_shared() -> bool {
 pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
     assert!(
         !is_shared(),
-        "this test needs the machine for itself, but other tests run: add its module to the list `alone` in ./test"
+        "this test needs the machine for itself, but other tests run: add it to the group `kubernetes-exclusive` in tests/tiers"
     );
     let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
     run(test);

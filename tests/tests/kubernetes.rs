@@ -9,6 +9,8 @@ mod admissions;
 mod any_pod;
 #[path = "kubernetes/charts.rs"]
 mod charts;
+#[path = "kubernetes/cluster_outages.rs"]
+mod cluster_outages;
 #[path = "kubernetes/clusters.rs"]
 mod clusters;
 #[path = "kubernetes/control_plane.rs"]

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Lab, PodSpec, Process, Site, Traffic, inspect, wait};
-use sealane_tests::{PATIENCE, Pair, TTL, call, in_lab};
+use sealane_tests::{PATIENCE, Pair, TTL, benchmark, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -122,7 +122,7 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
             Ok(session(&pair).await?.0 != first.0)
         })
         .await?;
-        ensure!(killed.elapsed() < TTL, "it took {:?}", killed.elapsed());
+        benchmark::check_duration("session of the restarted agent", killed.elapsed(), TTL)?;
         pair.answered("west/echo-1").await?;
         Ok(())
     });

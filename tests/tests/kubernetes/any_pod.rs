@@ -22,9 +22,10 @@ mod upkeep;
 use crate::clusters::POD;
 use crate::first_call::User;
 use crate::upgrade::{IMAGE, applications};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 use load::{Load, spell};
 use sealane::local::wait::until_true;
+use sealane_tests::benchmark;
 use sealane_tests::clusters::layout::{Topology, plan};
 use sealane_tests::clusters::{Environment, Product, export, in_clusters, shop};
 use serde_json::{Value, json};
@@ -72,7 +73,8 @@ fn any_pod_calls_services_of_another_network() {
             let lost = load.lost().await?;
             let lasted = spell(&lost)?;
             eprintln!("a gateway of {cluster} was killed: {} failures in {lasted:?}", lost.len());
-            ensure!(lasted <= PROMISED, "{PROMISED:?} are promised, not {lasted:?}: {lost:#?}");
+            benchmark::check_duration("period of failed requests", lasted, PROMISED)
+                .with_context(|| format!("{lost:#?}"))?;
             environment.rolled_out(cluster, GATEWAYS).await?;
         }
         overlap::one_network_is_refused_before_calls_fail(&User::new(environment, &product), &mut load).await

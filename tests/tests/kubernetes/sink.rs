@@ -30,8 +30,8 @@ use sealane_core::service::{
 };
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, Path, Tier};
-use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
+use sealane_tests::{PATIENCE, benchmark};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -499,8 +499,7 @@ fn who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told() {
             Ok(bench.get("serviceimport/web").await?["metadata"]["labels"]["team"] == "b")
         })
         .await?;
-        ensure!(at.elapsed() < FIGHT / 2, "it took {:?}", at.elapsed());
-        Ok(())
+        benchmark::check_duration("update of the contended ServiceImport", at.elapsed(), FIGHT / 2)
     });
 }
 

@@ -51,7 +51,7 @@ impl Environment {
     }
 
     /// What the pods of Sealane say last in every cluster, for whoever has to find out why a test failed.
-    pub(in super::super) async fn last_words(&self) -> String {
+    pub async fn last_words(&self) -> String {
         let mut text = String::new();
         for plan in self.plans() {
             let _ = writeln!(text, "==== {}", plan.name);

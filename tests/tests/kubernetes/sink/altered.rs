@@ -41,8 +41,7 @@ impl Bench {
             Ok(true)
         })
         .await?;
-        ensure!(began.elapsed() < PAUSE + SOON, "{what}: it took {:?}", began.elapsed());
-        Ok(())
+        benchmark::check_duration(what, began.elapsed(), PAUSE + SOON)
     }
 
     /// Waits until the import is not ready for a reason that says this.
@@ -168,10 +167,11 @@ fn what_a_policy_makes_of_a_derived_service_is_told_until_the_policy_is_gone() {
         bench.told(LOCAL).await?;
 
         bench.imports(&[at_port(81)]);
-        until_true("the exporter's change gets through", SOON, async || {
+        let took = until_true("the exporter's change gets through", PATIENCE, async || {
             Ok(bench.get(&service()).await?["spec"]["ports"][0]["port"] == 81)
         })
         .await?;
+        benchmark::check_duration("update of the derived Service", took, SOON)?;
         bench.unready(LOCAL).await?;
 
         for object in ["mutatingadmissionpolicybinding/services", "mutatingadmissionpolicy/services"] {

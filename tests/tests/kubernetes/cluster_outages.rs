@@ -1,0 +1,56 @@
+//! The pair of flat clusters that the tests in `power` and `silent_nodes` share.
+//!
+//! The first of these tests runs both scenarios, and each test reports the result of its own. Both scenarios end with the loss of
+//! `west`, so that happens once, after them.
+
+use crate::{power, silent_nodes};
+use anyhow::Result;
+use rustix::process::Signal;
+use sealane_tests::benchmark;
+use sealane_tests::clusters::{Losing, Product, in_clusters};
+use std::sync::OnceLock;
+
+/// The result of each scenario.
+pub(crate) struct Results {
+    pub(crate) power: Result<()>,
+    pub(crate) silent_nodes: Result<()>,
+    final_loss: Result<()>,
+}
+
+/// Panics if the selected scenario or the final loss of `west` failed.
+pub(crate) fn assert_passed(name: &str, select: impl FnOnce(&Results) -> &Result<()>) {
+    static RESULTS: OnceLock<Option<Results>> = OnceLock::new();
+    let Some(results) = RESULTS.get_or_init(|| run(name)) else { return };
+    for result in [select(results), &results.final_loss] {
+        if let Err(error) = result {
+            panic!("{error:#}");
+        }
+    }
+}
+
+/// Returns `None` if clusters cannot run on this machine.
+fn run(name: &str) -> Option<Results> {
+    let mut results = None;
+    in_clusters(name, async |place| {
+        let losing = Losing::begin(place, &Product::of_this_build().await?).await?;
+        let log_failure = async |result: Result<()>| {
+            if result.is_err() {
+                eprintln!("{}", losing.environment().last_words().await);
+            }
+            result
+        };
+        results = Some(Results {
+            power: log_failure(power::scenario(&losing).await).await,
+            silent_nodes: log_failure(silent_nodes::scenario(&losing).await).await,
+            final_loss: log_failure(final_loss(&losing).await).await,
+        });
+        Ok(())
+    });
+    results
+}
+
+/// Kills `west`. This also proves that the scenarios would have seen a withdrawal.
+async fn final_loss(losing: &Losing) -> Result<()> {
+    let lost = losing.withdrawn(Signal::KILL).await?;
+    benchmark::check_duration("withdrawal of a cluster that lost its power", lost, power::PROMISED)
+}
