@@ -1,13 +1,11 @@
 //! Sealane in two clusters, installed by its charts as its documentation says: it comes up, a Service of one cluster is
-//! reached from pods of the other, and an uninstall leaves the clusters as they were. Then the program installs it there, and at
-//! last the Terraform modules do.
+//! reached from pods of the other, and an uninstall leaves the clusters as they were. Then the program installs it there.
 
 use crate::clusters::{POD, answers, exec, settle};
 use crate::first_call::four_commands;
 use crate::forward::from_within;
 use crate::history::Change;
 use crate::lost_volume::lost_volume;
-use crate::modules::{by_modules, prepare};
 use crate::recording::Recording;
 use crate::snapshot::Snapshot;
 use crate::values::{Site, every_file};
@@ -34,7 +32,6 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
     in_clusters(
         "an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing",
         async |place| {
-            let prepared = prepare();
             let product = Product { servers: 3, ..Product::of_this_build().await? };
             let environment = Environment::prepared(place, &two(), &product).await?;
             furnish(&environment).await?;
@@ -69,7 +66,7 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
             four_commands(&environment, &product).await?;
             tokio::try_join!(site("east").end(&both), site("west").end(&one))?;
             tokio::try_join!(site("east").forget(&both), site("west").forget(&one))?;
-            by_modules(&environment, &product, prepared).await
+            Ok(())
         },
     );
 }

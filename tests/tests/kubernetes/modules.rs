@@ -2,7 +2,7 @@
 //! after a run with stand-ins for the providers. Two clusters federate so. The servers' CronJob backs them up into buckets of three
 //! clouds. When the servers are lost, one bucket and the root key are enough to rebuild them.
 
-use crate::clusters::POD;
+use crate::clusters::{POD, settle};
 use crate::first_call::{balance, called, node};
 use crate::lost_volume::status;
 use crate::values::Site;
@@ -11,7 +11,7 @@ use sealane::local::wait::until_true;
 use sealane_tests::buckets::{self, Buckets, FOLDERS};
 use sealane_tests::charts::{self, NAMESPACE, root};
 use sealane_tests::clusters::command::{QUICK, run};
-use sealane_tests::clusters::{Environment, Product, export};
+use sealane_tests::clusters::{Environment, Product, export, in_clusters, two};
 use sealane_tests::skip;
 use sealane_tests::terraform::bench::{self, Bench, Trial};
 use sealane_tests::terraform::objects::objects;
@@ -31,13 +31,24 @@ const MADE: &str = "made-hostname";
 /// The Secret with the credentials for the buckets.
 const CREDENTIALS: &str = "bucket-credentials";
 
+#[test]
+fn the_terraform_modules_install_back_up_and_rebuild_a_federation() {
+    in_clusters("the_terraform_modules_install_back_up_and_rebuild_a_federation", async |place| {
+        let prepared = prepare();
+        let product = Product::of_this_build().await?;
+        let environment = Environment::prepared(place, &two(), &product).await?;
+        settle(&environment, ["east", "west"]).await?;
+        by_modules(&environment, &product, prepared).await
+    });
+}
+
 /// Downloads and builds what is needed, while something else is tested: the first time, that takes minutes.
-pub(crate) fn prepare() -> JoinHandle<Result<Bench>> {
+fn prepare() -> JoinHandle<Result<Bench>> {
     spawn_blocking(|| buckets::install().and_then(|_| Bench::new()))
 }
 
 /// Both clusters have pods of the namespace `shop`, and nothing of Sealane but its CRDs and its image.
-pub(crate) async fn by_modules(
+async fn by_modules(
     environment: &Environment,
     product: &Product,
     prepared: JoinHandle<Result<Bench>>,
