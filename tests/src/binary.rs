@@ -60,10 +60,9 @@ pub(crate) fn build_folder() -> Result<PathBuf> {
 
 /// A binary of yesterday's sources proves nothing of today's.
 fn newest(root: &Path) -> Option<SystemTime> {
-    let crates = ["core", "trust", "proto", "federation", "cluster-agent", "proxy", "cli"];
-    crates
-        .iter()
-        .flat_map(|name| [root.join(name).join("src"), root.join(name).join("proto")])
+    let folders = std::fs::read_dir(root).ok()?.flatten().map(|entry| entry.path());
+    folders
+        .filter(|folder| folder.join("Cargo.toml").exists() && !folder.ends_with("tests"))
         // They are built in.
         .chain([root.join("charts")])
         .filter_map(|d| in_tree(&d))
@@ -99,6 +98,8 @@ pub(crate) fn cargo() -> Command {
             cargo.env_remove(name);
         }
     }
+    // `./test` sets it to get the duration of each test. Some build scripts would run again because of it.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     // Lints are for the build that the tests belong to.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").stdin(Stdio::null());
     cargo

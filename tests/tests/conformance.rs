@@ -39,6 +39,8 @@ use world::{Act, Ground, Skipped, World};
 
 /// How many specs run at once where nobody says: they wait most of the time.
 const AT_ONCE: usize = 4;
+/// The variable in which `./test` names the tier that it runs. Without it, the specs run in all sets of clusters.
+const TIER: &str = "SEALANE_TIER";
 
 macro_rules! specs {
     ($($area:ident::$name:ident,)*) => {
@@ -115,7 +117,11 @@ fn main() -> ExitCode {
     arguments.test_threads.get_or_insert(AT_ONCE);
     let grounds = match Ground::running() {
         Ok(Some(ground)) => vec![ground],
-        Ok(None) => vec![Ground::Full, Ground::Usual, Ground::Apart],
+        Ok(None) => match std::env::var(TIER).as_deref() {
+            Ok("integration") => vec![Ground::Full, Ground::Apart],
+            Ok("nightly") => vec![Ground::Usual],
+            _ => vec![Ground::Full, Ground::Usual, Ground::Apart],
+        },
         Err(error) => {
             eprintln!("error: {error:#}");
             return ExitCode::FAILURE;

@@ -5,6 +5,7 @@ use clap::{Args, Parser, Subcommand};
 use sealane_tests::charts::{CHARTS, NAMESPACE};
 use sealane_tests::clusters::layout::{MOST, NodePlan, Plan, Topology, plan, usual, with_workers};
 use sealane_tests::clusters::{self, Environment, Place, Product};
+use sealane_tests::former::{self, Release};
 use sealane_tests::{terraform, tools};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -57,6 +58,9 @@ enum Word {
         /// Install only the packages.
         #[arg(long)]
         packages: bool,
+        /// Build only the released versions of Sealane that the upgrade tests need.
+        #[arg(long, conflicts_with = "packages")]
+        released: bool,
     },
     /// Stop all clusters, and delete everything that belongs to them.
     Down,
@@ -130,7 +134,14 @@ fn work(word: Word) -> Result<ExitCode> {
                 println!("{line}");
             }
         }
-        Word::Tools { packages } => {
+        Word::Tools { released: true, .. } => {
+            for release in [Release::First, Release::Latest] {
+                if former::missing(release).is_none() {
+                    former::find(release)?;
+                }
+            }
+        }
+        Word::Tools { packages, .. } => {
             runtime.block_on(clusters::furnish())?;
             if packages {
                 return Ok(ExitCode::SUCCESS);

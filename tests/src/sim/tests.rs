@@ -4,7 +4,9 @@ use super::*;
 use std::ops::ControlFlow::{Break, Continue};
 use std::thread;
 
-/// Seeds of every run of the tests; more of them are the binary's business.
+/// Seeds of the first tier.
+const SHORT_RUN_SEEDS: u64 = 20;
+/// Seeds of the nightly tier. The binary runs more.
 const SEEDS: u64 = 200;
 /// Seeds among these within which every defect is caught.
 const CAUGHT_WITHIN: u64 = 200;
@@ -20,6 +22,19 @@ const DEFECTS: [(&str, &str); 7] = [
     ("read-unconfirmed", "revisions-never-go-back"),
     ("snapshot-without-confstate", "convergence"),
 ];
+
+#[test]
+fn every_property_holds_in_a_short_run() {
+    let mut seen = 0;
+    sweep(0..SHORT_RUN_SEEDS, None, THREADS, |outcome| {
+        if let Some(complaint) = outcome.complaint(None) {
+            panic!("{complaint}");
+        }
+        seen += 1;
+        Continue(())
+    });
+    assert_eq!(seen, SHORT_RUN_SEEDS);
+}
 
 #[test]
 fn every_property_holds_of_two_hundred_histories() {

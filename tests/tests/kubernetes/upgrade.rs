@@ -41,7 +41,6 @@ fn no_request_fails_while_sealane_is_upgraded_and_rolled_back() {
 }
 
 #[test]
-#[ignore = "starts two more clusters; run it before a release"]
 fn no_request_fails_in_an_upgrade_from_the_first_release() {
     upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", Release::First);
 }

@@ -1,0 +1,44 @@
+# Runs the third tier of the tests, `./test nightly`, every night.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency: nightly
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    env:
+      RUSTUP_TOOLCHAIN: "1.95.0"
+      CARGO_INCREMENTAL: "0"
+      CARGO_PROFILE_DEV_DEBUG: "0"
+      RUST_BACKTRACE: "1"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the released versions are built from the history
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tests/tools/go.mod
+          cache: false
+      - name: Install the toolchains
+        run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+          rustup toolchain install nightly --profile minimal
+          cargo install --locked cargo-fuzz
+      - name: Test
+        # The test clusters need root. The runner sets CI=true, so a skipped test is a failure.
+        run: sudo -E env "PATH=$PATH" "HOME=$HOME" ./test nightly
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: fuzz-artifacts
+          path: tests/fuzz/artifacts
+          if-no-files-found: ignore
