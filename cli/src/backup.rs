@@ -23,7 +23,7 @@ pub(crate) use save::spare_terminal;
 use sealane_core::identity::FederationId;
 use sealane_federation::app;
 use sealane_federation::backup::{Backup, Passing};
-use sealane_trust::https::Coming;
+use sealane_runtime::https::Coming;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufReader, Read};

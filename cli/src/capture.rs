@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
-use sealane_core::cidr::Cidr;
+use sealane_core::net::cidr::Cidr;
 use std::num::NonZeroU16;
 use std::{fs, io};
 

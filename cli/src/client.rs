@@ -15,7 +15,7 @@ use sealane_federation::rest::types::{
     ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
     OneService, Servers, Services, Status, WhatIf,
 };
-use sealane_trust::https::{self, Coming, GetError};
+use sealane_runtime::https::{self, Coming, GetError};
 use sealane_trust::tls::ALPN_HTTP1;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;

@@ -3,11 +3,11 @@
 use anyhow::{Context as _, Result, bail};
 use sealane_core::name::TrustDomain;
 use sealane_federation::rest::types::Server;
+use sealane_runtime::egress::Egress;
+use sealane_runtime::file::{self, Access};
+use sealane_runtime::key_file;
 use sealane_trust::bundle::Bundle;
-use sealane_trust::egress::Egress;
-use sealane_trust::file::{self, Access};
 use sealane_trust::issue::Validity;
-use sealane_trust::key::PrivateKey;
 use sealane_trust::rustls::ClientConfig;
 use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
 use sealane_trust::verify::Expiry;
@@ -143,7 +143,7 @@ impl Context {
         let certificates = |name: &str| -> Result<_> {
             pem::certificates(&file::read(&directory.join(name), MAX_FILE)?).with_context(|| damaged(name))
         };
-        let key = PrivateKey::read_file(&directory.join("identity.key"))?;
+        let key = key_file::read(&directory.join("identity.key"))?;
         let identity =
             Identity::new(certificates("identity.pem")?, &key).with_context(|| damaged("identity.pem"))?;
         let bundle = Bundle::new(domain, certificates("roots.pem")?).with_context(|| damaged("roots.pem"))?;

@@ -19,7 +19,7 @@ use crate::local::wait::Late;
 use crate::output::quoted;
 use anyhow::{Context, Result, anyhow};
 use console::Console;
-use sealane_trust::cause::causes;
+use sealane_runtime::error_text::causes;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,7 +1,7 @@
 //! The file that a command is to write: looked at before the work begins whose result it holds.
 
 use anyhow::{Context, Result, ensure};
-use sealane_trust::file::parent;
+use sealane_runtime::file::parent;
 use std::path::{Path, PathBuf};
 
 /// The file that may be replaced or made for this path. A symbolic link stays: what it leads to is replaced.

@@ -2,7 +2,7 @@
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use sealane::args::Args;
-use sealane_trust::cause::complain;
+use sealane_runtime::error_text::complain;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -1,7 +1,7 @@
 //! What is wrong in a federation, as its servers say it, for people: `GET /api/v1/problems`.
 
 use crate::output::ago;
-use sealane_core::problem::Code;
+use sealane_core::diagnostics::problem::Code;
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use sealane_federation::rest::types::{Problem, Severity};

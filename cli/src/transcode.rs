@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
 use sealane_agent::kubernetes::kubeconfig;
 use sealane_core::text::encoding;
-use sealane_trust::file::{self, Access};
+use sealane_runtime::file::{self, Access};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};

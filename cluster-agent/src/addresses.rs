@@ -5,9 +5,9 @@
 //! comes back is where it was.
 
 use sealane_core::name::ServiceKey;
-use sealane_proto::trouble::NOT_READY;
-use sealane_trust::cause::system;
-use sealane_trust::file::{self, Access, FileError};
+use sealane_proto::service_errors::NOT_READY;
+use sealane_runtime::error_text::system;
+use sealane_runtime::file::{self, Access, FileError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

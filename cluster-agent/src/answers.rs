@@ -8,7 +8,7 @@
 use crate::config::Proxies;
 use futures::stream::{self, StreamExt};
 use sealane_core::text::one_line;
-use sealane_proto::answer::{log, refused};
+use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::summary::v1::answer::Kind as Said;
 use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_proto::summary::v1::{Answer, Ask, LogLines, Logs};

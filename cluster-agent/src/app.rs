@@ -55,7 +55,7 @@ use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
-use sealane_trust::acceptor::{self, Acceptor, Limits};
+use sealane_runtime::acceptor::{self, Acceptor, Limits};
 use sealane_trust::tls::{self, ClientAuth, Identity};
 use std::io::Write;
 use std::net::SocketAddr;
@@ -612,7 +612,7 @@ impl Agent {
         let acceptor = proxies(listener, gate, &self.serving, stop);
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
-        tasks.spawn(sealane_trust::grpc::serve(acceptor, routes));
+        tasks.spawn(sealane_runtime::grpc::serve(acceptor, routes));
         let (ca, serving, ttl) = (self.ca.clone(), self.serving.clone(), self.args.svid_ttl);
         tasks.spawn(loops::upkeep(ca, serving, ttl, grants, stop.clone()));
     }

@@ -8,17 +8,17 @@ use crate::index::Selector;
 use crate::inject::InjectArgs;
 use crate::sink::kubernetes::derived::Marks;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
-use sealane_core::cidr::Cidr;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::identity::FederationId;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::service::Traffic;
 use sealane_core::name::{
     ClusterName, ClusterUid, DnsName, Namespace, NetworkName, ServiceAccount, TopologyName,
 };
-use sealane_core::service::Traffic;
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
+use sealane_runtime::egress::without_brackets;
 use sealane_trust::bundle::RootHash;
-use sealane_trust::egress::without_brackets;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -131,7 +131,7 @@ pub struct RunArgs {
     #[arg(long, env = "POD_NAME")]
     pub replica: Option<String>,
     /// The address to listen on for this cluster's proxies (gRPC over TLS).
-    #[arg(long, value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_parser = sealane_runtime::acceptor::address)]
     pub listen: SocketAddr,
     /// The address (HOST:PORT) at which the proxies reach --listen, if it is another one.
     #[arg(long)]
@@ -160,12 +160,12 @@ pub struct RunArgs {
     pub address_range: Range,
     /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /status
     /// (plain HTTP).
-    #[arg(long, default_value = "127.0.0.1:7451", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, default_value = "127.0.0.1:7451", value_parser = sealane_runtime::acceptor::address)]
     pub admin_listen: SocketAddr,
     /// The address to listen on for DNS questions about clusterset.local, over UDP and TCP. Repeat the option for
     /// several addresses. On a host with several addresses, give each of them instead of 0.0.0.0: otherwise an answer
     /// may come from another address than the one that was asked.
-    #[arg(long = "dns-listen", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long = "dns-listen", value_parser = sealane_runtime::acceptor::address)]
     pub dns_listen: Vec<SocketAddr>,
     /// Import services only into namespaces with these labels: `key=value` or `key`, separated by commas.
     #[arg(long, default_value = "")]

@@ -18,11 +18,12 @@ use crate::identity::Seal;
 use crate::state::{StateDir, StateError};
 use arc_swap::ArcSwap;
 use sealane_core::identity::SpiffeId;
+use sealane_core::model::trust_bundle::Bundle as BundleRecord;
 use sealane_core::name::{DnsName, PodUid, TrustDomain};
-use sealane_core::trust::Bundle as BundleRecord;
+use sealane_runtime::file::{self, FileError};
+use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::clock;
-use sealane_trust::file::{self, FileError};
 use sealane_trust::issue::{Authority, IssueError, Issued, Leaf, Validity};
 use sealane_trust::key::{KeyError, PrivateKey, PublicKey};
 use sealane_trust::tls::{Identity, IdentityError};
@@ -45,9 +46,12 @@ pub enum CaError {
     /// Its files could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its key could not be read or written.
+    /// Its key could not be generated or parsed.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// A key file could not be read or written.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
     /// Its certificate is no root.
     #[error(transparent)]
     Bundle(#[from] BundleError),
@@ -128,7 +132,7 @@ impl Ca {
         }
         let (key, certificate) = (state.ca_key(), state.ca_certificate());
         let load = |chain: &[u8]| -> Result<Authority, CaError> {
-            let loaded = Authority::load(chain, PrivateKey::read_file(&key)?.to_pem().as_bytes());
+            let loaded = Authority::load(chain, key_file::read(&key)?.to_pem().as_bytes());
             loaded.map_err(|source| CaError::Damaged { path: certificate.clone(), source })
         };
         let roots = if file::is_there(&certificate)? {

@@ -17,11 +17,11 @@ use sealane_core::name::NameError;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::federation::v1::join_reply::Joined;
+use sealane_runtime::file::FileError;
+use sealane_runtime::grpc::{ChannelError, channel};
 use sealane_trust::bundle::{Bundle, BundleError, RootHash};
 use sealane_trust::csr::{Csr, CsrError};
-use sealane_trust::file::FileError;
-use sealane_trust::grpc::{ChannelError, channel};
-use sealane_trust::join::{PinnedRoot, TokenError};
+use sealane_trust::join_token::{PinnedRoot, TokenError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::tls::{self, Identity, IdentityError};
 use sealane_trust::{CertificateDer, pem};
@@ -77,7 +77,7 @@ pub enum EnrollError {
     )]
     OldServers,
     /// The store refused.
-    #[error("{}", sealane_trust::cause::causes(&**.0))]
+    #[error("{}", sealane_runtime::error_text::causes(&**.0))]
     Call(Box<tonic::Status>),
     /// No server could be dialled.
     #[error(transparent)]

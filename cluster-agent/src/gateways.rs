@@ -19,7 +19,7 @@ pub use refused::keep_telling_refused;
 use crate::config::{Proxies, ProxyStatus};
 use crate::index::Index;
 use crate::news;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

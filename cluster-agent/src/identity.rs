@@ -29,9 +29,9 @@ use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount, TrustDoma
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_server::Identity;
-use sealane_trust::acceptor::Peer;
+use sealane_runtime::acceptor::Peer;
+use sealane_runtime::grpc::RemoteAddr;
 use sealane_trust::csr::Csr;
-use sealane_trust::grpc::RemoteAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};

@@ -41,8 +41,8 @@ use backing::Backing;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use outage::Outage;
 use policy::System;
+use sealane_core::model::service::ServiceFacts;
 use sealane_core::name::{Namespace, PodUid, ServiceKey};
-use sealane_core::service::ServiceFacts;
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -496,8 +496,8 @@ pub(crate) fn port_number(field: impl Fn() -> String, number: i32) -> Result<u16
 pub(crate) fn protocol(
     field: impl Fn() -> String,
     name: Option<&str>,
-) -> Result<sealane_core::service::Protocol, FieldError> {
-    use sealane_core::service::Protocol;
+) -> Result<sealane_core::model::service::Protocol, FieldError> {
+    use sealane_core::model::service::Protocol;
     match filled(name).unwrap_or("TCP") {
         "TCP" => Ok(Protocol::Tcp),
         "UDP" => Ok(Protocol::Udp),

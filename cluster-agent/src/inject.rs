@@ -38,8 +38,8 @@ use crate::index::Index;
 use crate::kubernetes::Bell;
 use crate::lease::Leadership;
 use clap::Args as ClapArgs;
-use sealane_core::cidr::Cidr;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
+use sealane_core::net::cidr::Cidr;
 use sealane_trust::tls::Identity;
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -80,7 +80,7 @@ pub struct InjectArgs {
         long,
         value_name = "ADDR",
         requires = "sidecar_image",
-        value_parser = sealane_trust::acceptor::address
+        value_parser = sealane_runtime::acceptor::address
     )]
     pub inject_listen: Option<SocketAddr>,
     /// The image of the sidecars: that of this program.

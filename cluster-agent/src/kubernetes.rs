@@ -29,7 +29,7 @@ use kube::client::{Body, ConfigExt};
 use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use sealane_core::name::{ClusterUid, NameError};
-use sealane_trust::egress::{Connector, Egress, ProxyError};
+use sealane_runtime::egress::{Connector, Egress, ProxyError};
 use sealane_trust::tls;
 use std::time::Duration;
 use token::TokenFile;

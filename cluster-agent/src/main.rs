@@ -1,7 +1,7 @@
 //! `sealane-agent`: see the crate `sealane_agent`.
 
 use clap::Parser;
-use sealane_trust::cause::complain;
+use sealane_runtime::error_text::complain;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

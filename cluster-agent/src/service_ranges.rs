@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
-use sealane_core::cidr::Cidr;
+use sealane_core::net::cidr::Cidr;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;

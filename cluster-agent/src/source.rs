@@ -123,7 +123,7 @@ pub const EVENTS: usize = 64;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_proto::trouble;
+    use sealane_proto::service_errors;
 
     fn problem(service: &str, field: &str, reason: &str) -> Problem {
         Problem {
@@ -157,7 +157,7 @@ mod tests {
         let reason = "must be a whole number (line 1234, column 11)";
         let problems: Vec<Problem> =
             (0..25).map(|n| problem(&format!("shop/web-{n}"), "spec.ports[0].port", reason)).collect();
-        let said = trouble::say(&[], &by_service(&problems), &[]);
+        let said = service_errors::say(&[], &by_service(&problems), &[]);
         assert_eq!(said.matches(&format!("spec.ports[0].port: {reason}")).count(), 25, "{said}");
     }
 }

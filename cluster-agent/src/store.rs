@@ -2,10 +2,10 @@
 
 use crate::state::Membership;
 use sealane_core::time::{Millis, Revision};
+use sealane_runtime::egress::Egress;
+use sealane_runtime::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
-use sealane_trust::egress::Egress;
-use sealane_trust::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
 use sealane_trust::tls::{self, FederationPeers, Identity};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::transport::Channel;

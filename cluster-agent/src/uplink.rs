@@ -27,7 +27,7 @@ pub use watch::{ViewReport, ViewStream, WatchLoop, keep_watching};
 use crate::instant::rfc3339;
 use crate::store::Store;
 use sealane_core::time::Millis;
-use sealane_trust::grpc::ChannelError;
+use sealane_runtime::grpc::ChannelError;
 use std::time::Duration;
 
 /// The shortest bound of a wait between tries.
@@ -45,7 +45,7 @@ const TTL: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     /// The store ended it or could not be reached.
-    #[error("{}", sealane_trust::cause::causes(&**.0))]
+    #[error("{}", sealane_runtime::error_text::causes(&**.0))]
     Call(Box<tonic::Status>),
     /// No server takes the agent's certificate any more.
     #[error("the certificate of this cluster's agent expired on {}", rfc3339(*.0))]

@@ -10,7 +10,8 @@ pub use secrets::{CA, IDENTITY, SecretError, Secrets};
 use crate::ca::{Ca, CaError, Given, Request, Roots};
 use crate::state::{Membership, StateDir, StateError};
 use sealane_core::name::TrustDomain;
-use sealane_trust::file::{self, Access, FileError};
+use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::pem;
 use std::time::Duration;
@@ -51,6 +52,9 @@ pub enum VaultError {
     /// A key is damaged or could not be made.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// A key file could not be read or written.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
     /// The root can not be used.
     #[error(transparent)]
     Ca(#[from] CaError),
@@ -87,10 +91,10 @@ impl Vault {
             Vault::Directory(state) => {
                 let path = state.joining_key();
                 if file::is_there(&path)? {
-                    return Ok(PrivateKey::read_file(&path)?);
+                    return Ok(key_file::read(&path)?);
                 }
                 let key = PrivateKey::generate()?;
-                key.write_file(&path)?;
+                key_file::write(&path, &key)?;
                 Ok(key)
             }
             Vault::Secrets(secrets) => secrets.joining_key().await,

@@ -6,16 +6,18 @@
 //! server's mistake lets one cluster write another's catalog.
 
 mod admin;
-mod authority;
+mod authorization;
 mod capacity;
 mod catalog;
 mod draft;
 mod endpoints;
+pub mod events;
 mod exports;
 mod issuer;
 mod join;
 mod profile;
 mod readmit;
+mod restore;
 mod servers;
 mod session;
 #[cfg(test)]
@@ -24,10 +26,11 @@ mod tests;
 pub use profile::MAX_PROBES;
 pub use session::FENCE_MS;
 
-use crate::command::{Action, Command, Refusal, Reply, VERSION};
-use crate::events::Events;
+use crate::command::{Action, Command, VERSION};
+use crate::reply::{Refusal, Reply};
 use crate::state::{CertificateRecord, RecordKey, State};
 use draft::Draft;
+use events::Events;
 use std::collections::BTreeSet;
 
 /// What one command did.
@@ -160,7 +163,7 @@ fn act(draft: &mut Draft, command: &Command) -> Result<Reply, Refusal> {
     let by = command.principal.as_ref();
     match &command.action {
         Action::Found { federation, trust_domain, limits } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             let meta = &mut draft.state.meta;
             meta.federation = *federation;
             meta.trust_domain = trust_domain.clone();
@@ -172,60 +175,60 @@ fn act(draft: &mut Draft, command: &Command) -> Result<Reply, Refusal> {
             Ok(Reply::Done)
         }
         Action::PutServer { id, address, status_address } => {
-            authority::this_server(by, *id)?;
+            authorization::this_server(by, *id)?;
             servers::put(draft, *id, address, status_address)
         }
         Action::PutCapacity { id, bytes } => {
-            authority::this_server(by, *id)?;
+            authorization::this_server(by, *id)?;
             capacity::put(draft, *id, *bytes)
         }
         Action::RaiseVersion { version } => {
-            authority::server_or_admin(by)?;
+            authorization::server_or_admin(by)?;
             draft.state.meta.cluster_version = draft.state.meta.cluster_version.max(*version);
             Ok(Reply::Done)
         }
         Action::RemoveServer { id } => {
-            authority::server_or_admin(by)?;
+            authorization::server_or_admin(by)?;
             servers::remove(draft, *id)
         }
         Action::Admin { key, action } => {
-            let by = authority::admin(by)?;
+            let by = authorization::admin(by)?;
             Ok(admin::once(draft, by, *key, action))
         }
         Action::Join { token, key, not_after } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             join::join(draft, token, *key, *not_after)
         }
         Action::Readmit { token, former, key, not_after } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             readmit::readmit(draft, token, former, CertificateRecord { key: *key, not_after: *not_after })
         }
         Action::JoinByIssuer { proof, key, not_after } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             issuer::join(draft, proof, *key, *not_after)
         }
         Action::Renew { cluster, key, not_after } => {
-            authority::agent(by)?;
+            authorization::agent(by)?;
             join::renew(draft, by, *cluster, *key, *not_after)
         }
         Action::OpenSession { cluster, session, instance, uid } => {
-            authority::agent(by)?;
+            authorization::agent(by)?;
             session::open(draft, by, *cluster, (*session, *instance), uid.as_ref())
         }
         Action::Catalog { cluster, session, sequence, changes } => {
-            authority::agent(by)?;
+            authorization::agent(by)?;
             catalog::write(draft, by, *cluster, *session, *sequence, changes)
         }
         Action::Lapse { cluster, session } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             Ok(session::lapse(draft, *cluster, *session))
         }
         Action::Close { cluster, session } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             Ok(session::close(draft, *cluster, *session))
         }
         Action::Revive { cluster, session } => {
-            authority::server(by)?;
+            authorization::server(by)?;
             Ok(session::revive(draft, *cluster, *session))
         }
     }

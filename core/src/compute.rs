@@ -3,33 +3,36 @@
 //! A view is a map of independent items, each computed on its own; `explain`, the view and the incremental path run
 //! the same weighing, so that an explanation can not disagree with what the data plane does.
 
+mod candidates;
 mod conflicts;
+mod endpoints;
 mod exports;
+mod gateway_weights;
+mod import_relation;
 mod importable;
 mod imports;
+pub mod incremental;
+pub mod liveness;
 mod peers;
-mod places;
 mod ports;
-mod relation;
-mod shares;
+pub mod reachability;
+pub mod report;
 #[cfg(test)]
 mod tests;
-mod weigh;
 
+pub(crate) use candidates::effective;
+pub use endpoints::at_home;
+pub(crate) use import_relation::{counts, imports_from, wants};
 pub use importable::Importable;
 pub use imports::{Merged, merge};
-pub use places::at_home;
-pub(crate) use relation::{counts, imports_from, wants};
-pub(crate) use weigh::effective;
 
 use crate::identity::ClusterId;
-use crate::liveness;
+use crate::model::service::{Traffic, Turn};
 use crate::name::{ClusterName, ServiceKey};
-use crate::reach::{Clients, access};
-use crate::report::{NotImported, Report, ServiceReport};
-use crate::service::{Traffic, Turn};
 use crate::state::{Cluster, State};
 use crate::view::{Standing, View, ViewItem, ViewKey};
+use reachability::{Clients, access};
+use report::{NotImported, Report, ServiceReport};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -74,7 +77,9 @@ impl<'a> Computation<'a> {
     pub fn item(&self, cluster: ClusterId, key: &ViewKey) -> Option<ViewItem> {
         let cluster = self.state.clusters.get(&cluster)?;
         Some(match key {
-            ViewKey::Import(service) => ViewItem::Import(Arc::new(weigh::import(self, cluster, service)?)),
+            ViewKey::Import(service) => {
+                ViewItem::Import(Arc::new(candidates::import(self, cluster, service)?))
+            }
             ViewKey::Export(service) => ViewItem::Export(Arc::new(exports::status(self, cluster, service)?)),
             ViewKey::Peer(name) => ViewItem::Peer(Arc::new(peers::peer(self, cluster, name)?)),
         })
@@ -93,7 +98,7 @@ impl<'a> Computation<'a> {
         let importer = self.state.clusters.get(&importer)?;
         let mut shards = self.state.shards_of(service);
         let exported = shards.any(|(exporter, shard)| counts(shard, exporter, importer).is_ok());
-        weigh::not_imported(importer, service, exported)
+        candidates::not_imported(importer, service, exported)
     }
 
     /// What all valid exports of a service merge to, whoever may import it; `None` where there is none.
@@ -105,7 +110,7 @@ impl<'a> Computation<'a> {
     /// Why a service reaches a cluster as it does; `None` when the cluster is not a member.
     #[must_use]
     pub fn explain(&self, importer: ClusterId, service: &ServiceKey) -> Option<ServiceReport> {
-        Some(weigh::report(self, self.state.clusters.get(&importer)?, service))
+        Some(candidates::report(self, self.state.clusters.get(&importer)?, service))
     }
 
     /// The reports on every service that anybody exports; empty for a stranger.
@@ -120,8 +125,8 @@ impl<'a> Computation<'a> {
     /// The clusters that callers in a cluster go to first for a service, where some client gets there. Where callers prefer
     /// their own zone, each of them may be the nearest.
     pub(crate) fn called(&self, importer: &Cluster, service: &ServiceKey) -> BTreeSet<ClusterName> {
-        let Some(import) = weigh::import(self, importer, service) else { return BTreeSet::new() };
-        let ground = weigh::ground(self.state, importer, &import);
+        let Some(import) = candidates::import(self, importer, service) else { return BTreeSet::new() };
+        let ground = candidates::ground(self.state, importer, &import);
         let traffic = Traffic::chosen(&import.annotations).unwrap_or_default();
         let mut first: (Turn, BTreeSet<ClusterName>) = (Turn::Last, BTreeSet::new());
         for candidate in &import.candidates {

@@ -4,32 +4,31 @@
 //! pins no writer. The state is a set of records ([`RecordKey`] to [`Record`]); the store persists and snapshots
 //! just those, so there is one format for disk, snapshot and backup.
 
-use crate::endpoint::{Endpoint, Gateway, Locality};
 use crate::identity::{ClusterId, FederationId, InstanceId, ServerId, SessionId};
+use crate::model::endpoint::{Endpoint, Gateway, Locality};
+use crate::model::service::Export;
+use crate::model::trust_bundle::Bundle;
 use crate::name::{
     ClusterName, ClusterUid, EndpointId, Namespace, NetworkName, ServiceAccount, ServiceKey, TrustDomain,
 };
-use crate::service::Export;
 use crate::time::{Millis, Revision};
-use crate::trust::Bundle;
 use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 mod admission;
+mod export_usage;
 mod grant;
 mod query;
 mod records;
-mod restore;
-mod tally;
 
 pub use admission::{
     Admission, Issuer, IssuerKey, MAX_AUTHORITIES, MAX_AUTHORITY_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_KID,
     SignatureAlgorithm, TOKEN_SKEW_MS, UsedToken,
 };
+pub use export_usage::Tally;
 pub(crate) use query::{MEMBER, NAME};
 pub use records::RecordError;
-pub use tally::Tally;
 
 /// The SHA-256 of a secret or of a key; never the secret itself.
 pub type Hash = [u8; 32];
@@ -84,7 +83,7 @@ pub struct Meta {
     pub next_observed: u64,
     /// The greatest time that any command carried.
     pub now: Millis,
-    /// Administrators' commands issued before are answered [`crate::command::RefusalCode::Forgotten`]: a result of
+    /// Administrators' commands issued before are answered [`crate::reply::RefusalCode::Forgotten`]: a result of
     /// that age was evicted.
     pub admin_floor: Millis,
     /// What one cluster may put here.
@@ -224,7 +223,7 @@ pub struct Cluster {
     /// Its gateways.
     pub gateways: Arc<Vec<Gateway>>,
     /// Where its liveness is probed (served under its gateway identity); in a flat network too.
-    pub probes: Arc<Vec<crate::endpoint::GatewayAddress>>,
+    pub probes: Arc<Vec<crate::model::endpoint::GatewayAddress>>,
     /// The namespaces that exist in it and that it imports into.
     pub interest: Arc<BTreeSet<Namespace>>,
     /// Its lanes: what it says of the clusters that it probes, since its agent started.
@@ -254,7 +253,7 @@ pub struct Session {
     /// The sequence of the last applied write, 0 before the first.
     pub sequence: u64,
     /// What that write was answered.
-    pub last_result: Arc<crate::command::CatalogResult>,
+    pub last_result: Arc<crate::reply::CatalogResult>,
     /// The session that this one shut out, if another instance's: (instance, when). Shown in status.
     pub fenced: Option<(InstanceId, Millis)>,
     /// Whether its stream ended: another instance may open the next session although the lease lives.
@@ -327,7 +326,7 @@ pub struct AdminResult {
     /// The idempotency key that the caller chose.
     pub key: [u8; 16],
     /// What it was answered.
-    pub reply: crate::command::Reply,
+    pub reply: crate::reply::Reply,
 }
 
 /// How many administrative results are kept.

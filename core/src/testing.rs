@@ -3,21 +3,19 @@
 pub(crate) mod histories;
 
 use crate::apply::Applied;
-use crate::command::{
-    Action, AddCluster, AdminAction, CatalogChange, CatalogResult, Command, Joined, Proof, Reply,
-    SessionError,
-};
-use crate::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, Proof};
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, SessionId, SpiffeId};
-use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceAccount, ServiceKey, TrustDomain};
-use crate::service::{
+use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use crate::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity,
 };
+use crate::model::trust_bundle::Bundle;
+use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceAccount, ServiceKey, TrustDomain};
+use crate::reply::{CatalogResult, Joined, Reply, SessionError};
 use crate::state::{
     Grant, Hash, Issuer, IssuerKey, LaneVerdict, Limits, SignatureAlgorithm, State, TokenScope,
 };
 use crate::time::Millis;
-use crate::trust::Bundle;
 use crate::view::{Import, Peer, ViewItem, ViewKey};
 use std::collections::BTreeMap;
 

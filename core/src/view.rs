@@ -2,13 +2,16 @@
 //!
 //! A view is a map of independent items, so that a delta is a set of items and cost follows change.
 
-use crate::command::Refusal;
-use crate::endpoint::{Gateway, GatewayAddress, Locality};
+mod unreached;
+
+pub use unreached::Unreached;
+
 use crate::identity::{ClusterId, SpiffeId};
+use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
+use crate::model::service::{InternalTrafficPolicy, IpFamily, Port, ServiceType, SessionAffinity, Tier};
+use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName, ServiceKey, TrustDomain};
-use crate::reach::Unreached;
-use crate::service::{InternalTrafficPolicy, IpFamily, Port, ServiceType, SessionAffinity};
-use crate::trust::Bundle;
+use crate::reply::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -83,17 +86,6 @@ impl Import {
 
 /// The weight of one endpoint in the `milli_weights` of a [`Path::Gateway`].
 pub const MILLI: u32 = 1_000;
-
-/// The tier of a candidate: connections go to the lowest tier that has a working candidate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Tier {
-    /// In the importer's own cluster.
-    Local,
-    /// In another cluster.
-    Remote,
-    /// In another cluster whose lane this importer sees down: a last resort, instead of nothing.
-    Avoided,
-}
 
 /// One place that a connection to an import may go to. In their order the best tier is first, and whatever drains is last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -260,7 +252,7 @@ impl Peer {
     }
 }
 
-/// The store's verdict on a cluster; see [`crate::liveness`].
+/// The store's verdict on a cluster; see [`crate::compute::liveness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
     /// Its lease is live.

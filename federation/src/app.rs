@@ -21,7 +21,7 @@ use crate::args::{Args, Command, RunArgs};
 use crate::consensus::node::NodeConfig;
 use crate::store::log::wal::WalConfig;
 use anyhow::Context;
-use sealane_trust::acceptor;
+use sealane_runtime::acceptor;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 

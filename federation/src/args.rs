@@ -7,7 +7,8 @@ use clap::{Parser, Subcommand};
 use sealane_core::name::TrustDomain;
 use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
-use sealane_trust::{file, pem};
+use sealane_runtime::file;
+use sealane_trust::pem;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -133,15 +134,15 @@ pub struct RunArgs {
     #[arg(long)]
     pub dir: PathBuf,
     /// The local address to listen on, if it is not the --address that was given to `init` or `join`.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address)]
     pub listen: Option<SocketAddr>,
     /// The local address to listen on for the status API, if it is not the --status-address that was given to `init` or
     /// `join`.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address)]
     pub status_listen: Option<SocketAddr>,
     /// The address to serve metrics on, over plain HTTP: use a loopback address. With port 0 the system chooses a free
     /// port.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
     pub metrics_listen: SocketAddr,
     /// How many new log entries lead to the next snapshot. Older entries are then removed from the log, but half of
     /// this number stays for servers that were away for a short time.
@@ -170,7 +171,7 @@ pub struct RunArgs {
 pub struct WebArgs {
     /// Serve the web pages and the status API, read-only, to people who sign in at your identity provider: the address to
     /// listen on. Requests need a token of the issuer as `Authorization: Bearer`, as sign-in proxies pass it on.
-    #[arg(long, value_name = "ADDRESS", value_parser = sealane_trust::acceptor::address,
+    #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address,
         requires_all = ["web_certificate", "web_key", "web_issuer", "web_audience"])]
     pub web_listen: Option<SocketAddr>,
     /// The certificate for this address, with its chain, in PEM. The server takes up a new one by itself.

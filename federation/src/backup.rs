@@ -23,11 +23,11 @@ use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use sealane_proto::BACKUP;
 use sealane_proto::store::v1::{BackupHead, BackupSeal};
+use sealane_runtime::error_text::system;
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::cause::system;
 use sealane_trust::clock;
-use sealane_trust::statement::{Signed, StatementError};
+use sealane_trust::signed_statement::{Signed, StatementError};
 use sealane_trust::tls::Identity;
 use std::io::{self, Read, Write};
 

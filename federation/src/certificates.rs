@@ -1,9 +1,9 @@
 //! Warnings about certificates that end soon, or have ended: which, when, and what to do.
 
 use crate::pki::Pki;
+use sealane_core::diagnostics::problem::{Certificates, Health, Server};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
-use sealane_core::problem::{Certificates, Health, Server};
 use sealane_core::state::{Cluster, State};
 use sealane_core::time::Millis;
 use sealane_trust::CertificateDer;

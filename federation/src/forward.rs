@@ -6,8 +6,8 @@
 use crate::consensus::transport::grpc::Dial;
 use crate::writer::{WriteError, Written};
 use bytes::Bytes;
-use sealane_core::command::Reply;
 use sealane_core::identity::ServerId;
+use sealane_core::reply::Reply;
 use sealane_proto::Wire;
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::forwarded::Kind;
@@ -100,7 +100,7 @@ impl fmt::Debug for Forwarder {
 async fn carry(leader: ServerId, channel: Channel, mut commands: mpsc::Receiver<Passed>) {
     let reason = match exchange(channel, &mut commands).await {
         Ok(()) => None,
-        Err(status) => Some(sealane_trust::grpc::causes(&status)),
+        Err(status) => Some(sealane_runtime::error_text::causes(&status)),
     };
     tracing::debug!(%leader, reason, "the stream of commands to the leader ended");
     // Whoever is handing a command over just now still gets it in: it is waited for.

@@ -6,11 +6,12 @@
 
 use crate::consensus::machine::{Applied, Fatal, Record, StateMachine};
 use crate::history::notes::Notes;
-use sealane_core::command::{Action, AdminAction, Command, Reply};
-use sealane_core::events::Events;
+use sealane_core::apply::events::Events;
+use sealane_core::command::{Action, AdminAction, Command};
+use sealane_core::reply::Reply;
 use sealane_core::state::{self, State};
 use sealane_core::time::{Millis, Revision};
-use sealane_proto::{Wire, key};
+use sealane_proto::{Wire, record_key};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -170,7 +171,8 @@ impl StateMachine for Machine {
             Fatal::mended_by(format_args!("entry {index} of the log {what}"), WAY_OUT)
         })?;
         let applied = applied.map_err(Fatal::new)?;
-        let dirty = applied.dirty.iter().map(|k| (key::encode(k), self.state.record(k).map(|r| r.encode())));
+        let dirty =
+            applied.dirty.iter().map(|k| (record_key::encode(k), self.state.record(k).map(|r| r.encode())));
         let dirty = dirty.collect();
         self.notes.note(&before, &command, &self.state, &applied.events);
         self.journal.push(index, applied.events);
@@ -192,7 +194,7 @@ impl StateMachine for Machine {
     fn records(&self) -> Box<dyn Iterator<Item = Record> + Send + '_> {
         Box::new(self.state.record_keys().filter_map(|k| {
             let record = self.state.record(&k)?;
-            Some((key::encode(&k), record.encode()))
+            Some((record_key::encode(&k), record.encode()))
         }))
     }
 
@@ -205,7 +207,7 @@ impl StateMachine for Machine {
             let (name, bytes) = record?;
             let record = state::Record::decode(&bytes)
                 .map_err(|e| Fatal::new(format_args!("a record of the state cannot be read: {e}")))?;
-            if key::encode(&record.key()) != name {
+            if record_key::encode(&record.key()) != name {
                 return Err(Fatal::new("a record of the state is stored under the key of another record"));
             }
             parsed.push(record);

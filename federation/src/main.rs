@@ -1,7 +1,7 @@
 //! The program `sealane-federation`.
 
 use clap::Parser;
-use sealane_trust::cause::complain;
+use sealane_runtime::error_text::complain;
 use std::process::ExitCode;
 
 #[tokio::main]

@@ -6,13 +6,14 @@
 use sealane_core::identity::{ClusterId, Principal, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
 use sealane_core::time::Millis;
+use sealane_runtime::error_text::system;
+use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError, RootHash};
-use sealane_trust::cause::system;
 use sealane_trust::clock;
-use sealane_trust::file::{self, Access, FileError};
 use sealane_trust::issue::{Authority, IssueError, Issued, Leaf, Validity};
-use sealane_trust::key::{KeyError, PrivateKey, PublicKey};
+use sealane_trust::key::{PrivateKey, PublicKey};
 use sealane_trust::pem::{self, PemError};
 use sealane_trust::tls::{Identity, IdentityError};
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ pub enum PkiError {
         /// Its file.
         path: PathBuf,
         /// What is wrong with it.
-        source: KeyError,
+        source: KeyFileError,
     },
     /// A certificate file.
     #[error("{path}: {source}", path = .path.display())]
@@ -355,15 +356,16 @@ fn store_issuer(dir: &Path, issuer: &Authority) -> Result<(), PkiError> {
 }
 
 fn new_key(path: &Path) -> Result<PrivateKey, PkiError> {
-    PrivateKey::generate().map_err(|source| PkiError::Key { path: path.to_owned(), source })
+    let key = PrivateKey::generate().map_err(KeyFileError::Generate);
+    key.map_err(|source| PkiError::Key { path: path.to_owned(), source })
 }
 
 fn write_key(path: &Path, key: &PrivateKey) -> Result<(), PkiError> {
-    key.write_file(path).map_err(|source| PkiError::Key { path: path.to_owned(), source })
+    key_file::write(path, key).map_err(|source| PkiError::Key { path: path.to_owned(), source })
 }
 
 fn read_key(path: &Path) -> Result<PrivateKey, PkiError> {
-    PrivateKey::read_file(path).map_err(|source| PkiError::Key { path: path.to_owned(), source })
+    key_file::read(path).map_err(|source| PkiError::Key { path: path.to_owned(), source })
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {

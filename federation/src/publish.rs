@@ -15,9 +15,8 @@ pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Roun
 
 use crate::consensus::replica::Replica;
 use crate::machine::Machine;
-use sealane_core::compute::Computation;
+use sealane_core::compute::{Computation, incremental};
 use sealane_core::identity::{ClusterId, SessionId};
-use sealane_core::incremental;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
 use sealane_proto::Wire;

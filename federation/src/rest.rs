@@ -246,7 +246,7 @@ pub(crate) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-pub(crate) fn locality(of: &sealane_core::endpoint::Locality) -> types::Locality {
+pub(crate) fn locality(of: &sealane_core::model::endpoint::Locality) -> types::Locality {
     let text = |name: &Option<sealane_core::name::TopologyName>| name.as_ref().map(ToString::to_string);
     types::Locality { region: text(&of.region), zone: text(&of.zone) }
 }

@@ -2,9 +2,9 @@
 //! memory.
 
 mod escape;
-mod memory;
+mod ring_buffer;
 
-pub use memory::{KEPT, last};
+pub use ring_buffer::{KEPT, last};
 
 use clap::{Args, ValueEnum};
 use std::io::{IsTerminal, stderr};
@@ -54,15 +54,17 @@ pub fn start_by_environment(default: &str) -> Result<(), FilterError> {
 
 fn start(filter: &Filter, format: Format) {
     let filter = EnvFilter::new(format!("{QUIET},{}", filter.0));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| memory::Kept(stderr()));
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| ring_buffer::Kept(stderr()));
     // Lines that can not be written (a full disk, a reader that went away) are lost: to complain there would panic.
     let log = log.with_ansi(stderr().is_terminal()).log_internal_errors(false);
     // An error says that the process logs already.
     let _ = match format {
         Format::Text => log.fmt_fields(escape::Fields).try_init(),
-        Format::Json => {
-            log.json().flatten_event(true).with_writer(|| escape::Json(memory::Kept(stderr()))).try_init()
-        }
+        Format::Json => log
+            .json()
+            .flatten_event(true)
+            .with_writer(|| escape::Json(ring_buffer::Kept(stderr())))
+            .try_init(),
     };
 }
 

@@ -5,11 +5,11 @@
 //! so does the order of lists whose order means nothing.
 
 use crate::Wire;
-use sealane_core::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
+use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
+use sealane_core::model::service::Export;
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{Namespace, NetworkName};
-use sealane_core::service::Export;
 use sealane_core::state::{Hash, Shard};
-use sealane_core::trust::Bundle;
 use sealane_core::view::ViewItem;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;

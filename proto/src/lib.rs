@@ -39,15 +39,15 @@ generated!(
     /// What proxies experience, and what is asked of them.
     summary, "sealane.summary.v1");
 
-pub mod answer;
+pub mod answer_chunks;
+pub mod compat;
 pub mod convert;
 pub mod digest;
-pub mod former;
 pub mod hello;
-pub mod key;
+pub mod record_key;
+pub mod service_errors;
 #[cfg(any(test, feature = "strategies"))]
 pub mod strategies;
-pub mod trouble;
 
 pub use convert::{Invalid, Wire, WireEnum};
 

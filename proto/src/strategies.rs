@@ -9,16 +9,18 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use sealane_core::command::{
-    Action, AddCluster, AdminAction, CatalogChange, CatalogError, CatalogResult, Command, FormerKey, Joined,
-    OtherCluster, Proof, Refusal, RefusalCode, Reply, SessionError, VERSION,
+    Action, AddCluster, AdminAction, CatalogChange, Command, FormerKey, Proof, VERSION,
 };
-use sealane_core::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId, SpiffeId};
-use sealane_core::name::{NameError, ServiceKey};
-use sealane_core::reach::Unreached;
-use sealane_core::service::{
+use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, Protocol, ServiceType,
-    SessionAffinity,
+    SessionAffinity, Tier,
+};
+use sealane_core::model::trust_bundle::Bundle;
+use sealane_core::name::{NameError, ServiceKey};
+use sealane_core::reply::{
+    CatalogError, CatalogResult, Joined, OtherCluster, Refusal, RefusalCode, Reply, SessionError,
 };
 use sealane_core::state::{
     AdminKey, AdminResult, Admission, CertificateRecord, Cluster, Consumed, Grant, Hash, Issuer, IssuerKey,
@@ -26,10 +28,9 @@ use sealane_core::state::{
     Token, TokenScope, UsedToken,
 };
 use sealane_core::time::{Millis, Revision};
-use sealane_core::trust::Bundle;
 use sealane_core::view::{
-    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Tier, ViewItem,
-    ViewKey,
+    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Unreached,
+    ViewItem, ViewKey,
 };
 use std::fmt::Debug;
 use std::net::IpAddr;

@@ -8,7 +8,7 @@ use crate::identity::Behalves;
 use crate::role::Context;
 use crate::role::sidecar::outbound::trial::{self, Trail, Wanted};
 use sealane_core::text::one_line;
-use sealane_proto::answer::{log, refused};
+use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::convert::field;
 use sealane_proto::summary::v1::answer::Kind as Said;
 use sealane_proto::summary::v1::ask::Kind as Asked;

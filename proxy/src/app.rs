@@ -23,7 +23,7 @@ use crate::splice::Pipes;
 use crate::telemetry::Metrics;
 use anyhow::{Context as _, bail};
 use sealane_proto::agent::v1 as wire;
-use sealane_trust::{acceptor, file};
+use sealane_runtime::{acceptor, file};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;

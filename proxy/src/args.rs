@@ -5,9 +5,9 @@ use crate::listen::app_health::probe::AppProbe;
 use crate::listen::explicit::ImportPort;
 use crate::listen::proof::Trial;
 use clap::{Parser, ValueEnum};
-use sealane_core::cidr::Cidr;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, ServiceKey};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
 use std::io;
@@ -56,14 +56,14 @@ pub struct Args {
     pub(crate) pod: Option<Pod>,
     /// The address to listen on for connections from other proxies. For a sidecar, the port must be the one in the
     /// pod's annotation sealane.dev/inbound-port.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) inbound: SocketAddr,
     /// The address at which other proxies reach --inbound, if it is another one.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) advertise: Option<SocketAddr>,
     /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /config,
     /// /connections and POST /drain.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) admin: SocketAddr,
     /// Listen on the own address and ports of every import.
     #[arg(long)]
@@ -74,7 +74,7 @@ pub struct Args {
     /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an
     /// import pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy
     /// runs as, or by the mark 0x5ea1, which the proxy sets if it has the right to (CAP_NET_ADMIN).
-    #[arg(long, value_name = "ADDR", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) capture: Option<SocketAddr>,
     /// Connect from PORT to this address of a Service, at the start and then every hour, and tell the agent if the
     /// connection does not come to --capture. The firewall rule must redirect what the proxy sends from this port.
@@ -83,7 +83,7 @@ pub struct Args {
     /// Listen on ADDR for connections to the application's own ports that a firewall rule redirects to the proxy. They come
     /// from callers without a proxy, and the pod's access policies decide whether they pass, are reported, or are refused.
     /// The rule must exclude the ports of the proxy itself, and connections that come from the pod itself.
-    #[arg(long, value_name = "ADDR", value_parser = sealane_trust::acceptor::address)]
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) capture_inbound: Option<SocketAddr>,
     /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer
     /// them by a probe of the application (--app-probe). The kubelet asks there in a pod that refuses callers without a

@@ -3,7 +3,7 @@
 //! It is decided by what is declared, once a change: nothing is read from a connection for it, because a server that
 //! speaks first would wait for ever.
 
-use sealane_core::service::Port;
+use sealane_core::model::service::Port;
 
 /// A protocol that the proxy treats in its own way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -58,7 +58,7 @@ const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
-    #[error("{}", sealane_trust::grpc::causes(.0))]
+    #[error("{}", sealane_runtime::error_text::causes(.0))]
     Rpc(#[from] tonic::Status),
     #[error("the agent ended the stream")]
     Ended,

@@ -13,8 +13,8 @@ pub(crate) use silence::{Answers, PATIENCE};
 pub(crate) use tell::Teller;
 
 use crate::telemetry::Direction;
+use sealane_core::diagnostics::summary::{self, Failures, Side, Tally, Totals, Traffic};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::summary::{self, Failures, Side, Tally, Totals, Traffic};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -138,7 +138,7 @@ impl Experience {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::summary::Reason;
+    use sealane_core::diagnostics::summary::Reason;
 
     #[test]
     fn what_a_gateway_leads_on_counts_only_when_it_fails_there() {

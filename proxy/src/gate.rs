@@ -5,7 +5,7 @@
 //! prompt client gets through. Those who came a moment ago are spared for as long as there are not far too many: when a
 //! whole cluster comes back at once, from one address, its handshakes are not dropped just before they end.
 
-use sealane_core::cidr::Cidr;
+use sealane_core::net::cidr::Cidr;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::net::IpAddr;
@@ -157,7 +157,7 @@ impl Gate {
         if !limits.allow.is_empty() && !limits.allow.iter().any(|range| range.contains(source)) {
             return Err(Closed::NotAllowed);
         }
-        let source = if limits.by_address { source } else { sealane_trust::acceptor::source(source) };
+        let source = if limits.by_address { source } else { sealane_runtime::acceptor::source(source) };
         let mut inside = self.inside();
         let Inside { open, dallying, next, sources } = &mut *inside;
         if *open >= limits.total {

@@ -24,10 +24,11 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
+use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::csr::{Csr, CsrError};
-use sealane_trust::file::{self, Access, FileError};
-use sealane_trust::grpc::{ChannelError, DialOptions, channel};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::svid::Svid;
 use sealane_trust::tls::{self, FederationPeers, Identity, IdentityError};
@@ -73,6 +74,9 @@ pub(crate) enum IdentityRefused {
     /// The key.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// A key file could not be read or written.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
     /// The request.
     #[error(transparent)]
     Csr(#[from] CsrError),
@@ -360,7 +364,7 @@ impl Keeper {
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
         let reply =
             tokio::time::timeout(CALL, call).await.map_err(|_| "the agent does not answer".to_owned())?;
-        Ok(reply.map_err(|status| sealane_trust::grpc::causes(&status))?.into_inner())
+        Ok(reply.map_err(|status| sealane_runtime::error_text::causes(&status))?.into_inner())
     }
 
     /// By the token of our pod. Where nobody can check it now, the certificate renews itself: the API server may be away for
@@ -415,7 +419,9 @@ async fn beside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
 
 fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> Option<Bundle> {
     use sealane_proto::convert::Wire;
-    let bundle = sealane_core::trust::Bundle::from_wire(message).ok().filter(|b| b.trust_domain == *own)?;
+    let bundle = sealane_core::model::trust_bundle::Bundle::from_wire(message)
+        .ok()
+        .filter(|b| b.trust_domain == *own)?;
     let roots = bundle.roots.into_iter().map(CertificateDer::from).collect();
     Bundle::new(bundle.trust_domain, roots).ok()
 }
@@ -470,10 +476,10 @@ fn save(directory: &Path, chain: &[CertificateDer<'static>], key: &PrivateKey) -
 fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused> {
     let Some(path) = directory.map(|d| d.join(TOKEN_KEY)) else { return Ok(PrivateKey::generate()?) };
     if path.exists() {
-        return Ok(PrivateKey::read_file(&path)?);
+        return Ok(key_file::read(&path)?);
     }
     let key = PrivateKey::generate()?;
-    key.write_file(&path)?;
+    key_file::write(&path, &key)?;
     Ok(key)
 }
 

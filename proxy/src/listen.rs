@@ -11,7 +11,7 @@ pub(crate) mod proxied;
 use crate::role::Context;
 use crate::tcp::reset_on_drop;
 use crate::{way, wire};
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;

@@ -2,7 +2,7 @@
 //! clients keep their place.
 
 use crate::balance::Standing;
-use sealane_core::service::Turn;
+use sealane_core::model::service::Turn;
 
 /// A candidate as the choice sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use crate::snapshot::{Inbound, Place, Snapshot};
 use crate::tls::hello::Alert;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
-use sealane_core::sni::{ServerName, Slot, Target, Wanted};
+use sealane_core::net::sni::{ServerName, Slot, Target, Wanted};
 use std::sync::Arc;
 
 /// What a server name stands for here.

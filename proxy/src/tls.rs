@@ -39,7 +39,7 @@ pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {
 
 /// A handshake's error in words: our own reasons as they were given, not as the TLS library wraps them.
 pub(crate) fn why(error: &io::Error) -> String {
-    sealane_trust::grpc::root_cause(error)
+    sealane_runtime::error_text::root_cause(error)
 }
 
 /// Whether the peer refused our certificate. It has passed on nothing that we said then.

@@ -60,7 +60,7 @@ pub(crate) fn build_folder() -> Result<PathBuf> {
 
 /// A binary of yesterday's sources proves nothing of today's.
 fn newest(root: &Path) -> Option<SystemTime> {
-    let crates = ["core", "trust", "proto", "federation", "cluster-agent", "proxy", "cli"];
+    let crates = ["core", "trust", "runtime", "proto", "federation", "cluster-agent", "proxy", "cli"];
     crates
         .iter()
         .flat_map(|name| [root.join(name).join("src"), root.join(name).join("proto")])

@@ -1,14 +1,15 @@
 //! A hand-made agent: what its certificate lets it write, and what not.
 
 use anyhow::{Context, Result};
-use sealane_core::command::{CatalogChange, CatalogResult};
+use sealane_core::command::CatalogChange;
+use sealane_core::reply::CatalogResult;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Reply;
 use sealane_proto::federation::v1::export_request::Kind as Request;
+use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::grpc::{DialOptions, channel};
 use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
 use std::net::SocketAddr;
 use std::sync::Arc;

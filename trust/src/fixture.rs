@@ -1,4 +1,6 @@
-//! What the tests of this crate share: a federation with a root, an issuing server and leaves.
+//! A test fixture: a federation with a root, an issuing server and leaves.
+
+#![allow(missing_docs, clippy::unwrap_used)] // only tests use it
 
 use crate::bundle::Bundle;
 use crate::clock;
@@ -12,29 +14,29 @@ use sealane_core::name::TrustDomain;
 use sealane_core::time::Millis;
 use std::time::Duration;
 
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+pub const DAY: Duration = Duration::from_secs(86_400);
 
-pub(crate) fn domain() -> TrustDomain {
+pub fn domain() -> TrustDomain {
     TrustDomain::parse("fed.example").unwrap()
 }
 
-pub(crate) fn id(path: &str) -> SpiffeId {
+pub fn id(path: &str) -> SpiffeId {
     SpiffeId::parse(&format!("spiffe://fed.example/{path}")).unwrap()
 }
 
 /// A root, and the intermediate of a server under it.
-pub(crate) struct Federation {
-    pub(crate) root: Authority,
-    pub(crate) issuing: Authority,
-    pub(crate) now: Millis,
+pub struct Federation {
+    pub root: Authority,
+    pub issuing: Authority,
+    pub now: Millis,
 }
 
 impl Federation {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Federation::of(&domain())
     }
 
-    pub(crate) fn of(domain: &TrustDomain) -> Self {
+    pub fn of(domain: &TrustDomain) -> Self {
         let now = clock::now();
         // Old enough to have signed what has expired meanwhile.
         let since = Millis(now.0 - clock::millis(100 * DAY));
@@ -46,16 +48,16 @@ impl Federation {
         Federation { root, issuing, now }
     }
 
-    pub(crate) fn bundle(&self) -> Bundle {
+    pub fn bundle(&self) -> Bundle {
         Bundle::new(self.root.trust_domain().clone(), vec![self.root.root_certificate().clone()]).unwrap()
     }
 
     /// A leaf that is valid for a span from now.
-    pub(crate) fn leaf(&self, path: &str, span: Duration) -> (Issued, PrivateKey) {
+    pub fn leaf(&self, path: &str, span: Duration) -> (Issued, PrivateKey) {
         self.leaf_within(path, Validity::starting(clock::now(), span))
     }
 
-    pub(crate) fn leaf_within(&self, path: &str, validity: Validity) -> (Issued, PrivateKey) {
+    pub fn leaf_within(&self, path: &str, validity: Validity) -> (Issued, PrivateKey) {
         let key = PrivateKey::generate().unwrap();
         let spiffe_id = SpiffeId::parse(&format!("spiffe://{}/{path}", self.root.trust_domain())).unwrap();
         let cluster_id = path.starts_with("agent/").then_some(ClusterId(7));
@@ -63,16 +65,13 @@ impl Federation {
         (self.issuing.issue(key.public(), &leaf).unwrap(), key)
     }
 
-    pub(crate) fn identity(&self, path: &str) -> Identity {
+    pub fn identity(&self, path: &str) -> Identity {
         let (issued, key) = self.leaf(path, DAY);
         Identity::new(issued.chain, &key).unwrap()
     }
 
     /// A leaf as no honest issuer makes it, with the chain behind it.
-    pub(crate) fn forged(
-        &self,
-        change: impl FnOnce(&mut rcgen::CertificateParams),
-    ) -> Vec<CertificateDer<'static>> {
+    pub fn forged(&self, change: impl FnOnce(&mut rcgen::CertificateParams)) -> Vec<CertificateDer<'static>> {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.is_ca = IsCa::ExplicitNoCa;
@@ -88,10 +87,10 @@ impl Federation {
     }
 }
 
-pub(crate) fn uri(text: &str) -> SanType {
+pub fn uri(text: &str) -> SanType {
     SanType::URI(text.try_into().unwrap())
 }
 
-pub(crate) fn signing(params: &mut rcgen::CertificateParams) {
+pub fn signing(params: &mut rcgen::CertificateParams) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 }

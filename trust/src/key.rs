@@ -1,17 +1,12 @@
 //! P-256 keys.
 
-use crate::file::{self, Access, FileError};
 use crate::pem;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 use std::fmt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use zeroize::Zeroizing;
-
-/// The largest key file that is read.
-const MAX_KEY_FILE: u64 = 16 * 1024;
 
 /// A SubjectPublicKeyInfo of P-256 up to its uncompressed point: SEQUENCE { SEQUENCE { id-ecPublicKey, prime256v1 },
 /// BIT STRING }. DER leaves no other way to write it.
@@ -20,7 +15,7 @@ const P256_PREFIX: [u8; 26] = [
     0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
 
-/// A key that could not be made, read or written.
+/// A key that could not be generated or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The bytes are no PKCS #8 private key on P-256.
@@ -29,12 +24,6 @@ pub enum KeyError {
     /// The text holds no usable PEM section.
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    /// The file could not be read or written.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// What a file holds is no key.
-    #[error("{}: {_1}", .0.display())]
-    In(PathBuf, Box<KeyError>),
     /// No random bytes.
     #[error(transparent)]
     Random(#[from] crate::RandomError),
@@ -145,23 +134,6 @@ impl PrivateKey {
         Zeroizing::new(pem::encode("PRIVATE KEY", &self.pkcs8))
     }
 
-    /// Writes the key to a file of mode 0600, whole or not at all.
-    ///
-    /// # Errors
-    /// When the file can not be written.
-    pub fn write_file(&self, path: &Path) -> Result<(), KeyError> {
-        Ok(file::write(path, self.to_pem().as_bytes(), Access::Private)?)
-    }
-
-    /// Reads a key file.
-    ///
-    /// # Errors
-    /// When the file can be read by others than its owner, or holds no private key on P-256.
-    pub fn read_file(path: &Path) -> Result<Self, KeyError> {
-        let damaged = |source| KeyError::In(path.to_owned(), Box::new(source));
-        PrivateKey::from_pem(&file::read_private(path, MAX_KEY_FILE)?).map_err(damaged)
-    }
-
     /// The public half.
     #[must_use]
     pub fn public(&self) -> &PublicKey {
@@ -217,30 +189,6 @@ impl rcgen::SigningKey for PrivateKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    #[test]
-    fn a_key_survives_its_file_and_prints_no_secret() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("key.pem");
-        let key = PrivateKey::generate().unwrap();
-        key.write_file(&path).unwrap();
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        let read = PrivateKey::read_file(&path).unwrap();
-        assert_eq!(*read.to_pkcs8_der(), *key.to_pkcs8_der());
-        assert_eq!(format!("{key:?}"), format!("PrivateKey(of {:?})", key.public()));
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file stays");
-    }
-
-    #[test]
-    fn a_key_that_others_may_read_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("key.pem");
-        PrivateKey::generate().unwrap().write_file(&path).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
-        let refusal = PrivateKey::read_file(&path).unwrap_err();
-        assert!(matches!(refusal, KeyError::File(FileError::Exposed { mode: 0o640, .. })), "{refusal}");
-    }
 
     #[test]
     fn a_key_is_taken_as_openssl_and_cert_manager_write_it() {

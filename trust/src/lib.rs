@@ -1,44 +1,26 @@
-//! Keys, certificates and SPIFFE verification, and the TLS channels made of them.
+//! Keys, certificates and SPIFFE verification, and the TLS configurations made of them. No I/O.
 //!
 //! Law: identity is a SPIFFE ID in a certificate that verifies to the roots of its own trust domain, never a host
-//! name; every key is P-256, every channel TLS 1.3 without resumption; whatever a stranger can make us hold is
-//! bounded. Who may do what is not decided here: a [`tls::PeerPolicy`] or the caller does that.
+//! name; every key is P-256, every channel TLS 1.3 without resumption.
+//! Who may do what is not decided here: a [`tls::PeerPolicy`] or the caller does that.
 
-pub mod acceptor;
 pub mod bundle;
-pub mod cause;
 pub mod clock;
 pub mod csr;
-pub mod egress;
-pub mod file;
-#[cfg(test)]
-mod fixture;
-pub mod grpc;
-mod guarded;
-mod handshake;
-pub mod https;
+#[cfg(any(test, feature = "fixture"))]
+pub mod fixture;
 pub mod issue;
-pub mod join;
+pub mod join_token;
 pub mod key;
 pub mod oidc;
 pub mod pem;
-pub mod revocation;
-pub mod statement;
+pub mod signed_statement;
 pub mod svid;
 pub mod tls;
 pub mod verify;
 
 pub use rustls;
 pub use rustls_pki_types::CertificateDer;
-
-/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
-#[cfg(fuzzing)]
-pub mod fuzz {
-    /// What a forward proxy answers.
-    pub fn proxy_answer(bytes: &[u8]) {
-        crate::egress::tunnel::check::check(bytes);
-    }
-}
 
 /// The SHA-256 digest of some bytes.
 #[must_use]
@@ -61,12 +43,6 @@ pub fn hmac_sha256(key: &[u8], bytes: &[u8]) -> [u8; 32] {
 #[must_use]
 pub fn is_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
     ring::hmac::verify(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key), bytes, code).is_ok()
-}
-
-/// An environment variable, without the byte-order mark and the line end of the file or Secret that it was filled from.
-#[must_use]
-pub fn env_var(name: &str) -> Option<String> {
-    std::env::var(name).ok().map(|value| sealane_core::text::encoding::decode_value(value.as_bytes()))
 }
 
 /// Fills an array with random bytes from the operating system.

@@ -1,6 +1,5 @@
 //! PEM, as far as certificates need it.
 
-use crate::file;
 use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -12,9 +11,6 @@ pub const MAX_PEM: usize = 256 * 1024;
 
 /// The most certificates that one PEM text may hold.
 pub const MAX_CERTIFICATES: usize = 16;
-
-/// The largest bundle of root certificates. Those of Linux distributions have about 250 KiB.
-const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
 
 /// A PEM text that was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,7 +52,8 @@ pub fn encode_certificates(chain: &[CertificateDer<'_>]) -> String {
 }
 
 /// Prepares a PEM file for parsing, however it was saved. It may hold a key, so the result is zeroized.
-pub(crate) fn decode(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(encoding::decode(bytes).into_bytes())
 }
 
@@ -76,17 +73,6 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
         }
     }
     if out.is_empty() { Err(PemError::Missing("certificate")) } else { Ok(out) }
-}
-
-/// The root certificates of this machine. The library skips those after a byte-order mark, so `SSL_CERT_FILE` is decoded here.
-pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
-    let mut roots = rustls_native_certs::load_native_certs().certs;
-    let file =
-        std::env::var_os("SSL_CERT_FILE").and_then(|path| file::read(path.as_ref(), MAX_CA_BUNDLE).ok());
-    if let Some(bytes) = file.filter(|bytes| !encoding::is_plain_utf8(bytes)) {
-        roots.extend(CertificateDer::pem_slice_iter(&decode(&bytes)).flatten());
-    }
-    roots
 }
 
 #[cfg(test)]

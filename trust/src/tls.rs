@@ -7,7 +7,7 @@ mod verifier;
 mod web;
 
 pub use identity::{Identity, IdentityError};
-pub use policy::{FederationPeers, PeerPolicy};
+pub use policy::{Anybody, FederationPeers, PeerPolicy};
 pub use web::{WebCertificate, WebCertificateError, web_server_config};
 
 use crate::svid::Svid;
@@ -103,14 +103,6 @@ pub fn client_config(
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
     Arc::new(config)
-}
-
-/// The certificate authorities that this machine believes; without any, [`web_client`] says so.
-pub async fn roots_of_this_machine() -> Vec<CertificateDer<'static>> {
-    let read = tokio::task::spawn_blocking(crate::pem::system_roots);
-    let found = read.await.unwrap_or_default();
-    // Machines hold some that no library takes.
-    found.into_iter().filter(|root| web_client(std::slice::from_ref(root)).is_ok()).collect()
 }
 
 /// An anonymous client of the web's servers, which are known by their host names: for nothing but an issuer's keys and the way

@@ -49,7 +49,7 @@ pub enum Expiry {
     #[default]
     Strict,
     /// It is accepted for this long after, as it would have been at its last instant. Only for renewal:
-    /// see [`crate::acceptor::Peer::Expired`].
+    /// see `sealane_runtime::acceptor::Peer::Expired`.
     Grace(Duration),
     /// It is accepted whatever the clock here says, as it is at its last instant. Only to ask the peer for its time: when two
     /// clocks are far apart, each side finds the other's certificates out of date.

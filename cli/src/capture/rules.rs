@@ -8,7 +8,7 @@
 //!   refusal counts.
 
 use super::message::{Attributes, Message};
-use sealane_core::cidr::Cidr;
+use sealane_core::net::cidr::Cidr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow};
 use http::StatusCode;
 use hyper::body::Bytes;
 use sealane_federation::rest::types::ask::{AnswerPart, Question};
-use sealane_trust::https::{self, GetError};
+use sealane_runtime::https::{self, GetError};
 use std::time::Duration;
 
 /// How long a whole answer may take: servers wait 45 s for the cluster.

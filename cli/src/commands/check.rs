@@ -15,7 +15,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use report::Report;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_trust::egress::Target;
+use sealane_runtime::egress::Target;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::process::ExitCode;

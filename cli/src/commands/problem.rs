@@ -3,7 +3,7 @@
 use crate::output::{self, Format};
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use sealane_core::problem::{Code, Part};
+use sealane_core::diagnostics::problem::{Code, Part};
 use serde::Serialize;
 
 /// The example of `--help`.

@@ -10,8 +10,9 @@ use clap::{Args, Subcommand};
 use sealane_core::name::{ServiceAccount, TrustDomain};
 use sealane_core::time::Millis;
 use sealane_proto::federation::v1::CreateReaderRequest;
+use sealane_runtime::file::{self, Access};
+use sealane_runtime::key_file;
 use sealane_trust::csr::{Csr, MAX_CSR};
-use sealane_trust::file::{self, Access};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::{CertificateDer, clock, pem};
 use serde::{Deserialize, Serialize};
@@ -106,7 +107,7 @@ pub(crate) async fn write(servers: Servers<'_>, who: &WhoArgs, out: &Path) -> Re
             serde_json::from_str(&hub.sealane(&words, request.as_bytes()).await?).context(OTHER_VERSION)?
         }
     };
-    key.write_file(&out.join("identity.key"))?;
+    key_file::write(&out.join("identity.key"), &key)?;
     file::write(&out.join("identity.pem"), signed.identity.as_bytes(), Access::Public)?;
     file::write(&out.join("roots.pem"), signed.roots.as_bytes(), Access::Public)?;
     let domain: TrustDomain = signed.trust_domain.parse()?;

@@ -10,9 +10,9 @@ use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;
 use sealane_proto::federation::v1::create_token_request::Scope;
 use sealane_proto::federation::v1::{ClusterScope, CreateTokenReply, CreateTokenRequest, ServerScope};
+use sealane_runtime::file::{self, Access};
 use sealane_trust::bundle::RootHash;
-use sealane_trust::file::{self, Access};
-use sealane_trust::join::{JoinToken, TokenKind};
+use sealane_trust::join_token::{JoinToken, TokenKind};
 use serde::Serialize;
 use std::io::Write;
 use std::path::PathBuf;
@@ -168,7 +168,8 @@ fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateToken
     }
     token.root_hash = RootHash(hash);
     if !reply.servers.is_empty() {
-        token.endpoints = reply.servers.iter().take(sealane_trust::join::MAX_ENDPOINTS).cloned().collect();
+        token.endpoints =
+            reply.servers.iter().take(sealane_trust::join_token::MAX_ENDPOINTS).cloned().collect();
     }
     Ok(())
 }

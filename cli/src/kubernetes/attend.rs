@@ -13,7 +13,7 @@ use admissions::Admissions;
 use anyhow::Result;
 use clap::Args;
 use kube::Client;
-use sealane_trust::grpc::causes;
+use sealane_runtime::error_text::causes;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};

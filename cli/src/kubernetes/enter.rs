@@ -18,9 +18,10 @@ use sealane_federation::app::{self, Directory};
 use sealane_federation::args::{Addresses, InitArgs, JoinArgs, RestoreArgs};
 use sealane_federation::backup::Backup;
 use sealane_federation::pki;
+use sealane_runtime::error_text::causes;
+use sealane_runtime::file::{self, Access};
+use sealane_runtime::key_file;
 use sealane_trust::clock;
-use sealane_trust::file::{self, Access};
-use sealane_trust::grpc::causes;
 use sealane_trust::issue::{Authority, Validity};
 use sealane_trust::key::PrivateKey;
 use std::fs::DirBuilder;
@@ -209,7 +210,7 @@ impl Enter {
         clear(&self.args.admin_out)?;
         let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
         let root_key = directory.path().join("root.key");
-        record.root.key().write_file(&root_key)?;
+        key_file::write(&root_key, record.root.key())?;
         let (dir, admin_out) = (self.args.dir.clone(), self.args.admin_out.clone());
         let (addresses, root_key) = (self.addresses(), Some(root_key));
         app::restore(RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false }, backup).await
@@ -233,7 +234,7 @@ impl Enter {
     fn ready(&self, record: &Record) -> Result<()> {
         let key = self.args.dir.join("pki").join("root.key");
         if !key.exists() {
-            record.root.key().write_file(&key)?;
+            key_file::write(&key, record.root.key())?;
         }
         self.write_admin(record)?;
         tracing::info!(federation = %record.federation, "the disk belongs to a server of the recorded federation");

@@ -3,7 +3,7 @@
 use super::wait::Late;
 use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process};
-use sealane_trust::egress;
+use sealane_runtime::egress;
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};

@@ -17,7 +17,7 @@ use crate::state::{ApiServer, StateDir, StateError};
 use crate::vault::{Secrets, Vault};
 use crate::waiting::Waiting;
 use anyhow::{Context, ensure};
-use sealane_core::endpoint::GatewayAddress;
+use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, ClusterUid};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
     use crate::catalog::tests::{endpoint, export, facts, key, own, pod, slice};
     use crate::index::{Change, Node, Part};
-    use sealane_core::service::ServiceKind;
+    use sealane_core::model::service::ServiceKind;
     use sealane_core::time::Millis;
     use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Who is let in from this cluster's proxies.
 
 use super::Ca;
-use sealane_trust::revocation::Revocations;
+use sealane_runtime::acceptor::revocation::Revocations;
 use sealane_trust::tls::FederationPeers;
 use sealane_trust::verify::{Expiry, RENEW_GRACE};
 use std::sync::Arc;

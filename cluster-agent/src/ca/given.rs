@@ -6,8 +6,8 @@
 use super::{CaError, leaf};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
+use sealane_runtime::file::{self, FileError};
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::file::{self, FileError};
 use sealane_trust::issue::{Authority, IssueError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::pem::{self, PemError};

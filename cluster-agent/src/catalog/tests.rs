@@ -2,10 +2,10 @@ use super::*;
 use crate::index::{
     Change, NamespacePart, Node, Part, Pod, PodKey, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort,
 };
-use sealane_core::name::{PortName, ServiceAccount, ServiceName, TopologyName};
-use sealane_core::service::{
+use sealane_core::model::service::{
     InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
 };
+use sealane_core::name::{PortName, ServiceAccount, ServiceName, TopologyName};
 use sealane_core::time::Millis;
 
 pub(crate) fn own() -> Own {

@@ -6,8 +6,8 @@
 use super::Outbound;
 use crate::doors::{DoorKey, Doors};
 use crate::map::{self, Shared};
+use sealane_core::model::service::Traffic;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::service::Traffic;
 use sealane_core::view::{Candidate, Import, Path};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,7 +93,8 @@ mod tests {
     use super::super::{Common, Item, ItemKey, Role, Told};
     use super::*;
     use crate::catalog::endpoint_id;
-    use sealane_core::view::{Tier, ViewItem};
+    use sealane_core::model::service::Tier;
+    use sealane_core::view::ViewItem;
 
     fn door(service: &str, endpoint: Option<&str>, port: u16) -> DoorKey {
         DoorKey { service: name(service), endpoint: endpoint.map(endpoint_id), port }

@@ -122,7 +122,7 @@ impl Questions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_proto::answer::refused;
+    use sealane_proto::answer_chunks::refused;
 
     fn ask(number: u64) -> Ask {
         Ask { number, ..Ask::default() }

@@ -10,8 +10,8 @@ use crate::experience::Experiences;
 use crate::index::policy::Mtls;
 use crate::index::{INBOUND_PORT, Index, PodKey, PolicyKey};
 use crate::lanes::{Probe, Reporter};
-use sealane_core::endpoint::Locality;
 use sealane_core::identity::SpiffeId;
+use sealane_core::model::endpoint::Locality;
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
@@ -19,9 +19,9 @@ use sealane_proto::agent::v1::config_server::Config;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::field;
-use sealane_proto::{Wire, former, hello};
-use sealane_trust::acceptor::Peer;
-use sealane_trust::grpc::Heard;
+use sealane_proto::{Wire, compat, hello};
+use sealane_runtime::acceptor::Peer;
+use sealane_runtime::grpc::Heard;
 use sealane_trust::svid::Svid;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -345,7 +345,7 @@ impl ConfigService {
                     access::without_policies(&mut delta);
                 }
                 if !proxy.takes_long_names {
-                    former::proxy(&mut delta);
+                    compat::proxy(&mut delta);
                 }
                 room.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);

@@ -162,7 +162,7 @@ pub(super) fn inbound(
         access: backend.access.clone(),
     };
     // A proxy knows streams of TCP only.
-    let tcp = spec.ports.iter().filter(|p| p.protocol == sealane_core::service::Protocol::Tcp);
+    let tcp = spec.ports.iter().filter(|p| p.protocol == sealane_core::model::service::Protocol::Tcp);
     let served = || shard.backends.values().filter(|backend| serves(backend));
     let ports = tcp.map(|port| {
         let has = |backend: &&Backend| backend.endpoint.ports.contains_key(&port.name);

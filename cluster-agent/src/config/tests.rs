@@ -4,9 +4,11 @@ use crate::catalog::{Backend, Shard, endpoint_id};
 use crate::index::{PodKey, Selector};
 use crate::view::Origin;
 use proptest::prelude::*;
-use sealane_core::endpoint::{Endpoint, GatewayHost, Locality};
 use sealane_core::identity::ClusterId;
-use sealane_core::service::{Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity};
+use sealane_core::model::endpoint::{Endpoint, GatewayHost, Locality};
+use sealane_core::model::service::{
+    Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity,
+};
 use sealane_core::time::Millis;
 use sealane_core::view::{Candidate, ExportStatus, Path, Peer, Standing};
 use std::collections::BTreeMap;

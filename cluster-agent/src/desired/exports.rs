@@ -3,10 +3,10 @@
 use super::Sources;
 use super::condition::{Condition, Draft, with_notes};
 use crate::catalog::{Shard, validity};
-use sealane_core::command::RefusalCode;
+use sealane_core::diagnostics::problem::REFUSED;
+use sealane_core::model::service::{Invalid, Protocol};
 use sealane_core::name::ServiceKey;
-use sealane_core::problem::REFUSED;
-use sealane_core::service::{Invalid, Protocol};
+use sealane_core::reply::RefusalCode;
 use sealane_core::view::{Conflict, ExportStatus, ViewItem, ViewKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -155,8 +155,8 @@ fn conflict(conflicts: &[Conflict]) -> Draft {
 mod tests {
     use super::*;
     use crate::config::{Common, TrustedPeer, tests};
-    use sealane_core::endpoint::{GatewayAddress, GatewayHost};
-    use sealane_core::service::Port;
+    use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+    use sealane_core::model::service::Port;
     use std::sync::Arc;
 
     #[test]

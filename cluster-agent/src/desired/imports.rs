@@ -2,8 +2,8 @@
 
 use super::condition::Condition;
 use crate::catalog::crosses;
+use sealane_core::model::service::{IpFamily, Port, ServiceType, SessionAffinity, TRAFFIC};
 use sealane_core::name::ClusterName;
-use sealane_core::service::{IpFamily, Port, ServiceType, SessionAffinity, TRAFFIC};
 use sealane_core::view::Import;
 use serde::Serialize;
 use std::collections::BTreeMap;

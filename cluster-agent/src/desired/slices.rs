@@ -4,9 +4,9 @@ use super::MANAGER;
 use super::imports::family_of;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::endpoint::{GatewayHost, Locality};
+use sealane_core::model::endpoint::{GatewayHost, Locality};
+use sealane_core::model::service::Port;
 use sealane_core::name::{ClusterName, PortName, ServiceKey};
-use sealane_core::service::Port;
 use sealane_core::view::{Import, Path};
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Services that programs ask for, and that have no name here: misspelt, or not imported.
 
+use sealane_core::diagnostics::summary::Unknown;
 use sealane_core::name::ServiceKey;
-use sealane_core::summary::Unknown;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

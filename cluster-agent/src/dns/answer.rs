@@ -9,8 +9,8 @@ use super::zone::Zone;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use sealane_core::model::service::{IpFamily, Protocol};
 use sealane_core::name::{Namespace, ServiceKey, ServiceName};
-use sealane_core::service::{IpFamily, Protocol};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 

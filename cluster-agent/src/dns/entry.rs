@@ -4,8 +4,8 @@
 //! while gateways of this cluster lead from there to it; else it has no name.
 
 use crate::config::Outbound;
+use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType};
 use sealane_core::name::{ClusterName, Hostname, PortName};
-use sealane_core::service::{IpFamily, Port, Protocol, ServiceType};
 use sealane_core::view::Path;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

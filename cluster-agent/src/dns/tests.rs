@@ -9,11 +9,11 @@ use crate::config::tests::{import, name};
 use crate::config::{Given, Outbound};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier, Traffic};
 use sealane_core::name::ServiceKey;
-use sealane_core::service::{IpFamily, Port, Protocol, ServiceType, Traffic};
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_core::view::{Candidate, Import, Path};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn port(port: &str, protocol: Protocol, number: u16) -> Port {

@@ -1,8 +1,8 @@
 //! Where a join token is given to the agent: in a file, which may come later and may change, or on standard input.
 
 use super::EnrollError;
-use sealane_trust::file;
-use sealane_trust::join::{JoinToken, TokenError, TokenKind};
+use sealane_runtime::file;
+use sealane_trust::join_token::{JoinToken, TokenError, TokenKind};
 use sealane_trust::oidc;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -98,8 +98,8 @@ pub fn is_input(path: &Path) -> bool {
 mod tests {
     use super::*;
     use sealane_core::identity::FederationId;
+    use sealane_runtime::file::Access;
     use sealane_trust::bundle::RootHash;
-    use sealane_trust::file::Access;
 
     fn token(kind: TokenKind) -> JoinToken {
         JoinToken::new(FederationId([7; 16]), kind, RootHash([8; 32]), vec!["a:1".to_owned()]).unwrap()

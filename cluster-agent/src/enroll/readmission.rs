@@ -6,9 +6,9 @@ use crate::vault::{Credentials, Vault};
 use sealane_proto::READMIT;
 use sealane_proto::federation::v1 as wire;
 use sealane_trust::csr::Csr;
-use sealane_trust::join::JoinToken;
+use sealane_trust::join_token::JoinToken;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use tonic::Code;
 
 /// The token that is given to the agent, and what became of the last one.

@@ -5,10 +5,10 @@ use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, ClusterUid};
 use sealane_core::text::encoding::decode_value;
 use sealane_proto::federation::v1 as wire;
+use sealane_runtime::file;
 use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
-use sealane_trust::file;
-use sealane_trust::join::JoinToken;
+use sealane_trust::join_token::JoinToken;
 use sealane_trust::oidc;
 use std::path::PathBuf;
 
@@ -121,7 +121,7 @@ impl Projected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_trust::join::TokenKind;
+    use sealane_trust::join_token::TokenKind;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]

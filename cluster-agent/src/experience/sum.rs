@@ -2,10 +2,10 @@
 
 use super::Window;
 use prost::Message;
-use sealane_core::cidr::Cidr;
-use sealane_core::summary::{
+use sealane_core::diagnostics::summary::{
     MAX_SUMMARY, Proxy, ProxyRole, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown, Unread,
 };
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use std::cmp::Reverse;

@@ -3,9 +3,11 @@ use crate::catalog::tests::pod;
 use crate::index::Change;
 use crate::source::Findings;
 use prost::Message;
-use sealane_core::cidr::Cidr;
+use sealane_core::diagnostics::summary::{
+    Failure, MAX_SUMMARY, ProxyRole, Reason, Side, Traffic, Unknown, Unread, short,
+};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::summary::{Failure, MAX_SUMMARY, ProxyRole, Reason, Side, Traffic, Unknown, Unread, short};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 
 const SECOND: u64 = 1_000;

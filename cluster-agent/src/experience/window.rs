@@ -1,7 +1,7 @@
 //! The last minute of this replica's proxies, and those that it lost.
 
 use crate::config::ProxyStatus;
-use sealane_core::summary::{Experience, Failures, Proxy, ProxyRole, Tally, short};
+use sealane_core::diagnostics::summary::{Experience, Failures, Proxy, ProxyRole, Tally, short};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -12,7 +12,7 @@ use crate::state::{ApiServer, Serving, StateDir, StateError};
 use crate::vault::{Secrets, Vault, VaultError};
 use data_encoding::BASE64URL_NOPAD;
 use sealane_core::name::{NameError, TrustDomain};
-use sealane_trust::file::{self, Access, FileError};
+use sealane_runtime::file::{self, Access, FileError};
 use sealane_trust::{RandomError, clock};
 use serde::Serialize;
 use std::path::{Path, PathBuf};

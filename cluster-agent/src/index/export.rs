@@ -2,8 +2,8 @@
 
 use super::{FieldError, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::model::service::{TRAFFIC, Traffic};
 use sealane_core::name::{ClusterName, ServiceKey, ServiceName};
-use sealane_core::service::{TRAFFIC, Traffic};
 use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};

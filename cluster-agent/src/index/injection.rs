@@ -4,7 +4,7 @@ use super::written::ContainerStatus;
 use super::{INBOUND_PORT, PodSpec, PodStatus};
 use crate::inject::{INJECTED_UID, LABEL, MIRROR, PROXY, PROXY_UID, RULES, STATUS, USER};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::summary::short;
+use sealane_core::diagnostics::summary::short;
 
 /// Whether a pod has an injected sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use super::pod::network;
 use super::{FieldError, Flaws, NodeObject, millis, name_of};
 use k8s_openapi::api::core::v1 as core_v1;
-use sealane_core::cidr::Cidr;
 use sealane_core::name::{NetworkName, TopologyName};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use std::net::IpAddr;
 

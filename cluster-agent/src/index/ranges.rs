@@ -3,8 +3,8 @@
 //! Nodes state ranges, but not every network plugin gives pods addresses from there. So only a range counts in which a pod is.
 
 use super::{Index, Node};
-use sealane_core::cidr::{self, Cidr};
 use sealane_core::name::NetworkName;
+use sealane_core::net::cidr::{self, Cidr};
 
 impl Index {
     /// The ranges of the pods in the cluster's own network; none where the nodes state none, or pods have other addresses.

@@ -2,10 +2,10 @@
 
 use super::{FieldError, Flaws, filled, good_ones, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1 as core_v1;
-use sealane_core::name::{PortName, ServiceKey, ServiceName};
-use sealane_core::service::{
+use sealane_core::model::service::{
     InternalTrafficPolicy, IpFamily, Port, ServiceFacts, ServiceKind, SessionAffinity,
 };
+use sealane_core::name::{PortName, ServiceKey, ServiceName};
 use std::ops::RangeInclusive;
 
 /// The longest application protocol or traffic distribution.

@@ -1,6 +1,6 @@
 use super::*;
+use sealane_core::model::service::{IpFamily, Protocol};
 use sealane_core::name::{PortName, ServiceAccount, ServiceName};
-use sealane_core::service::{IpFamily, Protocol};
 
 fn namespace() -> Namespace {
     Namespace::parse("shop").unwrap()

@@ -183,7 +183,7 @@ mod tests {
     use crate::lease::Standing;
     use http::{Method, Request, Response};
     use kube::client::Body;
-    use sealane_core::trust::Bundle;
+    use sealane_core::model::trust_bundle::Bundle;
     use serde_json::Value;
     use std::convert::Infallible;
     use std::sync::{Arc, Mutex};

@@ -8,7 +8,7 @@ use super::wish::Wish;
 use super::{ADMIN, CAPTURE, INBOUND, INJECTED_UID, STATUS, Settings, TEST, USER};
 use crate::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
 use crate::roots_map;
-use sealane_core::cidr::Cidr;
+use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
 use serde_json::{Map, Value, json};
 

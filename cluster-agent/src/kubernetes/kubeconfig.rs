@@ -3,7 +3,8 @@
 use data_encoding::BASE64;
 use kube::config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError};
 use sealane_core::text::encoding;
-use sealane_trust::{file, pem};
+use sealane_runtime::file;
+use sealane_trust::pem;
 use std::io;
 use std::path::Path;
 use zeroize::Zeroizing;

@@ -5,7 +5,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request};
 use kube::client::{AuthError, Body};
 use kube::config::AuthInfo;
-use sealane_trust::file::{self, FileError};
+use sealane_runtime::file::{self, FileError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use crate::kubernetes::by;
     use kube::Config;
-    use sealane_trust::egress::Egress;
+    use sealane_runtime::egress::Egress;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 

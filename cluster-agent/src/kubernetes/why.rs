@@ -4,7 +4,7 @@ use hyper_util::client::legacy;
 use kube::config::{InClusterError, KubeconfigError};
 use kube::runtime::watcher;
 use kube::{Config, Error};
-use sealane_trust::cause::{causes, system};
+use sealane_runtime::error_text::{causes, system};
 use tower::BoxError;
 
 /// No answer came from an API server.
@@ -112,7 +112,7 @@ mod tests {
         let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let _ = rustls::crypto::CryptoProvider::clone(&sealane_trust::tls::provider()).install_default();
         let config = Config::new(format!("http://{gone}").parse().unwrap());
-        let client = super::super::by(&config, sealane_trust::egress::Egress::default()).unwrap();
+        let client = super::super::by(&config, sealane_runtime::egress::Egress::default()).unwrap();
         let error = client.apiserver_version().await.unwrap_err();
         assert_eq!(why(&error), format!("http://{gone}: connection refused, because nothing listens there"));
     }

@@ -4,8 +4,8 @@
 
 use crate::config::{Common, Outbound};
 use crate::view::Held;
+use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::ClusterName;
-use sealane_core::service::{Port, Protocol};
 use sealane_core::view::Path;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,8 +120,9 @@ fn speaks_http(port: &Port) -> bool {
 mod tests {
     use super::*;
     use crate::config::{TrustedPeer, tests};
-    use sealane_core::endpoint::{GatewayAddress, GatewayHost};
-    use sealane_core::view::{Candidate, Import, Tier, ViewItem};
+    use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+    use sealane_core::model::service::Tier;
+    use sealane_core::view::{Candidate, Import, ViewItem};
     use std::sync::Arc;
 
     fn common(held: &Held) -> Common {

@@ -16,9 +16,9 @@ use crate::desired::{
     Condition, Draft, ImportSpec, ImportStatus, MANAGED_BY, MANAGER, Sources, Subject, conditions, crossing,
     family_of, shorten, slices, with_notes,
 };
+use sealane_core::compute::reachability::{Front, Ground, OutOfReach, reach};
+use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::ServiceKey;
-use sealane_core::reach::{Front, Ground, OutOfReach, reach};
-use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::time::Millis;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

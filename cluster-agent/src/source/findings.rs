@@ -1,8 +1,8 @@
 //! What the agent finds out while it reads the cluster: whether it has read everything, and which objects have mistakes.
 
 use super::{Failures, Problem, by_service, manifests};
+use sealane_core::diagnostics::summary::{Unread, short};
 use sealane_core::name::ServiceKey;
-use sealane_core::summary::{Unread, short};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;

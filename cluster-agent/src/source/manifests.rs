@@ -37,7 +37,7 @@ pub const MAX_FOLDERS: usize = 20_000;
 pub const MAX_DOCUMENTS: usize = 50_000;
 
 /// What can not be read while the directory can not, among the [`Failures`].
-pub(super) const DIRECTORY: &str = sealane_core::problem::DIRECTORY;
+pub(super) const DIRECTORY: &str = sealane_core::diagnostics::problem::DIRECTORY;
 
 /// How often everything is looked over in case a notification was lost.
 const RESCAN: Duration = Duration::from_secs(60);

@@ -4,8 +4,8 @@ use crate::config::tests::{catalog, name, shard};
 use crate::lanes::{Moment, Probe, Reporter as Gateway};
 use crate::source::{Findings, Problem};
 use crate::state::{Membership, StateDir};
-use sealane_core::command::RefusalCode;
 use sealane_core::identity::{ClusterId, FederationId};
+use sealane_core::reply::RefusalCode;
 use sealane_core::time::{Millis, Revision};
 use std::time::Duration;
 

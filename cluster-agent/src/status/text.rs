@@ -4,8 +4,8 @@
 use super::{Reporter, read};
 use crate::catalog::Shard;
 use crate::map::{Shared, changed};
-use sealane_core::command::Refusal;
 use sealane_core::name::ServiceKey;
+use sealane_core::reply::Refusal;
 use sealane_core::text::visible;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

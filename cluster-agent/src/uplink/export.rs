@@ -14,14 +14,14 @@ use crate::lease::{self, Leadership};
 use crate::news;
 use crate::store::Store;
 use sealane_core::identity::{FederationId, InstanceId, SessionId};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
 use sealane_core::time::Revision;
-use sealane_core::trust::Bundle;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Reply;
 use sealane_proto::federation::v1::export_request::Kind as Request;
-use sealane_proto::{Wire, former, hello};
+use sealane_proto::{Wire, compat, hello};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -244,7 +244,7 @@ impl ExportLoop {
             stored.follow(&session, &desired.own.bundle);
             if let Some(mut write) = session.next(&desired) {
                 if !hello::has(&server, hello::LONG_NAMES) {
-                    former::write(&mut write);
+                    compat::write(&mut write);
                 }
                 send(&sender, Request::Write(write)).await?;
             }
@@ -363,7 +363,7 @@ async fn next(replies: &mut Streaming<wire::ExportReply>) -> Result<Reply, Strea
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::command::SessionError;
+    use sealane_core::reply::SessionError;
 
     #[test]
     fn who_was_fenced_stays_away_for_a_lease() {

@@ -10,7 +10,7 @@ use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::{GOODBYE, Invalid};
 use sealane_trust::bundle::Bundle;
-use sealane_trust::statement::{Signed, StatementError};
+use sealane_trust::signed_statement::{Signed, StatementError};
 use sealane_trust::{CertificateDer, clock};
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -6,10 +6,11 @@
 use super::changes::{Subject, Upward, empties, may_fit};
 use crate::catalog::Catalog;
 use prost::Message;
-use sealane_core::command::{CATALOG_CHANGES, CatalogChange, CatalogResult, Refusal};
+use sealane_core::command::{CATALOG_CHANGES, CatalogChange};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;
+use sealane_core::reply::{CatalogResult, Refusal};
 use sealane_core::time::Revision;
-use sealane_core::trust::Bundle;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::{Invalid, Wire};

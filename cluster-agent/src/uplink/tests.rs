@@ -15,10 +15,10 @@ use crate::store::Store;
 use crate::vault::{Credentials, Vault};
 use crate::view::{Held, Origin};
 use prost::Message;
-use sealane_core::command::{CatalogResult, Refusal, RefusalCode};
+use sealane_core::diagnostics::summary::{Experience, Failure, Reason, Side};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
-use sealane_core::summary::{Experience, Failure, Reason, Side};
+use sealane_core::reply::{CatalogResult, Refusal, RefusalCode};
 use sealane_core::time::Revision;
 use sealane_proto::federation::v1 as wire;
 use sealane_proto::federation::v1::catalog_server::{Catalog, CatalogServer};
@@ -27,15 +27,16 @@ use sealane_proto::federation::v1::enroll_server::{Enroll, EnrollServer};
 use sealane_proto::federation::v1::{export_reply, export_request, watch_reply, watch_request};
 use sealane_proto::summary::v1::Ask;
 use sealane_proto::{Wire, hello};
-use sealane_trust::acceptor::{Acceptor, Limits};
+use sealane_runtime::acceptor::revocation::Revocations;
+use sealane_runtime::acceptor::{Acceptor, Limits};
+use sealane_runtime::file;
 use sealane_trust::bundle::Bundle;
+use sealane_trust::clock;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::{Authority, Issued, Leaf, Validity};
 use sealane_trust::key::{PrivateKey, PublicKey};
-use sealane_trust::revocation::Revocations;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::tls::{self, ClientAuth, FederationPeers, Identity};
-use sealane_trust::{clock, file};
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 use tokio::sync::{mpsc, watch};
@@ -190,7 +191,7 @@ impl Script {
         let routes = tonic::service::Routes::new(CatalogServer::new(server.clone()))
             .add_service(DiscoveryServer::new(server.clone()))
             .add_service(EnrollServer::new(server));
-        tokio::spawn(sealane_trust::grpc::serve(acceptor, routes));
+        tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
 
         let key = PrivateKey::generate().unwrap();
         let own = Identity::new(agent_certificate(&authority, key.public(), ttl).chain, &key).unwrap();

@@ -5,9 +5,9 @@ use super::access::AccessLines;
 use crate::desired::refusal;
 use crate::news;
 use crate::source::Mistakes;
-use sealane_core::command::Refusal;
 use sealane_core::name::ServiceKey;
-use sealane_proto::trouble;
+use sealane_core::reply::Refusal;
+use sealane_proto::service_errors;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -63,8 +63,8 @@ impl Troubles {
             let said = all.entry(service).or_default();
             *said = if said.is_empty() { why } else { format!("{why}; {said}") };
         }
-        let said = trouble::say(&mistakes.unread, &all, &mistakes.others);
-        trouble::with_access(said, &self.access.borrow_and_update())
+        let said = service_errors::say(&mistakes.unread, &all, &mistakes.others);
+        service_errors::with_access(said, &self.access.borrow_and_update())
     }
 }
 

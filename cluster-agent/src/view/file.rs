@@ -11,7 +11,7 @@ use sealane_proto::convert::field;
 use sealane_proto::federation::v1::SignedCheckpoint;
 use sealane_proto::types::v1 as types;
 use sealane_proto::{Invalid, Wire};
-use sealane_trust::file::{self, Access, FileError};
+use sealane_runtime::file::{self, Access, FileError};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -67,7 +67,7 @@ fn west(sequence: u64) -> ViewItem {
     let name = ClusterName::parse("west").unwrap();
     let trust_domain = sealane_core::name::TrustDomain::parse("west.test").unwrap();
     let roots = vec![sequence.to_be_bytes().to_vec()];
-    let bundle = sealane_core::trust::Bundle {
+    let bundle = sealane_core::model::trust_bundle::Bundle {
         trust_domain: trust_domain.clone(),
         sequence,
         refresh_hint_s: 60,

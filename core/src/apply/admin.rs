@@ -3,10 +3,11 @@
 
 use super::draft::Draft;
 use super::{issuer, join, readmit};
-use crate::command::{ADMIN_SKEW_MS, AdminAction, Refusal, RefusalCode, Reply, issued};
-use crate::events::ClusterFact;
+use crate::apply::events::ClusterFact;
+use crate::command::{ADMIN_SKEW_MS, AdminAction, issued};
 use crate::identity::{ClusterId, ServerId};
 use crate::name::{ClusterName, ServiceAccount};
+use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{ADMIN_RESULTS, AdminKey, AdminResult, Grant, Hash, RecordKey, Token, TokenScope};
 use crate::time::Millis;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 
 use super::draft::Draft;
 use super::exports::invalid;
-use crate::command::{Refusal, RefusalCode, Reply};
 use crate::identity::ServerId;
+use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{RecordKey, Server, State};
 use std::sync::Arc;
 

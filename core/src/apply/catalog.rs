@@ -1,9 +1,10 @@
 //! Catalog writes: one cluster's own facts, under its session, once each.
 
 use super::draft::Draft;
-use super::{authority, endpoints, exports, profile};
-use crate::command::{CatalogChange, CatalogError, CatalogResult, Refusal, Reply};
+use super::{authorization, endpoints, exports, profile};
+use crate::command::CatalogChange;
 use crate::identity::{ClusterId, Principal, SessionId};
+use crate::reply::{CatalogError, CatalogResult, Refusal, Reply};
 use crate::state::Session;
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ pub(super) fn write(
     let Some(cluster) = draft.cluster(id) else {
         return Ok(Reply::Catalog(Err(CatalogError::NotMember)));
     };
-    authority::agent_of(by, &cluster)?;
+    authorization::agent_of(by, &cluster)?;
     let Some(current) = cluster.session.as_ref().filter(|current| current.id == session) else {
         return Ok(Reply::Catalog(Err(CatalogError::Fenced)));
     };

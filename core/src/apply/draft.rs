@@ -1,9 +1,9 @@
 //! The draft of a change: a copy of the state that shares its structure, what must be written, what happened.
 
-use crate::command::Refusal;
-use crate::events::{ClusterFact, Events, ShardEvent};
+use crate::apply::events::{ClusterFact, Events, ShardEvent};
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
+use crate::reply::Refusal;
 use crate::state::{Cluster, RecordKey, Shard, State};
 use crate::time::Millis;
 use std::collections::BTreeSet;

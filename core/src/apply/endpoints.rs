@@ -2,10 +2,10 @@
 
 use super::draft::Draft;
 use super::exports::{bearable, gone, invalid};
-use crate::command::{Refusal, RefusalCode};
-use crate::endpoint::Endpoint;
 use crate::identity::ClusterId;
+use crate::model::endpoint::Endpoint;
 use crate::name::{EndpointId, ServiceKey};
+use crate::reply::{Refusal, RefusalCode};
 use crate::state::{Cluster, Limits, Shard};
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -2,10 +2,11 @@
 
 use super::capacity;
 use super::draft::Draft;
-use crate::command::{Refusal, RefusalCode, STRICT};
+use crate::command::STRICT;
 use crate::identity::ClusterId;
+use crate::model::service::{Export, ExportSpec, Port};
 use crate::name::ServiceKey;
-use crate::service::{Export, ExportSpec, Port};
+use crate::reply::{Refusal, RefusalCode};
 use crate::state::{Cluster, Limits, Shard};
 use imbl::OrdMap;
 use std::collections::BTreeSet;

@@ -8,10 +8,11 @@ use super::admin::sound_grant;
 use super::capacity;
 use super::draft::Draft;
 use super::join;
-use crate::command::{AddCluster, Joined, OtherCluster, Proof, Refusal, RefusalCode, Reply};
-use crate::events::ClusterFact;
+use crate::apply::events::ClusterFact;
+use crate::command::{AddCluster, Proof};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ClusterUid, TrustDomain};
+use crate::reply::{Joined, OtherCluster, Refusal, RefusalCode, Reply};
 use crate::state::{
     Admission, CertificateRecord, Cluster, Grant, Hash, MEMBER, RecordKey, State, TOKEN_SKEW_MS, UsedToken,
 };

@@ -1,11 +1,12 @@
 //! Joining and renewing: how a key becomes a member's.
 
 use super::draft::Draft;
-use super::{authority, capacity, issuer, readmit};
-use crate::command::{ANEW, Joined, Refusal, RefusalCode, Reply};
-use crate::events::ClusterFact;
+use super::{authorization, capacity, issuer, readmit};
+use crate::apply::events::ClusterFact;
+use crate::command::ANEW;
 use crate::identity::{ClusterId, Principal};
 use crate::name::{ClusterName, NetworkName, TrustDomain};
+use crate::reply::{Joined, Refusal, RefusalCode, Reply};
 use crate::state::{
     CertificateRecord, Cluster, Consumed, Grant, Hash, Lease, MEMBER, RecordKey, State, Token, TokenScope,
 };
@@ -145,7 +146,7 @@ pub(super) fn add_cluster(
         session: None,
         lease: Lease::Never,
         network: NetworkName::of_cluster(name),
-        locality: crate::endpoint::Locality::default(),
+        locality: crate::model::endpoint::Locality::default(),
         bundle: None,
         gateways: Arc::default(),
         probes: Arc::default(),
@@ -167,7 +168,7 @@ pub(super) fn renew(
         let rule = "the cluster is not a member any more: let it join again with a new token";
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };
-    authority::agent_of(by, &cluster)?;
+    authorization::agent_of(by, &cluster)?;
     let certificate = CertificateRecord { key, not_after };
     if cluster.certificate != certificate {
         draft.edit(id, None, |cluster| cluster.certificate = certificate);

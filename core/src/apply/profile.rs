@@ -3,13 +3,13 @@
 use super::capacity;
 use super::draft::Draft;
 use super::exports::{gone, invalid};
-use crate::command::{Refusal, RefusalCode};
-use crate::endpoint::{Gateway, GatewayAddress, Locality};
-use crate::events::ClusterFact;
+use crate::apply::events::ClusterFact;
 use crate::identity::ClusterId;
+use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
+use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, Namespace, NetworkName};
+use crate::reply::{Refusal, RefusalCode};
 use crate::state::{Cluster, Lane, LaneVerdict, NAME};
-use crate::trust::Bundle;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

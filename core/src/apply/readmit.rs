@@ -6,8 +6,9 @@
 
 use super::draft::Draft;
 use super::join;
-use crate::command::{FormerKey, Joined, Refusal, RefusalCode, Reply};
+use crate::command::FormerKey;
 use crate::identity::ClusterId;
+use crate::reply::{Joined, Refusal, RefusalCode, Reply};
 use crate::state::{CertificateRecord, Cluster, Consumed, Hash, Session, State, TokenScope};
 use std::sync::Arc;
 

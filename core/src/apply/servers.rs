@@ -2,8 +2,8 @@
 
 use super::admin;
 use super::draft::Draft;
-use crate::command::{Refusal, RefusalCode, Reply};
 use crate::identity::ServerId;
+use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{RecordKey, Server, TokenScope};
 use std::sync::Arc;
 

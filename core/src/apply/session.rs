@@ -1,11 +1,11 @@
 //! Sessions and leases: who writes a catalog now, and whether it was heard from.
 
 use super::draft::Draft;
-use super::{authority, issuer};
-use crate::command::{CatalogResult, Refusal, Reply, SessionError};
-use crate::events::ClusterFact;
+use super::{authorization, issuer};
+use crate::apply::events::ClusterFact;
 use crate::identity::{ClusterId, InstanceId, Principal, SessionId};
 use crate::name::ClusterUid;
+use crate::reply::{CatalogResult, Refusal, Reply, SessionError};
 use crate::state::{Cluster, Lease, Session};
 use crate::time::Millis;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) fn open(
     let Some(cluster) = draft.cluster(id) else {
         return Ok(Reply::Session(Err(SessionError::NotMember)));
     };
-    authority::agent_of(by, &cluster)?;
+    authorization::agent_of(by, &cluster)?;
     if let Err(other) = issuer::same_cluster(&cluster, uid) {
         return Ok(Reply::Session(Err(SessionError::OtherCluster(other))));
     }

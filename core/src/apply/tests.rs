@@ -8,12 +8,11 @@ mod readmission;
 mod sessions;
 
 use crate::apply::Fatal;
-use crate::command::{
-    ADMIN_SKEW_MS, Action, AdminAction, CatalogChange, Command, RefusalCode, Reply, VERSION, admin_key,
-};
-use crate::events::Events;
+use crate::apply::events::Events;
+use crate::command::{ADMIN_SKEW_MS, Action, AdminAction, CatalogChange, Command, VERSION, admin_key};
 use crate::identity::{ClusterId, FederationId, Principal, ServerId, SessionId};
 use crate::name::{ClusterName, ServiceAccount, TrustDomain};
+use crate::reply::{RefusalCode, Reply};
 use crate::state::{ADMIN_RESULTS, LaneVerdict, Limits, RecordKey, Server, State};
 use crate::testing::{World, admin, agent, name};
 use crate::time::{Millis, Revision};
@@ -176,7 +175,7 @@ fn another_administrators_key_is_another_key() {
     assert_eq!(world.run(admin(), removal("east")).reply, Reply::Done);
     assert_eq!(code(&world.run(other(), removal("east")).reply), RefusalCode::NotFound);
     assert_eq!(world.run(admin(), removal("east")).reply, Reply::Done);
-    assert_eq!(crate::check::check(&world.state), []);
+    assert_eq!(crate::diagnostics::invariants::check(&world.state), []);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::imports::{Voice, families};
 use super::ports;
-use crate::service::{ExportSpec, IpFamily, Port, ServiceType, TRAFFIC};
+use crate::model::service::{ExportSpec, IpFamily, Port, ServiceType, TRAFFIC};
 use crate::view::{Conflict, ConflictField};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! How a cluster's own export stands.
 
 use super::{Computation, counts, wants};
-use crate::command::{Refusal, RefusalCode};
+use crate::model::service::Invalid;
 use crate::name::ServiceKey;
-use crate::service::Invalid;
+use crate::reply::{Refusal, RefusalCode};
 use crate::state::{Cluster, Shard};
 use crate::view::ExportStatus;
 

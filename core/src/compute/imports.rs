@@ -2,8 +2,8 @@
 
 use super::{conflicts, ports};
 use crate::identity::ClusterId;
+use crate::model::service::{Export, ExportSpec, IpFamily};
 use crate::name::{ClusterName, ServiceKey};
-use crate::service::{Export, ExportSpec, IpFamily};
 use crate::state::{Shard, State};
 use crate::view::Conflict;
 use std::collections::BTreeSet;

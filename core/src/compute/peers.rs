@@ -2,7 +2,7 @@
 //! with it.
 
 use super::Computation;
-use super::relation::shuns;
+use super::import_relation::shuns;
 use crate::name::{ClusterName, NetworkName};
 use crate::state::Cluster;
 use crate::view::{Peer, Standing};

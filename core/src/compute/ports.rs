@@ -2,8 +2,8 @@
 //! decides nothing.
 
 use super::imports::Voice;
+use crate::model::service::{Port, Protocol};
 use crate::name::{ClusterName, PortName};
-use crate::service::{Port, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What makes a port one and the same in every cluster.

@@ -5,11 +5,12 @@ mod merging;
 mod paths;
 mod standing;
 
-use crate::command::{CatalogChange, RefusalCode};
+use crate::command::CatalogChange;
+use crate::compute::report::NotImported;
 use crate::compute::{compute, compute_item};
 use crate::identity::ClusterId;
-use crate::report::NotImported;
-use crate::service::{Export, Invalid};
+use crate::model::service::{Export, Invalid};
+use crate::reply::RefusalCode;
 use crate::testing::{World, endpoint, http, interest, key, name, put, put_endpoints};
 use crate::view::{ExportStatus, View, ViewItem, ViewKey};
 use std::collections::BTreeSet;

@@ -6,10 +6,10 @@ use super::{
 };
 use super::{added, http, interest, put, put_endpoints};
 use crate::command::{Action, AdminAction, CatalogChange, Command, FormerKey};
-use crate::endpoint::{Endpoint, Locality};
 use crate::identity::Principal;
+use crate::model::endpoint::{Endpoint, Locality};
+use crate::model::service::{Export, Invalid, IpFamily, ServiceType, SessionAffinity};
 use crate::name::{NetworkName, PortName, TopologyName};
-use crate::service::{Export, Invalid, IpFamily, ServiceType, SessionAffinity};
 use crate::state::{LaneVerdict, TokenScope};
 use crate::time::Millis;
 use proptest::prelude::*;
@@ -307,7 +307,7 @@ fn flavoured_endpoint(cluster: &str, n: u8, flavour: u8) -> Endpoint {
     endpoint
 }
 
-fn flavoured_gateway(n: u8, flavour: u8) -> crate::endpoint::Gateway {
+fn flavoured_gateway(n: u8, flavour: u8) -> crate::model::endpoint::Gateway {
     let mut gateway = gateway(NETWORKS[usize::from(n % 2)], n, u32::from(flavour % 5));
     gateway.ready = flavour & 64 == 0;
     gateway

@@ -4,7 +4,7 @@ use crate::peers::Known;
 use anyhow::{Context, bail};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
-use sealane_trust::file::{self, Access};
+use sealane_runtime::file::{self, Access};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,11 +12,13 @@ use anyhow::{Context, bail};
 use sealane_core::identity::ServerId;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::federation::v1::{JoinReply, JoinRequest, JoinedServer, join_reply::Joined};
+use sealane_runtime::error_text::causes;
+use sealane_runtime::file::{self, Access};
+use sealane_runtime::grpc::{DialOptions, channel};
+use sealane_runtime::key_file;
 use sealane_trust::CertificateDer;
 use sealane_trust::csr::Csr;
-use sealane_trust::file::{self, Access};
-use sealane_trust::grpc::{DialOptions, causes, channel};
-use sealane_trust::join::{JoinToken, PinnedRoot, TokenKind};
+use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::{ALPN_H2, client_config};
 use std::error::Error as _;
@@ -111,11 +113,11 @@ fn read_token(path: &Path) -> anyhow::Result<JoinToken> {
 fn kept_key(dir: &Path) -> anyhow::Result<PrivateKey> {
     let path = dir.join("pki").join("issuer.key");
     if path.exists() {
-        return Ok(PrivateKey::read_file(&path)?);
+        return Ok(key_file::read(&path)?);
     }
     std::fs::create_dir_all(dir.join("pki"))?;
     let key = PrivateKey::generate()?;
-    key.write_file(&path)?;
+    key_file::write(&path, &key)?;
     Ok(key)
 }
 

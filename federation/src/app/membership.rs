@@ -151,7 +151,9 @@ async fn answer<T>(
         Ok(Err(status)) if status.code() == Code::PermissionDenied => {
             Asked::Refused(status.message().to_owned())
         }
-        Ok(Err(status)) => Asked::NotYet(format!("server {id}: {}", sealane_trust::grpc::causes(&status))),
+        Ok(Err(status)) => {
+            Asked::NotYet(format!("server {id}: {}", sealane_runtime::error_text::causes(&status)))
+        }
         Err(_) => Asked::NotYet(format!("server {id}: no answer within {} s", patience.as_secs())),
     }
 }

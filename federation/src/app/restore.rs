@@ -13,9 +13,10 @@ use crate::consensus::restore::begin_with;
 use crate::pki::{Pki, found_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
+use sealane_runtime::file;
+use sealane_runtime::key_file;
+use sealane_trust::clock;
 use sealane_trust::issue::Authority;
-use sealane_trust::key::PrivateKey;
-use sealane_trust::{clock, file};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -84,7 +85,7 @@ fn root_of(args: &RestoreArgs, backup: &Backup) -> Result<Authority> {
     let Some(path) = &args.root_key else {
         return Ok(found_root(&backup.machine.state.meta.trust_domain)?);
     };
-    let key = PrivateKey::read_file(path)?;
+    let key = key_file::read(path)?;
     Authority::new(backup.roots.clone(), key)
         .with_context(|| format!("{} is not the root key of the federation in this backup", path.display()))
 }

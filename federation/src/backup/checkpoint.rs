@@ -5,9 +5,9 @@
 //! `rpc/checkpoints.rs` signs, sends and verifies them.
 
 use sealane_core::identity::{ClusterId, SessionId};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Cluster, State};
-use sealane_core::trust::Bundle;
 use sealane_proto::digest;
 use sealane_proto::federation::v1::{Checkpoint, CheckpointMember};
 use std::collections::BTreeMap;

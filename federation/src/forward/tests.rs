@@ -1,7 +1,7 @@
 //! Against a leader that says what each test has it say.
 
 use super::*;
-use sealane_core::command::CatalogError;
+use sealane_core::reply::CatalogError;
 use sealane_proto::peer::v1::peer_server::{Peer, PeerServer};
 use std::sync::Arc;
 use std::time::Duration;

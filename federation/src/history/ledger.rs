@@ -3,7 +3,7 @@
 //! Law: everything up to the revision of a [`Mark`] is written, or an entry says that it is missing.
 
 use super::notes::{Missed, Note, Taken};
-use sealane_core::history::{Change, EndpointChange, SERVERS, Withdrawn};
+use sealane_core::diagnostics::history::{Change, EndpointChange, SERVERS, Withdrawn};
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;

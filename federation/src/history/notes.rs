@@ -1,8 +1,8 @@
 //! What the state machine leaves for the history. It never waits: what finds no room is counted instead.
 
+use sealane_core::apply::events::Events;
 use sealane_core::command::Command;
-use sealane_core::events::Events;
-use sealane_core::history::{Told, tell};
+use sealane_core::diagnostics::history::{Told, tell};
 use sealane_core::state::State;
 use sealane_core::time::{Millis, Revision};
 use std::collections::VecDeque;

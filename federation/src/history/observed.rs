@@ -5,7 +5,7 @@
 use super::ledger::{self, Entry};
 use super::{Memory, Query};
 use crate::rpc::Serving;
-use sealane_core::history::{Change, Kind, leads, started};
+use sealane_core::diagnostics::history::{Change, Kind, leads, started};
 use sealane_core::time::{Millis, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,8 +96,8 @@ fn once(mut seen: Vec<Entry>) -> Vec<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::problem::Subject;
     use sealane_core::identity::ServerId;
-    use sealane_core::problem::Subject;
 
     fn seen(second: u64, by: u64, change: Change) -> Entry {
         ledger::entry(Revision::default(), Millis(second * 1_000), &format!("server {by}"), change)

@@ -5,7 +5,7 @@ use super::{History, Query};
 use crate::consensus::machine::StateMachine;
 use crate::machine::Machine;
 use sealane_core::command::{Action, Command};
-use sealane_core::history::{EndpointChange, Told};
+use sealane_core::diagnostics::history::{EndpointChange, Told};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
 use sealane_core::state::{Limits, State};
@@ -116,7 +116,7 @@ fn what_finds_no_room_is_counted() {
     // Each has one change, and weighs two.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
-        notes.note(&before, &command, &after, &sealane_core::events::Events::default());
+        notes.note(&before, &command, &after, &sealane_core::apply::events::Events::default());
     }
     let taken = notes.take();
     let (kept, missed) = (taken.notes.len() as u64, taken.missed.unwrap());

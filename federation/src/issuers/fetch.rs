@@ -2,7 +2,7 @@
 
 use super::Source;
 use sealane_core::state::IssuerKey;
-use sealane_trust::egress::{Egress, ProxyError};
+use sealane_runtime::egress::{Egress, ProxyError};
 use sealane_trust::oidc::{self, DiscoveryError, JwksError, MAX_DOCUMENT};
 use sealane_trust::{CertificateDer, rustls, tls};
 use std::time::Duration;
@@ -71,7 +71,8 @@ fn usable(egress: &Egress, source: &Source, url: &str) -> Result<(), FetchError>
 
 async fn client(source: &Source, egress: Egress) -> Result<reqwest::Client, FetchError> {
     let given: Vec<_> = source.authorities.iter().map(|a| CertificateDer::from(a.clone())).collect();
-    let roots = if given.is_empty() { tls::roots_of_this_machine().await } else { given };
+    let roots =
+        if given.is_empty() { sealane_runtime::native_roots::roots_of_this_machine().await } else { given };
     let tls = tls::web_client(&roots).map_err(|e: rustls::Error| FetchError::Roots(e.to_string()))?;
     let client = reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
@@ -106,6 +107,6 @@ fn cause(error: reqwest::Error) -> String {
     match (error.is_timeout(), error.is_connect()) {
         (true, true) => format!("no connection within {} s", CONNECT.as_secs()),
         (true, false) => format!("no answer within {} s", DOCUMENT.as_secs()),
-        (false, _) => sealane_trust::grpc::root_cause(&error.without_url()),
+        (false, _) => sealane_runtime::error_text::root_cause(&error.without_url()),
     }
 }

@@ -12,7 +12,7 @@ use sealane_core::identity::{ClusterId, ServerId, SessionId};
 use sealane_core::time::{Millis, Revision};
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_client::ServersClient;
-use sealane_proto::{Wire, trouble, types};
+use sealane_proto::{Wire, service_errors, types};
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,7 +26,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// In how many beats the leader's table is asked for once.
 const TABLE_EVERY: u32 = 4;
 /// The longest error of an agent that is kept: what agents say, and how many more there are.
-const MAX_ERROR: usize = trouble::MOST + 96;
+const MAX_ERROR: usize = service_errors::MOST + 96;
 /// The longest version of an agent's build that is kept.
 const MAX_VERSION: usize = 64;
 /// How many bytes of them servers tell each other at once: a message may have twice as many.

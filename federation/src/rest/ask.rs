@@ -14,10 +14,10 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
+use sealane_core::diagnostics::summary::Summary;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::state::Lease;
-use sealane_core::summary::Summary;
 use sealane_core::text::visible;
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as pb;
@@ -241,7 +241,7 @@ fn from_wire(said: Said) -> AnswerPart {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::summary::{Proxy, ProxyRole};
+    use sealane_core::diagnostics::summary::{Proxy, ProxyRole};
     use sealane_core::time::{Millis, Revision};
 
     fn question(text: &str) -> Result<Asked, String> {

@@ -8,16 +8,16 @@ use crate::lease::{Contact, Contacts};
 use crate::summaries::Collected;
 use axum::extract::Path;
 use sealane_core::compute::Importable;
-use sealane_core::endpoint::Gateway;
+use sealane_core::compute::liveness::{self, Liveness, NoWitness};
+use sealane_core::diagnostics::problem::Seen;
+use sealane_core::diagnostics::summary::{Failure, Reason};
 use sealane_core::identity::{ClusterId, InstanceId};
-use sealane_core::liveness::{self, Liveness, NoWitness};
+use sealane_core::model::endpoint::Gateway;
 use sealane_core::name::ClusterName;
-use sealane_core::problem::Seen;
 use sealane_core::state::{self, Admission, Cluster, Issuer, Lease, Session};
-use sealane_core::summary::{Failure, Reason};
 use sealane_core::time::Millis;
 use sealane_core::view::Standing;
-use sealane_proto::trouble;
+use sealane_proto::service_errors;
 use sealane_trust::clock::{self, rfc3339};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -198,7 +198,7 @@ fn applied(contact: &Contact) -> Option<types::AppliedView> {
     let (revision, error) = contact.applied.as_ref()?;
     Some(types::AppliedView {
         revision: revision.to_string(),
-        error: trouble::without_access(error),
+        error: service_errors::without_access(error),
         server: contact.server.0,
         version: Some(contact.version.clone()).filter(|version| !version.is_empty()),
     })
@@ -292,13 +292,15 @@ fn lanes(state: &state::State, cluster: &Cluster) -> Vec<types::Lane> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::liveness::Witness;
+    use sealane_core::compute::liveness::Witness;
 
     #[test]
     fn a_gateway_is_ready_until_two_clusters_fail_to_reach_it_and_none_does() {
         let name = |name: &str| ClusterName::parse(name).unwrap();
-        let address = sealane_core::endpoint::GatewayAddress {
-            host: sealane_core::endpoint::GatewayHost::Ip(std::net::Ipv4Addr::new(192, 0, 2, 7).into()),
+        let address = sealane_core::model::endpoint::GatewayAddress {
+            host: sealane_core::model::endpoint::GatewayHost::Ip(
+                std::net::Ipv4Addr::new(192, 0, 2, 7).into(),
+            ),
             port: 8443,
         };
         let said = Gateway {

@@ -10,19 +10,19 @@ use super::types::{self, DecisionOutcome, SubjectKind};
 use super::{Reading, Refused, locality};
 use axum::extract::{Path, Query};
 use sealane_core::compute::explain as weigh;
-use sealane_core::identity::ClusterId;
-use sealane_core::liveness::Liveness;
-use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::problem::misspelling;
-use sealane_core::reach::{Access, Clients, Front, Unreached};
-use sealane_core::report::{
+use sealane_core::compute::liveness::Liveness;
+use sealane_core::compute::reachability::{Access, Clients, Front};
+use sealane_core::compute::report::{
     Decision, ExportReport, NO_NAMESPACE, NotImported, Outcome, Rejection, STRAY, ServiceReport, Subject,
 };
-use sealane_core::service::{Invalid, Traffic};
+use sealane_core::diagnostics::problem::misspelling;
+use sealane_core::identity::ClusterId;
+use sealane_core::model::service::{Invalid, Tier, Traffic};
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, Lease};
 use sealane_core::time::Millis;
-use sealane_core::view::{Candidate, Path as Way, Standing, Tier};
-use sealane_proto::trouble;
+use sealane_core::view::{Candidate, Path as Way, Standing, Unreached};
+use sealane_proto::service_errors;
 use sealane_trust::clock::spoken;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) ->
 /// why its import is not ready: the condition of the import says the same.
 fn reached(report: &ServiceReport, troubles: &[types::Trouble]) -> (Option<bool>, Vec<String>) {
     let own = troubles.iter().find(|told| told.cluster == report.importer.as_str());
-    let failed = own.and_then(|told| told.message.strip_prefix(trouble::NOT_READY));
+    let failed = own.and_then(|told| told.message.strip_prefix(service_errors::NOT_READY));
     match (&report.reach, failed) {
         (None, _) => (None, Vec::new()),
         (Some(Err(nowhere)), _) => (Some(false), vec![nowhere.message.clone()]),
@@ -129,9 +129,9 @@ fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<type
         let said = contacts.get(&cluster.id).and_then(|contact| contact.applied.as_ref());
         let Some((_, said)) = said else { continue };
         let told: Vec<&str> = if reading.facts.shard(key, cluster.id).is_some() {
-            trouble::access(said, key).collect()
+            service_errors::access(said, key).collect()
         } else if cluster.id == importer {
-            trouble::turned_away(said, key).collect()
+            service_errors::turned_away(said, key).collect()
         } else {
             continue;
         };
@@ -148,9 +148,9 @@ fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<type
 /// Of what an agent said, what is about the service. Any manifest that it can not read may be the missing one: where the Service
 /// of its export is missing, or where nobody exports the service and the agent does not say why.
 fn told<'a>(said: &'a str, key: &ServiceKey, exported: bool, lacks_service: bool) -> Vec<&'a str> {
-    let about = trouble::about(said, key);
+    let about = service_errors::about(said, key);
     let is_missing = lacks_service || (!exported && about.is_none());
-    about.into_iter().chain(trouble::unread(said).filter(|_| is_missing)).collect()
+    about.into_iter().chain(service_errors::unread(said).filter(|_| is_missing)).collect()
 }
 
 fn not_imported(why: &NotImported, key: &ServiceKey, importer: &str) -> String {
@@ -411,9 +411,9 @@ fn way(path: &Way, headless: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
+    use sealane_core::compute::reachability::Gaps;
+    use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
     use sealane_core::name::EndpointId;
-    use sealane_core::reach::Gaps;
     use sealane_core::time::Revision;
 
     fn gateway() -> Way {

@@ -1,6 +1,6 @@
 //! `/problems`: what is wrong in the federation, from the state and from what all servers know.
 //!
-//! What is a problem is decided in [`sealane_core::problem`]. Here are its facts, and since when it was seen.
+//! What is a problem is decided in [`sealane_core::diagnostics::problem`]. Here are its facts, and since when it was seen.
 
 mod since;
 
@@ -11,8 +11,8 @@ use crate::certificates;
 use crate::metrics::Watched;
 use crate::rpc::Serving;
 use crate::summaries::Collected;
-use sealane_core::history::Roll;
-use sealane_core::problem::{Certificates, Facts, Problem, Severity, Subject, find};
+use sealane_core::diagnostics::history::Roll;
+use sealane_core::diagnostics::problem::{Certificates, Facts, Problem, Severity, Subject, find};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, rfc3339};
@@ -210,8 +210,8 @@ fn subject(subject: &Subject) -> types::ProblemSubject {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::problem::Code;
     use sealane_core::name::ClusterName;
-    use sealane_core::problem::Code;
 
     #[test]
     fn a_problem_is_told_with_its_code_its_subject_and_where_it_is_explained() {

@@ -9,8 +9,8 @@ use super::{Reading, Refused, count, locality};
 use axum::extract::{Path, Query};
 use sealane_core::compute::{Computation, Merged, explain as weigh, merge};
 use sealane_core::identity::ClusterId;
+use sealane_core::model::service::Export;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey, ServiceName};
-use sealane_core::service::Export;
 use sealane_core::state::{Cluster, Shard, State};
 use sealane_core::view::{self, Candidate};
 use serde::Deserialize;
@@ -206,7 +206,7 @@ fn importers(computation: &Computation<'_>, key: &ServiceKey, state: &State) -> 
     state.clusters.values().filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
 }
 
-fn port(port: &sealane_core::service::Port) -> types::Port {
+fn port(port: &sealane_core::model::service::Port) -> types::Port {
     types::Port {
         name: port.name.to_string(),
         port: port.port,
@@ -235,9 +235,9 @@ pub(super) fn conflict(conflict: &view::Conflict) -> types::Conflict {
 /// `unreached` says whether no client gets there.
 pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> types::Candidate {
     let tier = match candidate.tier {
-        view::Tier::Local => Tier::Local,
-        view::Tier::Remote => Tier::Remote,
-        view::Tier::Avoided => Tier::Avoided,
+        sealane_core::model::service::Tier::Local => Tier::Local,
+        sealane_core::model::service::Tier::Remote => Tier::Remote,
+        sealane_core::model::service::Tier::Avoided => Tier::Avoided,
     };
     let (cluster, draining) = (candidate.cluster.to_string(), candidate.draining);
     match &candidate.path {

@@ -9,12 +9,12 @@ use crate::certificates;
 use crate::consensus::status::{RaftStatus, Role};
 use crate::summaries::Collected;
 use sealane_core::command::VERSION;
+use sealane_core::compute::liveness;
+use sealane_core::diagnostics::problem;
 use sealane_core::identity::ServerId;
-use sealane_core::liveness;
 use sealane_core::name::ClusterName;
-use sealane_core::problem;
 use sealane_core::state::State;
-use sealane_proto::trouble;
+use sealane_proto::service_errors;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -271,7 +271,7 @@ fn manifests(reading: &Reading, all: &mut Vec<String>) {
 
 /// What the agent of a cluster said that it can not read, as warnings.
 fn unread(cluster: &ClusterName, said: &str) -> impl Iterator<Item = String> {
-    trouble::unread(said).map(move |sentence| {
+    service_errors::unread(said).map(move |sentence| {
         format!("the agent of cluster {cluster} cannot use all of its manifests: {sentence}")
     })
 }

@@ -1,7 +1,7 @@
 //! The OpenAPI document, and what is said of clusters. What the routes answer is held against the document in `app::tests`.
 
 use super::*;
-use sealane_core::liveness::Liveness;
+use sealane_core::compute::liveness::Liveness;
 use sealane_core::state::Lease;
 use sealane_core::view::Standing;
 

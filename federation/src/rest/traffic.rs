@@ -6,8 +6,8 @@ use super::list::Asked;
 use super::types::{self, Pair};
 use super::{Reading, Refused};
 use crate::summaries::Collected;
+use sealane_core::diagnostics::summary::{Side, Summary, Traffic, WAITED_US};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::summary::{Side, Summary, Traffic, WAITED_US};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -115,8 +115,8 @@ fn pairs<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::problem::Seen;
     use sealane_core::identity::ClusterId;
-    use sealane_core::problem::Seen;
     use std::sync::Arc;
 
     fn name(text: &str) -> ClusterName {

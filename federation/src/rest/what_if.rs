@@ -11,10 +11,10 @@ use axum::extract::rejection::BytesRejection;
 use axum::extract::{self, Query};
 use axum::http::Uri;
 use objects::Objects;
+use sealane_core::diagnostics::what_if::{Difference, Fact, Shift, Supposed, Unfit, Which, compare};
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
 use sealane_core::text::encoding::decode_strict;
-use sealane_core::what_if::{Difference, Fact, Shift, Supposed, Unfit, Which, compare};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 

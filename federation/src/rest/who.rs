@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use sealane_core::identity::Principal;
 use sealane_core::time::Millis;
-use sealane_trust::acceptor::Peer;
+use sealane_runtime::acceptor::Peer;
 
 /// Somebody who may ask. Whoever may not, is none of these.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::discovery_server::Discovery;
 use sealane_proto::federation::v1::watch_reply::Kind;
 use sealane_proto::federation::v1::watch_request;
-use sealane_proto::{Wire, former, hello};
+use sealane_proto::{Wire, compat, hello};
 use sealane_trust::sha256;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -124,7 +124,7 @@ impl Watch {
         if let Kind::Delta(delta) = &mut kind
             && !self.takes_long_names
         {
-            former::view(delta);
+            compat::view(delta);
         }
         let message = match &kind {
             Kind::Delta(_) => ViewMessage::Delta,

@@ -10,11 +10,10 @@ use crate::writer::{WriteError, Written};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
-use sealane_core::command::{
-    Action, CATALOG_CHANGES, CatalogChange, CatalogError, LONG_NAMES, Reply, SessionError,
-};
+use sealane_core::command::{Action, CATALOG_CHANGES, CatalogChange, LONG_NAMES};
 use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::name::ServiceKey;
+use sealane_core::reply::{CatalogError, Reply, SessionError};
 use sealane_core::state::{Cluster, State};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;

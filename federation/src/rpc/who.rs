@@ -7,8 +7,8 @@ use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::state::{State, TokenScope};
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
-use sealane_trust::acceptor::Peer;
-use sealane_trust::statement::Signed;
+use sealane_runtime::acceptor::Peer;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::verify::Verified;
 use tonic::{Code, Request, Status};
 

@@ -1,6 +1,6 @@
 //! Files that are on the disk when the call returns: fsync of the file, rename, fsync of the directory.
 
-use sealane_trust::file::parent;
+use sealane_runtime::file::parent;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;

@@ -13,7 +13,7 @@ pub(crate) mod wal;
 use crate::consensus::wire::WireError;
 use crate::store::durable;
 use raft::eraftpb::{Entry, HardState};
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::io;
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@
 
 use crate::store::durable;
 use sealane_core::identity::{FederationId, ServerId};
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -17,7 +17,7 @@ use crate::store::log::Position;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::FederationId;
 use sealane_proto::peer::v1 as pb;
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 

@@ -15,7 +15,7 @@ use raft::eraftpb::SnapshotMetadata;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sealane_proto::peer::v1 as pb;
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::mem::ManuallyDrop;
@@ -300,7 +300,7 @@ pub(crate) fn move_aside(path: &Path) -> std::io::Result<PathBuf> {
     let aside = (1..).map(|n| path.with_extension(format!("damaged-{n}"))).find(|p| !p.exists());
     let aside = aside.expect("the natural numbers do not end");
     std::fs::rename(path, &aside)?;
-    crate::store::durable::sync_dir(sealane_trust::file::parent(path))?;
+    crate::store::durable::sync_dir(sealane_runtime::file::parent(path))?;
     Ok(aside)
 }
 

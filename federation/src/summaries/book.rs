@@ -3,8 +3,8 @@
 //! Law: what agents say takes a bounded part of the memory, however many there are and however much each of them says.
 
 use super::merge::Piece;
+use sealane_core::diagnostics::summary::{Failure, Proxy, SidecarFault, Summary, Traffic, Unknown, Unread};
 use sealane_core::identity::ClusterId;
-use sealane_core::summary::{Failure, Proxy, SidecarFault, Summary, Traffic, Unknown, Unread};
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;

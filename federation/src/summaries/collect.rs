@@ -9,14 +9,14 @@ use crate::lease::Contact;
 use crate::writer::clock::middle;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
+use sealane_core::diagnostics::problem::{Health, Seen, Server};
+use sealane_core::diagnostics::summary::Summary;
 use sealane_core::identity::{ClusterId, ServerId};
-use sealane_core::problem::{Health, Seen, Server};
-use sealane_core::summary::Summary;
 use sealane_core::time::Millis;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::collected::Kind;
 use sealane_proto::servers::v1::servers_client::ServersClient;
-use sealane_proto::{Wire, trouble};
+use sealane_proto::{Wire, service_errors};
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -225,7 +225,7 @@ impl Summaries {
         if let Err(status) = answer
             && told.ended == Ended::Silent
         {
-            let reason = sealane_trust::grpc::causes(&status);
+            let reason = sealane_runtime::error_text::causes(&status);
             tracing::debug!(%server, reason, "a server did not say what it knows");
             // Clocks that are far apart are a reason why certificates are refused, and hide themselves by it.
             if self.0.parts.writer.clock().common().is_none() {
@@ -325,7 +325,7 @@ fn seen(contact: Option<&Contact>, piece: Option<Piece>, now: Instant) -> Seen {
     Seen {
         heard_ms: contact.and_then(|contact| contact.heard).map(|at| age(at, now)),
         applied: applied.map(|(revision, _)| *revision),
-        error: applied.map(|(_, error)| trouble::without_access(error)).unwrap_or_default(),
+        error: applied.map(|(_, error)| service_errors::without_access(error)).unwrap_or_default(),
         clock_ms: piece.as_ref().map(|piece| piece.clock_ms),
         summary: piece.map(|piece| (piece.summary, piece.age_ms)),
         ..Seen::default()

@@ -1,8 +1,8 @@
 //! The connection of one replica of an agent.
 
 use super::Summaries;
+use sealane_core::diagnostics::summary::Summary;
 use sealane_core::identity::ClusterId;
-use sealane_core::summary::Summary;
 use sealane_core::time::Revision;
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as pb;

@@ -2,7 +2,7 @@
 
 use crate::consensus::status::RaftStatus;
 use crate::pki::Pki;
-use sealane_core::problem::Health;
+use sealane_core::diagnostics::problem::Health;
 use sealane_core::time::Millis;
 use sealane_proto::servers::v1 as pb;
 use sealane_trust::clock;

@@ -2,8 +2,8 @@
 
 use super::book::Key;
 use super::merge::Piece;
+use sealane_core::diagnostics::summary::Summary;
 use sealane_core::identity::ClusterId;
-use sealane_core::summary::Summary;
 use sealane_proto::Wire;
 use sealane_proto::servers::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,12 @@
 //! from one replica to another is in both for a while: then the one counts to which it is connected. Where a replica has more
 //! sidecars than it names, nobody knows which of those that others lost are there, and these are left out.
 
-use sealane_core::cidr::{self, Cidr};
-use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::summary::{
+use sealane_core::diagnostics::summary::{
     Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown,
     Unread,
 };
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::net::cidr::{self, Cidr};
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +163,7 @@ fn is_well(proxy: &Proxy) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::summary::WAITED_US;
+    use sealane_core::diagnostics::summary::WAITED_US;
     use sealane_core::time::{Millis, Revision};
 
     fn proxy(pod: &str, lost_ms: Option<u64>) -> Proxy {

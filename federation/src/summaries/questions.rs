@@ -4,8 +4,8 @@ use super::asking::{AskError, Bounds, Part};
 use super::book::Key;
 use super::{Collected, Summaries};
 use futures::stream::{BoxStream, StreamExt};
+use sealane_core::diagnostics::summary::Summary;
 use sealane_core::identity::{ClusterId, ServerId};
-use sealane_core::summary::Summary;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use sealane_proto::summary::v1::{Answer, Ask, ask};
@@ -174,8 +174,8 @@ fn pass_on(
 mod tests {
     use super::*;
     use futures::stream;
-    use sealane_core::problem::Server;
-    use sealane_core::summary::{Proxy, ProxyRole};
+    use sealane_core::diagnostics::problem::Server;
+    use sealane_core::diagnostics::summary::{Proxy, ProxyRole};
     use sealane_core::time::{Millis, Revision};
 
     fn with_proxy(pod: &str) -> Arc<Summary> {

@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use sealane_core::text::visible;
-use sealane_trust::acceptor::Peer;
+use sealane_runtime::acceptor::Peer;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};

@@ -6,7 +6,7 @@ use super::words::prose;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use sealane_core::problem::{Code, Part};
+use sealane_core::diagnostics::problem::{Code, Part};
 
 /// `/ui/problems/CODE`.
 pub(super) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {

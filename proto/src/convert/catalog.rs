@@ -3,8 +3,9 @@
 use super::field::{at_most, inner, list, name, names, present, set, texts, to_list};
 use super::{Invalid, Wire, WireEnum, wire_enum};
 use crate::types::v1 as wire;
-use sealane_core::command::{CatalogChange, CatalogResult, Refusal, RefusalCode};
+use sealane_core::command::CatalogChange;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::reply::{CatalogResult, Refusal, RefusalCode};
 use sealane_core::state::LaneVerdict;
 use wire::catalog_change::Kind;
 

@@ -5,9 +5,9 @@ use super::field::{
 };
 use super::{Invalid, Wire};
 use crate::types::v1 as wire;
-use sealane_core::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::PortName;
-use sealane_core::trust::Bundle;
 use std::collections::BTreeMap;
 
 /// The most roots in a bundle.

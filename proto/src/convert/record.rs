@@ -130,7 +130,7 @@ fn to_shard(service: &ServiceKey, cluster: ClusterId, shard: &Shard) -> wire::Sh
 fn shard(m: wire::ShardRecord) -> Result<Record, Invalid> {
     let endpoints = map(
         m.endpoints.into_iter().map(|m| {
-            let endpoint = sealane_core::endpoint::Endpoint::from_wire(m)?;
+            let endpoint = sealane_core::model::endpoint::Endpoint::from_wire(m)?;
             Ok::<(EndpointId, _), Invalid>((endpoint.id.clone(), Arc::new(endpoint)))
         }),
         "endpoints",

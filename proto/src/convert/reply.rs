@@ -4,8 +4,8 @@ use super::command::server_id;
 use super::field::{id, inner, name};
 use super::{Invalid, Wire};
 use crate::store::v1 as wire;
-use sealane_core::command::{CatalogError, Joined, OtherCluster, Reply, SessionError};
 use sealane_core::identity::{ClusterId, InstanceId};
+use sealane_core::reply::{CatalogError, Joined, OtherCluster, Reply, SessionError};
 
 impl Wire for Reply {
     type Message = wire::Reply;
@@ -104,7 +104,7 @@ fn session(m: wire::SessionReply) -> Result<Result<(), SessionError>, Invalid> {
     })
 }
 
-fn to_catalog(result: &Result<sealane_core::command::CatalogResult, CatalogError>) -> wire::CatalogReply {
+fn to_catalog(result: &Result<sealane_core::reply::CatalogResult, CatalogError>) -> wire::CatalogReply {
     use wire::catalog_reply::Kind;
     let kind = match result {
         Ok(result) => Kind::Applied(result.to_wire()),
@@ -118,7 +118,7 @@ fn to_catalog(result: &Result<sealane_core::command::CatalogResult, CatalogError
 
 fn catalog(
     m: wire::CatalogReply,
-) -> Result<Result<sealane_core::command::CatalogResult, CatalogError>, Invalid> {
+) -> Result<Result<sealane_core::reply::CatalogResult, CatalogError>, Invalid> {
     use wire::catalog_reply::Kind;
     Ok(match m.kind.ok_or_else(|| Invalid::unknown("kind"))? {
         Kind::Applied(m) => Ok(inner(m, "applied")?),

@@ -3,11 +3,11 @@
 use super::field::{name, names, port, texts, to_list};
 use super::{Invalid, Wire, WireEnum, field, wire_enum};
 use crate::types::v1 as wire;
-use sealane_core::name::ServiceKey;
-use sealane_core::service::{
+use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, Invalid as NotExported, IpFamily, Port, Protocol, ServiceType,
     SessionAffinity, Traffic,
 };
+use sealane_core::name::ServiceKey;
 use sealane_core::time::{Millis, Revision};
 
 wire_enum!(Protocol, wire::Protocol, [Tcp, Udp, Sctp]);

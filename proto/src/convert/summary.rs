@@ -6,12 +6,12 @@ use super::field::{at_most, list, name, optional, present, texts, to_list};
 use super::{Invalid, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
-use sealane_core::cidr::Cidr;
-use sealane_core::name::ClusterName;
-use sealane_core::summary::{
+use sealane_core::diagnostics::summary::{
     Experience, Failure, MAX_SUMMARY, MAX_TEXT, Proxy, ProxyRole, Reason, Side, SidecarFault,
     SidecarFaultKind, Summary, Traffic, Unknown, Unread, WAITED_US,
 };
+use sealane_core::name::ClusterName;
+use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 
 /// The most bytes that one proxy tells at a time.
@@ -289,8 +289,8 @@ fn text(text: String, field: &str) -> Result<String, Invalid> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::summary::short;
     use sealane_core::name::ServiceKey;
-    use sealane_core::summary::short;
 
     fn refused(summary: &Summary) -> String {
         Summary::decode(&summary.encode()).unwrap_err().to_string()

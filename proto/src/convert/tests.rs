@@ -2,9 +2,10 @@ use super::*;
 use crate::strategies;
 use crate::{store, types};
 use proptest::prelude::*;
-use sealane_core::command::{CatalogChange, Command, Reply, VERSION};
+use sealane_core::command::{CatalogChange, Command, VERSION};
+use sealane_core::diagnostics::summary::{Experience, Summary};
+use sealane_core::reply::Reply;
 use sealane_core::state::{Record, RecordKey, TokenScope};
-use sealane_core::summary::{Experience, Summary};
 use sealane_core::view::{ViewItem, ViewKey};
 
 fn comes_back<T: Wire + PartialEq + std::fmt::Debug>(value: &T) {
@@ -154,7 +155,7 @@ fn sizes_and_numbers_are_checked() {
     assert_eq!(field, "put_endpoints.endpoints[0].ports[0].port");
 
     let roots = types::v1::Bundle { trust_domain: "a".into(), roots: vec![vec![1]; 9], ..Default::default() };
-    assert_eq!(refused::<sealane_core::trust::Bundle>(roots).1, "holds 9, more than 8");
+    assert_eq!(refused::<sealane_core::model::trust_bundle::Bundle>(roots).1, "holds 9, more than 8");
 }
 
 #[test]

@@ -9,12 +9,11 @@ use super::service::families;
 use super::{Invalid, Wire, WireEnum, wire_enum};
 use crate::types::v1 as wire;
 use sealane_core::identity::ClusterId;
+use sealane_core::model::service::{InternalTrafficPolicy, ServiceType, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, PortName};
-use sealane_core::reach::Unreached;
-use sealane_core::service::{InternalTrafficPolicy, ServiceType, SessionAffinity};
 use sealane_core::view::{
-    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Tier, ViewItem,
-    ViewKey,
+    Answered, Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Peer, Standing, Unreached,
+    ViewItem, ViewKey,
 };
 use std::sync::Arc;
 

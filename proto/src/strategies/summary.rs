@@ -5,11 +5,11 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
-use sealane_core::cidr::Cidr;
-use sealane_core::summary::{
+use sealane_core::diagnostics::summary::{
     Experience, Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic,
     Unknown, Unread, WAITED_US,
 };
+use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
 fn side() -> impl Strategy<Value = Side> {

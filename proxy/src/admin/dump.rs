@@ -5,8 +5,7 @@ use crate::role::Context;
 use crate::session::shelf;
 use crate::snapshot::{Choice, Door, Inbound, Outbound, Peer, Place};
 use crate::telemetry::Direction;
-use sealane_core::service::Turn;
-use sealane_core::view::Tier;
+use sealane_core::model::service::{Tier, Turn};
 use serde::Serialize;
 
 /// The whole dump.

@@ -4,16 +4,16 @@ use super::*;
 use crate::discover::items::Item;
 use crate::role::tests::{Cluster, LOCALHOST, listener, nobody, outbound, says};
 use clap::Parser;
+use sealane_core::diagnostics::summary::{Experience, Reason};
 use sealane_core::identity::SpiffeId;
-use sealane_core::summary::{Experience, Reason};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_server::{Config, ConfigServer};
 use sealane_proto::agent::v1::identity_server::{Identity as IdentityRpc, IdentityServer};
 use sealane_proto::convert::Wire;
 use sealane_proto::types::v1 as types;
-use sealane_trust::acceptor::{Acceptor, Limits as AcceptorLimits};
+use sealane_runtime::acceptor::{Acceptor, Limits as AcceptorLimits};
+use sealane_runtime::file::{self, Access};
 use sealane_trust::csr::Csr;
-use sealane_trust::file::{self, Access};
 use sealane_trust::issue::Leaf;
 use sealane_trust::tls::{ALPN_H2, ClientAuth, FederationPeers};
 use sealane_trust::verify::{Expiry, RENEW_GRACE};
@@ -184,13 +184,13 @@ fn agent_at(listener: TcpListener, agent: &Arc<Agent>) -> CancellationToken {
         listener,
         tls: sealane_trust::tls::server_config(&identity, auth, &[ALPN_H2]),
         limits: AcceptorLimits { drain: Duration::ZERO, ..AcceptorLimits::default() },
-        revocations: sealane_trust::revocation::Revocations::default(),
+        revocations: sealane_runtime::acceptor::revocation::Revocations::default(),
         shutdown: stop.clone(),
     };
     let service = Service(Arc::clone(agent));
     let routes = tonic::service::Routes::new(IdentityServer::new(service.clone()))
         .add_service(ConfigServer::new(service));
-    tokio::spawn(sealane_trust::grpc::serve(acceptor, routes));
+    tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
     stop
 }
 

@@ -21,12 +21,12 @@ use doors::Doors;
 use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
 use sealane_core::apply::MAX_PROBES;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::compute::reachability::{self, Door};
 use sealane_core::identity::SpiffeId;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::service::{Port, Protocol, ServiceType, SessionAffinity, Traffic, Turn};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
-use sealane_core::reach::{self, Door};
-use sealane_core::service::{Port, Protocol, ServiceType, SessionAffinity, Traffic, Turn};
-use sealane_core::sni::{self, ServerName, Target};
+use sealane_core::net::sni::{self, ServerName, Target};
 use sealane_core::time::Revision;
 use sealane_core::view::{Answered, Candidate, MILLI, Path};
 use sealane_trust::bundle::Bundle;
@@ -464,7 +464,7 @@ impl Builder {
                 }
                 let has_gateway = |peer: &Arc<Peer>| !peer.probes.is_empty();
                 let stands_in = !stray && self.peers.get(&candidate.cluster).is_some_and(has_gateway);
-                match reach::door(*inbound_port, stands_in) {
+                match reachability::door(*inbound_port, stands_in) {
                     Some(Door::Inbound(port)) => wanted.push(Wanted {
                         via: Via::Direct(id.clone()),
                         share: SHARE,
@@ -630,7 +630,7 @@ struct Wanted {
 }
 
 /// The bundle as the verifier takes it; one that it does not take is as none, and said.
-fn bundle(published: &sealane_core::trust::Bundle) -> Option<Bundle> {
+fn bundle(published: &sealane_core::model::trust_bundle::Bundle) -> Option<Bundle> {
     let roots = published.roots.iter().map(|r| CertificateDer::from(r.clone())).collect();
     Bundle::new(published.trust_domain.clone(), roots)
         .inspect_err(|error| tracing::warn!(trust_domain = %published.trust_domain, %error, "cannot use the root \

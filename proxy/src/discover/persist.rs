@@ -6,7 +6,7 @@
 use super::items::Key;
 use prost::Message;
 use sealane_proto::agent::v1::{ProxyDelta, ProxyItem, ProxyWelcome};
-use sealane_trust::file::{self, Access};
+use sealane_runtime::file::{self, Access};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

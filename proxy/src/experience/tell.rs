@@ -1,7 +1,7 @@
 //! What the agent is told, and when there is nothing to tell.
 
 use crate::connections::Connections;
-use sealane_core::summary::Experience;
+use sealane_core::diagnostics::summary::Experience;
 use sealane_core::time::Millis;
 use sealane_trust::tls::Identity;
 use std::sync::Arc;

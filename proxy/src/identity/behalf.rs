@@ -243,7 +243,7 @@ async fn ask(channel: Channel, gateway: Identity, workload: Workload) -> Result<
         async move { client.renew(request).await }
     };
     let reply = timeout(CALL, answered(renewal)).await.map_err(|_| Unattested::Silent)?;
-    let reply = reply.map_err(|status| Unattested::Refused(sealane_trust::grpc::causes(&status)))?;
+    let reply = reply.map_err(|status| Unattested::Refused(sealane_runtime::error_text::causes(&status)))?;
     let chain = reply.into_inner().chain.into_iter().map(CertificateDer::from).collect();
     let identity = Identity::new(chain, &key).map_err(|e| unusable(&e))?;
     accept(&workload, &gateway.current().spiffe_id, identity.current().spiffe_id)?;

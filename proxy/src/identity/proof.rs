@@ -7,9 +7,9 @@ use super::token::Token;
 use super::{CALL, LOOK, beside};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::file::{self, FileError};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::csr::Csr;
-use sealane_trust::file::{self, FileError};
 use sealane_trust::oidc::MAX_TOKEN;
 use sealane_trust::pem;
 use sealane_trust::tls::Identity;
@@ -114,7 +114,7 @@ impl Unissued {
             Code::Unimplemented => {
                 Unissued::Later("the agent is too old for ServiceAccount tokens: upgrade it".to_owned())
             }
-            _ => Unissued::Later(sealane_trust::grpc::causes(status)),
+            _ => Unissued::Later(sealane_runtime::error_text::causes(status)),
         }
     }
 }

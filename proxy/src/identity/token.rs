@@ -3,8 +3,8 @@
 
 use data_encoding::{BASE64URL, BASE64URL_NOPAD, HEXLOWER};
 use sealane_core::name::{NameError, TrustDomain};
+use sealane_runtime::file::{self, Access, FileError};
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::file::{self, Access, FileError};
 use sealane_trust::pem::{self, PemError};
 use serde::{Deserialize, Serialize};
 use std::fmt;

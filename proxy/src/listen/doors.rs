@@ -7,7 +7,7 @@ use crate::listen::accept;
 use crate::role::gateway::door::{self, Porter};
 use crate::snapshot::{Current, Door};
 use imbl::OrdMap;
-use sealane_trust::acceptor;
+use sealane_runtime::acceptor;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

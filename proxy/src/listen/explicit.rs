@@ -5,7 +5,7 @@ use crate::role::Context;
 use crate::role::sidecar::outbound;
 use imbl::OrdMap;
 use sealane_core::name::ServiceKey;
-use sealane_trust::acceptor;
+use sealane_runtime::acceptor;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

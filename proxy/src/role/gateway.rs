@@ -35,7 +35,7 @@ use crate::tls::answerer::Answerer;
 use crate::tls::hello::Alert;
 use crate::tls::read::refuse;
 use crate::wire::Lent;
-use sealane_core::sni::Slot;
+use sealane_core::net::sni::Slot;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ use crate::tls::hello::Alert;
 use crate::tls::read::{Hello, ReadError, refuse};
 use crate::tls::{self, ALPN_CONTINUE, ServerStream};
 use crate::wire::Far;
-use sealane_core::summary::Reason;
+use sealane_core::diagnostics::summary::Reason;
 use sealane_trust::clock;
 use std::io;
 use std::net::SocketAddr;

@@ -10,7 +10,7 @@ use crate::role::{Context, inbound};
 use crate::route::{Probes, Routed, route};
 use crate::telemetry::{Direction, Verdict};
 use crate::tls::read::{Hello, refuse};
-use sealane_core::summary::Reason;
+use sealane_core::diagnostics::summary::Reason;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};

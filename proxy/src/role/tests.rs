@@ -8,13 +8,15 @@ use crate::gate::{Gate, Limits};
 use crate::listen::explicit::{self, ImportPort};
 use crate::tls::server::Carries;
 use crate::tls::tests::Ca;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::identity::SpiffeId;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::service::{
+    InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier, Traffic,
+};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey};
-use sealane_core::service::{InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Traffic};
 use sealane_core::time::Revision;
-use sealane_core::trust::Bundle;
-use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_core::view::{Candidate, Import, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use crate::pick::{self, pick_place};
 use crate::role::Context;
 use crate::snapshot::Place;
 use crate::tls;
-use sealane_core::summary::Reason;
+use sealane_core::diagnostics::summary::Reason;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

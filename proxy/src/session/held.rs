@@ -6,7 +6,7 @@
 
 use crate::connections::{Over, Revoked};
 use h2::FlowControl;
-use sealane_core::summary::Reason;
+use sealane_core::diagnostics::summary::Reason;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

@@ -26,7 +26,7 @@ use h2::ext::Protocol;
 use http::{HeaderMap, Method, Request, Uri, Version};
 use rustls::sign::CertifiedKey;
 use sealane_core::identity::SpiffeId;
-use sealane_core::sni::Slot;
+use sealane_core::net::sni::Slot;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@
 
 use super::SLOTS;
 use crate::pick::stir;
-use sealane_core::sni::Slot;
+use sealane_core::net::sni::Slot;
 
 /// The most slots with a session at a time. With their successors, they fill a caller's pool.
 const MAX_ACTIVE_SLOTS: usize = 32;

@@ -1,8 +1,8 @@
 //! The state that every history begins with: a founded federation whose members have joined.
 
 use sealane_core::command::{Action, AdminAction, Command};
-use sealane_core::endpoint::Endpoint;
 use sealane_core::identity::{FederationId, Principal};
+use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::{ClusterName, NameError, ServiceAccount, TrustDomain};
 use sealane_core::state::{Grant, Limits, State, TokenScope};
 use sealane_core::time::Millis;
@@ -47,7 +47,7 @@ pub(super) fn endpoint(cluster: &str, number: u8, port: u16) -> Result<Endpoint,
         ports: [(sealane_core::name::PortName::parse("http")?, port)].into(),
         ready: true,
         draining: false,
-        locality: sealane_core::endpoint::Locality::default(),
+        locality: sealane_core::model::endpoint::Locality::default(),
         spiffe_id: Some(sealane_core::identity::SpiffeId::parse(&format!(
             "spiffe://{cluster}.fed/ns/shop/sa/cart"
         ))?),

@@ -2,8 +2,9 @@
 //! that costs no more than what changed.
 
 use super::trace::{digest, mix};
-use sealane_core::command::{Action, AdminAction, Command, Reply};
+use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::identity::SessionId;
+use sealane_core::reply::Reply;
 use sealane_core::state::State;
 use sealane_federation::consensus::machine::{Applied, Fatal, Record, StateMachine};
 use sealane_federation::machine::Machine;
@@ -127,7 +128,7 @@ impl Observed {
 }
 
 fn look(state: &State) -> Vec<String> {
-    sealane_core::check::check(state).iter().map(ToString::to_string).collect()
+    sealane_core::diagnostics::invariants::check(state).iter().map(ToString::to_string).collect()
 }
 
 impl StateMachine for Observed {

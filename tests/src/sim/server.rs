@@ -62,7 +62,7 @@ pub(super) struct Server {
     pub(super) wake_at: Option<u64>,
     /// What it was last seen as: role, term, leader.
     pub(super) seen: (bool, u64, Option<u64>),
-    waiting: Vec<(Ticket, Proposed<sealane_core::command::Reply>)>,
+    waiting: Vec<(Ticket, Proposed<sealane_core::reply::Reply>)>,
     reading: Vec<(Ticket, Asked)>,
     tick: Duration,
 }

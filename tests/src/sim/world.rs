@@ -95,7 +95,7 @@ fn founders(profile: &Profile, random: &mut Random) -> anyhow::Result<BTreeMap<u
     (metadata.index, hard_state.commit) = (state.meta.revision.index, state.meta.revision.index);
     let records = state.records().map(|record| {
         use sealane_proto::Wire;
-        Ok((sealane_proto::key::encode(&record.key()), record.encode()))
+        Ok((sealane_proto::record_key::encode(&record.key()), record.encode()))
     });
     let machine = Machine::restore(records)?;
     let disk = || Disk::new(&metadata, &hard_state, machine.records().collect(), profile.image_behind);

@@ -2,7 +2,7 @@
 
 use super::{GATEWAY, ready};
 use anyhow::{Context, Result, ensure};
-use sealane_core::problem::Code;
+use sealane_core::diagnostics::problem::Code;
 use sealane_tests::charts::{objects, render};
 use sealane_tests::prometheus::{CHARTS, alerts, dashboards};
 use serde_json::{Value, json};

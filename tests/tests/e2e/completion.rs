@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Federation, Site, SiteSpec, wait};
+use sealane_runtime::egress;
 use sealane_tests::debian::{self, Program};
 use sealane_tests::{PATIENCE, binary, in_lab, skip};
-use sealane_trust::egress;
 use std::path::Path;
 use tokio::process::Command;
 

@@ -10,14 +10,14 @@ mod world;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
+use sealane_core::diagnostics::problem::Code;
 use sealane_core::identity::{ServerId, SpiffeId};
 use sealane_core::name::ServiceAccount;
-use sealane_core::problem::Code;
 use sealane_federation::pki::Pki;
+use sealane_runtime::key_file;
 use sealane_tests::{in_lab, shim, skip};
 use sealane_trust::clock;
 use sealane_trust::issue::{Leaf, Validity};
-use sealane_trust::key::PrivateKey;
 use std::path::Path;
 use std::time::Duration;
 use world::World;
@@ -52,7 +52,7 @@ async fn administrators_context_ends_soon(world: &World) -> Result<()> {
     let issuer = Pki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
     let spiffe_id = SpiffeId::admin(issuer.trust_domain(), &ServiceAccount::parse("ada")?);
     let validity = Validity::starting(clock::now(), Duration::from_secs(10 * 24 * 3600));
-    let key = PrivateKey::read_file(&federation.context.join("identity.key"))?;
+    let key = key_file::read(&federation.context.join("identity.key"))?;
     let leaf = Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() };
     let file = federation.context.join("identity.pem");
     let former = std::fs::read(&file)?;

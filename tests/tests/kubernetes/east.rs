@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result};
 use sealane::local::{Federation, Lab, Process, inspect, wait};
+use sealane_runtime::file::{self, Access};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape};
-use sealane_trust::file::{self, Access};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

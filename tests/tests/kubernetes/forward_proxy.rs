@@ -2,9 +2,9 @@
 
 use crate::east::{East, endpoints};
 use anyhow::ensure;
+use sealane_runtime::file::{self, Access};
 use sealane_tests::control_plane::with_plane;
 use sealane_tests::tunnels::Tunnels;
-use sealane_trust::file::{self, Access};
 use serde_json::{Value, json};
 
 /// The kubeconfig names the proxy, as for kubectl: all that the agent asks the API server goes there, and nothing else does.

@@ -22,14 +22,14 @@ use sealane_agent::sink::Outcome;
 use sealane_agent::sink::kubernetes::derived::Marks;
 use sealane_agent::sink::kubernetes::{self, Inputs, SinkMetrics};
 use sealane_agent::view::Held;
-use sealane_core::endpoint::Locality;
 use sealane_core::identity::FederationId;
-use sealane_core::name::{EndpointId, ServiceKey};
-use sealane_core::service::{
-    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Traffic,
+use sealane_core::model::endpoint::Locality;
+use sealane_core::model::service::{
+    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Tier, Traffic,
 };
+use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_core::view::{Candidate, Import, Path};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use serde_json::{Value, json};

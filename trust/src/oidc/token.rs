@@ -1,8 +1,8 @@
 //! One token.
 
-mod person;
+mod id_token;
 
-pub use person::{ExpectedPerson, MAX_ID_TOKEN, Person, PersonRefusal};
+pub use id_token::{ExpectedPerson, MAX_ID_TOKEN, Person, PersonRefusal};
 
 use super::jwks::name;
 use crate::clock::spoken;

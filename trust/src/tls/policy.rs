@@ -106,3 +106,16 @@ impl PeerPolicy for FederationPeers {
         }
     }
 }
+
+/// Who has any identity, of whichever authority.
+///
+/// It verifies nothing. Use it only for diagnostics, and send no secret over the connection.
+#[derive(Debug)]
+pub struct Anybody;
+
+impl PeerPolicy for Anybody {
+    fn check(&self, chain: &[CertificateDer<'_>], _: Millis, _: Usage) -> Result<Verified, VerifyError> {
+        let leaf = chain.first().ok_or(VerifyError::Empty)?;
+        Ok(Verified::after_handshake(Svid::parse(leaf)?))
+    }
+}

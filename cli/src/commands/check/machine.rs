@@ -3,10 +3,10 @@
 use super::cluster::apart;
 use super::report::{Check, Group};
 use rustix::process::{Resource, getrlimit};
-use sealane_trust::cause::system;
+use sealane_runtime::egress::{Egress, Target};
+use sealane_runtime::error_text::system;
+use sealane_runtime::grpc::time_at;
 use sealane_trust::clock;
-use sealane_trust::egress::{Egress, Target};
-use sealane_trust::grpc::time_at;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::{Output, Stdio};

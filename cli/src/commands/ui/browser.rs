@@ -1,7 +1,7 @@
 //! Opens the link in whatever browser this machine has. The arguments of a program can be read by every user of the machine, so the
 //! browser is given a file with the link and not the link.
 
-use sealane_trust::file::{self, Access};
+use sealane_runtime::file::{self, Access};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 

@@ -11,7 +11,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
 use sealane_core::text::one_line;
-use sealane_trust::https::{Coming, GetError};
+use sealane_runtime::https::{Coming, GetError};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 

@@ -3,7 +3,8 @@ use crate::addresses::Addresses;
 use crate::config::Given;
 use crate::config::tests::{catalog, direct, held, import, name, own};
 use crate::sink::kubernetes::ImportAddresses;
-use sealane_core::view::{Tier, ViewItem};
+use sealane_core::model::service::Tier;
+use sealane_core::view::ViewItem;
 
 type Told = watch::Receiver<Option<Arc<Common>>>;
 

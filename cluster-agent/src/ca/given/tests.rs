@@ -1,6 +1,6 @@
 use super::*;
 use crate::ca::{Ca, Roots};
-use sealane_trust::file::Access;
+use sealane_runtime::file::Access;
 use sealane_trust::issue::{Leaf, Validity};
 
 fn east() -> TrustDomain {

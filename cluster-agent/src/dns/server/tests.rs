@@ -4,7 +4,7 @@ use super::*;
 use crate::dns::tests as dns;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use sealane_core::service::{Protocol, ServiceType};
+use sealane_core::model::service::{Protocol, ServiceType};
 use tokio::task::JoinHandle;
 
 /// Longer than anything here takes.

@@ -3,9 +3,9 @@ use crate::catalog::Shard;
 use crate::config::Common;
 use crate::config::tests::{World, catalog, exported, gateway_candidate, held, import, name, peer, shard};
 use crate::desired::Edition;
-use sealane_core::command::{Refusal, RefusalCode};
-use sealane_core::service::Invalid;
-use sealane_core::view::{Conflict, ConflictField, ExportStatus, Tier, ViewItem, ViewKey};
+use sealane_core::model::service::{Invalid, Tier};
+use sealane_core::reply::{Refusal, RefusalCode};
+use sealane_core::view::{Conflict, ConflictField, ExportStatus, ViewItem, ViewKey};
 use std::sync::Arc;
 
 /// 2026-01-02T03:04:05Z.

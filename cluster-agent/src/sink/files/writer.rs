@@ -6,7 +6,7 @@ use super::diff::{Action, diff};
 use super::transitions::Transitions;
 use super::{FOLDERS, MARK, Output};
 use rustix::fs::{FlockOperation, flock};
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;

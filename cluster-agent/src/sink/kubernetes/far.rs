@@ -6,9 +6,9 @@
 use super::places::Place;
 use crate::desired::family_of;
 use crate::doors::{DOORS, DoorKey, Doors, Listening};
+use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier};
 use sealane_core::name::{ClusterName, EndpointId, Hostname, PortName};
-use sealane_core::service::{IpFamily, Port, Protocol, ServiceType};
-use sealane_core::view::{Import, Path, Tier};
+use sealane_core::view::{Import, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -18,7 +18,7 @@ use kube::api::{
     Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
     PostParams, Preconditions,
 };
-use sealane_core::service::IpFamily;
+use sealane_core::model::service::IpFamily;
 use serde_json::{Value, json};
 
 /// The group of ClusterProperties.

@@ -9,10 +9,10 @@
 use super::far::Far;
 use crate::config::Outbound;
 use crate::desired::{Sources, family_of};
-use sealane_core::endpoint::Locality;
+use sealane_core::model::endpoint::Locality;
+use sealane_core::model::service::{InternalTrafficPolicy, IpFamily, ServiceType, Tier, Traffic, Turn};
 use sealane_core::name::{ClusterName, EndpointId, Hostname, PortName, TopologyName};
-use sealane_core::service::{InternalTrafficPolicy, IpFamily, ServiceType, Traffic, Turn};
-use sealane_core::view::{Candidate, Path, Tier};
+use sealane_core::view::{Candidate, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

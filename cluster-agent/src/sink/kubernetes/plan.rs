@@ -30,8 +30,8 @@ use crate::desired::{
 };
 use crate::doors::Listening;
 use sealane_core::identity::FederationId;
+use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::Import;
 use serde_json::{Value, json};

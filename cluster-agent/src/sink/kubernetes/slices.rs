@@ -13,8 +13,8 @@ use crate::desired::{
     slice_ports,
 };
 use pack::{MOST, Packs, pack};
+use sealane_core::model::service::{IpFamily, ServiceType, Traffic};
 use sealane_core::name::{ClusterName, PortName, TopologyName};
-use sealane_core::service::{IpFamily, ServiceType, Traffic};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

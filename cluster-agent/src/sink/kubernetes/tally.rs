@@ -90,7 +90,8 @@ pub(super) fn count(standings: &mut Standings, key: &ObjectKey, seen: &Seen, com
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::reach::{NO_READY_ENDPOINT, Unreached};
+    use sealane_core::compute::reachability::NO_READY_ENDPOINT;
+    use sealane_core::view::Unreached;
 
     #[test]
     fn labels_are_from_lists_and_several_reasons_count_each() {

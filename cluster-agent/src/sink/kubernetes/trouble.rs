@@ -7,7 +7,7 @@ use super::plan::{Learnt, UNSUPPORTED, foreign, refused};
 use super::seen::{Kind, ObjectKey, Owner, Part, Seen};
 use crate::desired::{Condition, refusal, validities};
 use sealane_core::name::ServiceKey;
-use sealane_proto::trouble::NOT_READY;
+use sealane_proto::service_errors::NOT_READY;
 
 /// What is wrong with a service: its import can not be made or does not stay as it should be, or the federation or the API server
 /// refuses it. `wanted` says whether it is imported here; `learnt` is what requests taught of it, which its objects may not show.

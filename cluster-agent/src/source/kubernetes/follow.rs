@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::{Request, Status};
-use sealane_trust::grpc::causes;
+use sealane_runtime::error_text::causes;
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
 //! What is in the directory by its names: manifests, and the folders that have more of them.
 
-use sealane_trust::cause::system;
+use sealane_runtime::error_text::system;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};

@@ -3,8 +3,8 @@
 
 use super::MAX_FILE;
 use super::folders::list;
-use sealane_trust::cause::system;
-use sealane_trust::file;
+use sealane_runtime::error_text::system;
+use sealane_runtime::file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{DirBuilder, OpenOptions};

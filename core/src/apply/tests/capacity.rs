@@ -1,8 +1,9 @@
 //! How much state the servers can hold.
 
 use super::code;
-use crate::command::{Action, CatalogChange, RefusalCode, Reply};
+use crate::command::{Action, CatalogChange};
 use crate::identity::ServerId;
+use crate::reply::{RefusalCode, Reply};
 use crate::testing::{World, agent, endpoint, http, interest, key, put, put_endpoints, scope};
 use crate::time::Millis;
 

@@ -1,10 +1,11 @@
 //! What a catalog may say.
 
-use crate::command::{AdminAction, CatalogChange, RefusalCode, Reply};
-use crate::endpoint::Endpoint;
+use crate::command::{AdminAction, CatalogChange};
 use crate::identity::SpiffeId;
+use crate::model::endpoint::Endpoint;
+use crate::model::service::Invalid;
 use crate::name::NetworkName;
-use crate::service::Invalid;
+use crate::reply::{RefusalCode, Reply};
 use crate::state::{Grant, LaneVerdict, TokenScope};
 use crate::testing::{
     World, address, bundle, domain, endpoint, endpoint_id, export, gateway, http, instance, interest, key,
@@ -211,7 +212,7 @@ fn gateways_and_probes_can_be_dialled() {
     assert_eq!(refused(&mut world, gateways(twins)), [RefusalCode::Invalid]);
     let profile = |probes| CatalogChange::PutProfile {
         network: NetworkName::parse("n").unwrap(),
-        locality: crate::endpoint::Locality::default(),
+        locality: crate::model::endpoint::Locality::default(),
         probes,
     };
     assert_eq!(refused(&mut world, profile(vec![zero.address])), [RefusalCode::Invalid]);
@@ -256,7 +257,7 @@ fn lanes_lead_to_other_members_and_a_stranger_spoils_none() {
 fn a_cluster_has_its_part_of_the_servers_memory_and_no_more() {
     let mut world = World::of(&["east", "west"]);
     let importers = (0..10_000).map(|n| name(&format!("c{n}"))).collect();
-    let heavy = crate::service::Export { importers: Some(importers), ..http() };
+    let heavy = crate::model::service::Export { importers: Some(importers), ..http() };
     let heavy = |n: usize| vec![put(&format!("shop/s{n}"), heavy.clone())];
     let taken = (0..200).take_while(|n| world.write("east", heavy(*n)).refused.is_empty()).count();
     assert!((130..140).contains(&taken), "{taken} exports of nearly a MB each");
@@ -265,5 +266,5 @@ fn a_cluster_has_its_part_of_the_servers_memory_and_no_more() {
     world.put("east", heavy(taken));
     assert_eq!(world.write("east", heavy(0)).refused[0].1.code, RefusalCode::Invalid);
     world.put("west", heavy(0));
-    assert_eq!(crate::check::check(&world.state), []);
+    assert_eq!(crate::diagnostics::invariants::check(&world.state), []);
 }

@@ -1,8 +1,9 @@
 //! Tokens, joining, renewing, leaving.
 
 use super::code;
-use crate::command::{Action, AdminAction, Joined, RefusalCode, Reply};
+use crate::command::{Action, AdminAction};
 use crate::identity::{ClusterId, ServerId};
+use crate::reply::{Joined, RefusalCode, Reply};
 use crate::state::LaneVerdict;
 use crate::state::{CertificateRecord, Grant, Hash, TokenScope};
 use crate::testing::{World, admin, agent, domain, http, lanes, name, put, scope};
@@ -114,7 +115,7 @@ fn a_removed_cluster_leaves_nothing_behind() {
     );
     assert!(state.tokens.values().all(|token| token.consumed.as_ref().unwrap().cluster != Some(west)));
     assert!(state.cluster_named(&name("east")).unwrap().lanes.is_empty());
-    assert_eq!(crate::check::check(state), []);
+    assert_eq!(crate::diagnostics::invariants::check(state), []);
 }
 
 #[test]

@@ -2,12 +2,11 @@
 
 use super::code;
 use crate::apply::Fatal;
-use crate::command::{
-    Action, AddCluster, AdminAction, Command, Joined, OtherCluster, Proof, RefusalCode, Reply, SessionError,
-};
-use crate::endpoint::Endpoint;
+use crate::command::{Action, AddCluster, AdminAction, Command, Proof};
 use crate::identity::ClusterId;
+use crate::model::endpoint::Endpoint;
 use crate::name::ClusterUid;
+use crate::reply::{Joined, OtherCluster, RefusalCode, Reply, SessionError};
 use crate::state::{Admission, Grant, Hash, Issuer, RecordKey, State, TokenScope, UsedToken};
 use crate::testing::{
     World, added, admin, agent, domain, endpoint, http, instance, name, put, put_endpoints, scope, session,

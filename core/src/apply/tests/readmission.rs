@@ -2,8 +2,9 @@
 
 use super::code;
 use crate::apply::Fatal;
-use crate::command::{Action, AdminAction, Command, FormerKey, Joined, RefusalCode, Reply, VERSION};
+use crate::command::{Action, AdminAction, Command, FormerKey, VERSION};
 use crate::identity::ClusterId;
+use crate::reply::{Joined, RefusalCode, Reply};
 use crate::state::{CertificateRecord, Cluster, Hash, Session, TokenScope};
 use crate::testing::{World, added, admin, agent, domain, http, instance, name, put, scope};
 use crate::time::Millis;

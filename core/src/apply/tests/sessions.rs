@@ -2,7 +2,8 @@
 
 use super::code;
 use crate::apply::FENCE_MS;
-use crate::command::{Action, CatalogChange, CatalogError, CatalogResult, RefusalCode, Reply, SessionError};
+use crate::command::{Action, CatalogChange};
+use crate::reply::{CatalogError, CatalogResult, RefusalCode, Reply, SessionError};
 use crate::state::{LaneVerdict, Lease};
 use crate::testing::{World, agent, http, instance, key, lanes, name, put, session};
 use crate::time::Millis;

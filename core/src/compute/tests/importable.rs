@@ -2,7 +2,7 @@
 
 use super::names;
 use crate::compute::{Computation, Importable};
-use crate::service::{Export, Invalid};
+use crate::model::service::{Export, Invalid};
 use crate::testing::{World, http, interest, put};
 use crate::view::ViewKey;
 

@@ -1,11 +1,11 @@
 //! Merging exports: the table of KEP-1645.
 
 use crate::compute::merge;
-use crate::name::ClusterName;
-use crate::service::{
+use crate::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, Protocol, ServiceType,
     SessionAffinity, TRAFFIC, Traffic,
 };
+use crate::name::ClusterName;
 use crate::testing::{World, export, http, name, port, put, spec};
 use crate::view::{Conflict, ConflictField};
 

@@ -1,17 +1,17 @@
 //! Where connections go: directly or by gateways.
 
 use crate::command::{CatalogChange, VERSION};
+use crate::compute::report::{Outcome, Rejection};
 use crate::compute::{at_home, explain};
-use crate::endpoint::{Endpoint, Gateway, Locality};
 use crate::identity::SpiffeId;
+use crate::model::endpoint::{Endpoint, Gateway, Locality};
+use crate::model::service::{Export, ExportSpec, Invalid, Port, ServiceType, SessionAffinity, Tier};
 use crate::name::{Hostname, NetworkName, PortName, TopologyName};
-use crate::report::{Outcome, Rejection};
-use crate::service::{Export, ExportSpec, Invalid, Port, ServiceType, SessionAffinity};
 use crate::testing::{
     World, address, endpoint, endpoint_id, export, gateway, http, instance, interest, key, name, port, put,
     put_endpoints, spec,
 };
-use crate::view::{Answered, Candidate, Path, Tier};
+use crate::view::{Answered, Candidate, Path};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn port_name(s: &str) -> PortName {

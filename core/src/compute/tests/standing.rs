@@ -3,12 +3,13 @@
 use super::cart;
 use crate::command::CatalogChange;
 use crate::compute::explain;
-use crate::endpoint::Locality;
+use crate::compute::report::{Outcome, Rejection};
+use crate::model::endpoint::Locality;
+use crate::model::service::Tier;
 use crate::name::NetworkName;
-use crate::report::{Outcome, Rejection};
 use crate::state::LaneVerdict::{Down, Up};
 use crate::testing::{World, endpoint, http, key, lanes, name, put, put_endpoints};
-use crate::view::{Standing, Tier};
+use crate::view::Standing;
 
 /// East, edge and far import from west, all in one network.
 fn flat() -> World {

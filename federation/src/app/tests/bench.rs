@@ -9,12 +9,12 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use sealane_core::command::CatalogChange;
-use sealane_core::endpoint::Endpoint;
 use sealane_core::identity::{ClusterId, FederationId, ServerId};
-use sealane_core::name::{EndpointId, Namespace, PortName, ServiceKey, TrustDomain};
-use sealane_core::service::{
+use sealane_core::model::endpoint::Endpoint;
+use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity,
 };
+use sealane_core::name::{EndpointId, Namespace, PortName, ServiceKey, TrustDomain};
 use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
@@ -23,10 +23,10 @@ use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::discovery_client::DiscoveryClient;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::{digest, hello};
+use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::bundle::{Bundle, RootHash};
 use sealane_trust::csr::Csr;
-use sealane_trust::grpc::{DialOptions, channel};
-use sealane_trust::join::{JoinToken, PinnedRoot, TokenKind};
+use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, FederationPeers, Identity, client_config};
 use sealane_trust::{CertificateDer, pem};
@@ -380,7 +380,12 @@ fn bundle(cluster: &str) -> CatalogChange {
     let trust_domain = TrustDomain::parse(&format!("{cluster}.fed.test")).unwrap();
     let roots = vec![vec![1, 2, 3]];
     CatalogChange::PutBundle {
-        bundle: sealane_core::trust::Bundle { trust_domain, sequence: 1, refresh_hint_s: 60, roots },
+        bundle: sealane_core::model::trust_bundle::Bundle {
+            trust_domain,
+            sequence: 1,
+            refresh_hint_s: 60,
+            roots,
+        },
     }
 }
 
@@ -398,7 +403,7 @@ pub(super) fn spec() -> ExportSpec {
         session_affinity_timeout_s: None,
         internal_traffic_policy: InternalTrafficPolicy::Cluster,
         traffic_distribution: None,
-        ip_families: vec![sealane_core::service::IpFamily::V4],
+        ip_families: vec![sealane_core::model::service::IpFamily::V4],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
     }

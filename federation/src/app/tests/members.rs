@@ -6,7 +6,7 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::{CertificateDer, clock};
 use tonic::{Code, Status};
 

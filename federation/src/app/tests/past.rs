@@ -3,7 +3,7 @@
 use super::bench::{Bench, Member, Session, endpoints, eventually, subscribe};
 use crate::rest::types::{Explanation, History, HistoryEntry, WhatIf};
 use sealane_core::command::CatalogChange;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::name::ServiceKey;
 use sealane_proto::federation::v1 as pb;
 use serde::de::DeserializeOwned;

@@ -8,9 +8,9 @@ use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::clock;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::Validity;
-use sealane_trust::join::JoinToken;
+use sealane_trust::join_token::JoinToken;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::tls::Identity;
 use tonic::{Code, Status};
 

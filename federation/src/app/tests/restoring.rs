@@ -8,12 +8,12 @@ use crate::backup::Backup;
 use crate::pki::Pki;
 use sealane_core::command::CatalogChange;
 use sealane_core::identity::ServerId;
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ServiceKey, TrustDomain};
-use sealane_core::trust::Bundle;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::{CHECKPOINT, Wire, hello};
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use std::path::{Path, PathBuf};
 
 async fn backup(bench: &Bench) -> Backup {

@@ -122,7 +122,7 @@ async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::
                 answer = client.raft(ReceiverStream::new(stream)) => answer.err(),
                 () = pump(&link, first, &mut messages, batches) => None,
             };
-            let reason = ended.map(|status| sealane_trust::grpc::causes(&status));
+            let reason = ended.map(|status| sealane_runtime::error_text::causes(&status));
             tracing::debug!(peer = %to, reason, "the stream to a peer ended");
             if let Some(reason) = reason.filter(|reason| told.is_news(reason, began, Instant::now())) {
                 tracing::warn!(peer = %to, reason, "no connection to another server: trying again");

@@ -2,11 +2,11 @@
 //! agents, which may be silent or wrong.
 
 use crate::rest::types::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
+use sealane_core::diagnostics::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};
+use sealane_core::diagnostics::summary::{Failure, Reason, Side};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};
 use sealane_core::state::{Cluster, Lease, State};
-use sealane_core::summary::{Failure, Reason, Side};
 use sealane_core::time::{Millis, Revision};
 use sealane_trust::clock::spoken;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! What only this server's memory knows of a problem: since when it is there, and which one it follows. Pure: time comes in.
 
+use sealane_core::diagnostics::problem::{Code, Problem, Severity, Subject};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::problem::{Code, Problem, Severity, Subject};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::cmp::Reverse;

@@ -1,6 +1,6 @@
 //! What clusters hold and what their proxies saw, beside what the servers computed.
 
-use sealane_core::problem::Code;
+use sealane_core::diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

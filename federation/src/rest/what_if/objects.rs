@@ -1,14 +1,14 @@
 //! Services and ServiceExports as people have them in their manifests, as far as others see them. An agent reads the same
 //! fields, and says more about mistakes.
 
-use sealane_core::name::{ClusterName, Namespace, PortName, ServiceKey, ServiceName};
-use sealane_core::service::{
+use sealane_core::diagnostics::what_if::Fact;
+use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind,
     SessionAffinity, TRAFFIC, Traffic, export_of,
 };
+use sealane_core::name::{ClusterName, Namespace, PortName, ServiceKey, ServiceName};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
-use sealane_core::what_if::Fact;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use super::objects::Objects;
 use super::{Wanted, which};
 use crate::rest::types::{SupposedCluster, Supposition};
+use sealane_core::diagnostics::what_if::Fact;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::what_if::Fact;
 use serde_json::Value;
 
 /// Reads YAML or JSON. Objects that stand alone are those of `cluster`.

@@ -1,7 +1,7 @@
 use super::read::wanted;
 use super::{Objects, Wanted};
+use sealane_core::diagnostics::what_if::{Fact, Which};
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_core::what_if::{Fact, Which};
 
 fn name(name: &str) -> ClusterName {
     name.parse().unwrap()

@@ -2,8 +2,9 @@
 
 use super::{AdminService, invalid};
 use crate::rpc::{refused, unexpected};
-use sealane_core::command::{AddCluster, AdminAction, Reply};
+use sealane_core::command::{AddCluster, AdminAction};
 use sealane_core::name::ClusterName;
+use sealane_core::reply::Reply;
 use sealane_core::state::{Grant, Issuer};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;

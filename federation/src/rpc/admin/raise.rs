@@ -1,9 +1,10 @@
 //! Raising the federation's command version once every server understands the next one.
 
 use crate::rpc::{Serving, refused, unexpected};
-use sealane_core::command::{Action, Reply, VERSION};
+use sealane_core::command::{Action, VERSION};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::ServiceAccount;
+use sealane_core::reply::Reply;
 use sealane_proto::servers::v1 as peers;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use std::collections::BTreeSet;

@@ -2,9 +2,10 @@
 
 use super::{AdminService, invalid};
 use crate::rpc::{refused, unexpected};
-use sealane_core::command::{AdminAction, Reply};
+use sealane_core::command::AdminAction;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, TrustDomain};
+use sealane_core::reply::Reply;
 use sealane_core::state::{Cluster, Grant, TokenScope};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;

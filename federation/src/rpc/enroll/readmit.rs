@@ -4,13 +4,14 @@
 //! handed the one without the other gets nothing.
 
 use super::{EnrollService, SEEN, invalid, parse, refused, unexpected};
-use sealane_core::command::{Action, FormerKey, Joined, Reply};
+use sealane_core::command::{Action, FormerKey};
 use sealane_core::identity::Principal;
 use sealane_core::name::ClusterName;
+use sealane_core::reply::{Joined, Reply};
 use sealane_proto::READMIT;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::{CertificateDer, sha256};
 use std::net::IpAddr;
 use tokio::time::Instant;

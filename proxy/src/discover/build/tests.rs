@@ -3,8 +3,8 @@ use crate::role::tests::{
     Cluster, LOCALHOST, Proxy, by_gateway, direct, gateway_address, inbound, outbound, port_name, target,
 };
 use proptest::prelude::*;
-use sealane_core::reach::{Front, Ground};
-use sealane_core::view::Tier;
+use sealane_core::compute::reachability::{Front, Ground};
+use sealane_core::model::service::Tier;
 use std::net::{IpAddr, Ipv4Addr};
 
 const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
@@ -135,7 +135,7 @@ fn a_place_is_dialled_exactly_where_it_is_said_to_be_reached() {
             peer.probes = if gateway { vec![gateway_address(at)] } else { Vec::new() };
             let Item::Outbound(item) = outbound(vec![candidate.clone()]) else { panic!("an import") };
             let ground = Ground::of(&item.import, Front::Sidecars, |_| gateway);
-            let said = reach::access(&item.import, candidate, &ground).with_sidecar.is_ok();
+            let said = reachability::access(&item.import, candidate, &ground).with_sidecar.is_ok();
 
             let mut client = Proxy::new(&east, "ns/shop/sa/web");
             client.tell(vec![Item::Peer(east.peer(true)), Item::Peer(peer), Item::Outbound(item)]);

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Method, Request};
-use sealane_core::summary::Reason as Cause;
+use sealane_core::diagnostics::summary::Reason as Cause;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use sealane_trust::svid::Svid;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::session::held::TOO_MUCH;
-use sealane_core::summary::{Reason, Side};
+use sealane_core::diagnostics::summary::{Reason, Side};
 
 /// What a proxy tells of failures: who tells it, why, where, and the cluster at the other end.
 fn failed(proxy: &Proxy) -> Vec<(Side, Reason, String, Option<ClusterName>)> {

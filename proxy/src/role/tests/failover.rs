@@ -6,7 +6,7 @@ use crate::balance::{Health, Standing};
 use crate::session::carrier::SILENCE;
 use crate::tls::client::Dialer;
 use futures::future::join_all;
-use sealane_trust::egress::DnsCache;
+use sealane_runtime::egress::DnsCache;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

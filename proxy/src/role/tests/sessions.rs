@@ -14,7 +14,7 @@ use crate::tls::{self, ClientStream};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Method, Request, StatusCode};
-use sealane_core::sni::ServerName;
+use sealane_core::net::sni::ServerName;
 use sealane_trust::tls::ClientAuth;
 use std::io::ErrorKind;
 use tokio::time::timeout;

@@ -3,13 +3,13 @@
 use super::member::Member;
 use anyhow::Result;
 use sealane_core::command::CatalogChange;
-use sealane_core::endpoint::Endpoint;
-use sealane_core::name::{EndpointId, Namespace, NetworkName, PortName, ServiceKey};
-use sealane_core::service::{
+use sealane_core::model::endpoint::Endpoint;
+use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity,
 };
+use sealane_core::model::trust_bundle::Bundle;
+use sealane_core::name::{EndpointId, Namespace, NetworkName, PortName, ServiceKey};
 use sealane_core::time::Millis;
-use sealane_core::trust::Bundle;
 use sealane_trust::clock;
 use sealane_trust::issue::{Authority, Validity};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use sealane_core::name::TrustDomain;
+use sealane_runtime::key_file;
 use sealane_trust::clock;
 use sealane_trust::issue::{Authority, Leaf, Validity};
 use sealane_trust::key::PrivateKey;
@@ -42,7 +43,7 @@ pub(crate) fn write(directory: &Path) -> Result<()> {
         let issued = root.issue(key.public(), &leaf)?;
         std::fs::write(directory.join(format!("{file}.pem")), issued.chain_pem())?;
         // HAProxy looks for a key under this name.
-        key.write_file(&directory.join(format!("{file}.pem.key")))?;
+        key_file::write(&directory.join(format!("{file}.pem.key")), &key)?;
     }
     std::fs::write(directory.join(ROOT), root.chain_pem())?;
     Ok(())

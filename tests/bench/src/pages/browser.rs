@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane::local::Federation;
-use sealane_trust::https::{Client, Coming};
+use sealane_runtime::https::{Client, Coming};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinSet;

@@ -2,10 +2,10 @@
 
 use crate::listener::{Listener, NAMESPACE, PROBE, WHOM};
 use anyhow::{Context, Result, ensure};
+use sealane_runtime::file::{self, Access};
 use sealane_tests::PATIENCE;
 use sealane_tests::charts;
 use sealane_tests::clusters::Environment;
-use sealane_trust::file::{self, Access};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Instant;

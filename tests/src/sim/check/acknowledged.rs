@@ -3,7 +3,7 @@
 use super::{Property, Seen};
 use crate::sim::client::{Catalog, Client, Role};
 use crate::sim::machine::Op;
-use sealane_core::endpoint::Endpoint;
+use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::EndpointId;
 use sealane_core::state::State;
 use sealane_core::time::Millis;

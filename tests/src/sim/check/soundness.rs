@@ -1,8 +1,8 @@
 //! The state keeps the domain's own invariants, and so does every view of it.
 
 use super::{Property, Seen};
-use sealane_core::check::{check, check_view};
 use sealane_core::compute::compute;
+use sealane_core::diagnostics::invariants::{check, check_view};
 use sealane_core::state::State;
 
 /// See the file.

@@ -8,13 +8,13 @@ use sealane_proto::agent::v1::config_server::{Config, ConfigServer};
 use sealane_proto::agent::v1::identity_server::{Identity, IdentityServer};
 use sealane_proto::agent::v1::proxy_reply::Kind;
 use sealane_proto::hello;
+use sealane_runtime::acceptor::revocation::Revocations;
+use sealane_runtime::acceptor::{Acceptor, Limits};
 use sealane_tests::forge;
-use sealane_trust::acceptor::{Acceptor, Limits};
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::{Authority, Leaf, Validity};
-use sealane_trust::revocation::Revocations;
 use sealane_trust::tls::{ALPN_H2, ClientAuth, server_config};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub(super) async fn serve(
     };
     let service = Service(Arc::new(Agent { authority, domain, cluster: cluster.to_owned(), delta }));
     let routes = Routes::new(IdentityServer::new(service.clone())).add_service(ConfigServer::new(service));
-    tokio::spawn(sealane_trust::grpc::serve(acceptor, routes));
+    tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
     Ok(stop.drop_guard())
 }
 

@@ -5,11 +5,11 @@ use anyhow::{Context, Result, bail, ensure};
 use sealane::context::Context as AdminContext;
 use sealane::local::wait;
 use sealane::problems::Problems;
-use sealane_core::problem::Code;
+use sealane_core::diagnostics::problem::Code;
 use sealane_federation::rest::types::Problem;
+use sealane_runtime::egress::Egress;
+use sealane_runtime::https::Client;
 use sealane_tests::PATIENCE;
-use sealane_trust::egress::Egress;
-use sealane_trust::https::Client;
 use sealane_trust::tls::ALPN_HTTP1;
 use std::time::Duration;
 

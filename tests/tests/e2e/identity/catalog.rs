@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Federation, http, wait};
 use sealane_core::command::CatalogChange;
-use sealane_core::endpoint::Endpoint;
 use sealane_core::identity::SpiffeId;
+use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::{EndpointId, PortName, ServiceKey, TrustDomain};
 use sealane_federation::rest::types::{Cluster, Export, Gateway, Service};
 use sealane_proto::federation::v1::RenewRequest;
@@ -92,7 +92,7 @@ fn a_cluster_can_not_write_anothers_catalog() {
         // Its agent's session has to be found dead first.
         let (mut uplink, _) = wait::until("a session opens", PATIENCE, opened).await?;
         let west = forge::authority(&pair.west)?;
-        let bundle = sealane_core::trust::Bundle {
+        let bundle = sealane_core::model::trust_bundle::Bundle {
             trust_domain: TrustDomain::parse("west.sealane.local")?,
             sequence: 1_000,
             refresh_hint_s: 60,

@@ -3,12 +3,12 @@
 use anyhow::{Context, Result, ensure};
 use sealane::local::{Federation, Lab, Process, Site, SiteSpec, wait};
 use sealane_core::name::TrustDomain;
+use sealane_runtime::file::{self, Access};
 use sealane_tests::impostor::{Heard, Impostor};
 use sealane_tests::{PATIENCE, binary, forge, in_lab};
 use sealane_trust::CertificateDer;
-use sealane_trust::file::{self, Access};
 use sealane_trust::issue::Authority;
-use sealane_trust::join::{JoinToken, TokenKind};
+use sealane_trust::join_token::{JoinToken, TokenKind};
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

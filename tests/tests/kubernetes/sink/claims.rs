@@ -2,7 +2,7 @@
 
 use super::*;
 use sealane_agent::catalog::Shard;
-use sealane_core::service::{Export, Invalid};
+use sealane_core::model::service::{Export, Invalid};
 use sealane_core::time::Millis;
 
 /// The export `shop/web`, invalid for this reason.

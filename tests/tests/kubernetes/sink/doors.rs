@@ -1,7 +1,7 @@
 //! Imports from other networks: what the API server makes of slices that record doors and have gateways for endpoints.
 
 use super::*;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 
 /// One of this cluster's gateways.
 const GATEWAY: &str = "10.1.0.8";

@@ -12,8 +12,8 @@ use crate::config::Outbound;
 use crate::desired::{
     MANAGER, SLICE_MANAGER, SLICE_SOURCE, endpoint_conditions, family_of, slice_name, slice_ports,
 };
+use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::{EndpointId, PortName};
-use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::view::Import;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

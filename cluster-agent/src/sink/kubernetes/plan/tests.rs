@@ -15,12 +15,13 @@ use crate::config::tests::{World, catalog, exported, held, import, name, port, s
 use crate::desired::{Edition, Subject};
 use crate::sink::kubernetes::slices::KUBE_PROXY;
 use api::Api;
-use sealane_core::command::{Refusal, RefusalCode};
-use sealane_core::endpoint::Locality;
 use sealane_core::identity::SpiffeId;
-use sealane_core::reach::Unreached;
-use sealane_core::service::{InternalTrafficPolicy, Port, SessionAffinity, TRAFFIC, Traffic};
-use sealane_core::view::{Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Tier, ViewItem};
+use sealane_core::model::endpoint::Locality;
+use sealane_core::model::service::{InternalTrafficPolicy, Port, SessionAffinity, TRAFFIC, Tier, Traffic};
+use sealane_core::reply::{Refusal, RefusalCode};
+use sealane_core::view::{
+    Candidate, Conflict, ConflictField, ExportStatus, Import, Path, Unreached, ViewItem,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use crate::consensus::recover::force_new_cluster;
 use crate::store::log::LogError;
 use crate::store::marker::MarkerError;
 use sealane_core::identity::ServerId;
-use sealane_trust::file::FileError;
+use sealane_runtime::file::FileError;
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -6,8 +6,8 @@ use crate::config::tests::gateway_candidate;
 use crate::doors::{DoorKey, Doors, Listening, Register};
 use crate::sink::kubernetes::conductor::Conductor;
 use crate::sink::kubernetes::far::{self, ENDPOINT, RECORD};
+use sealane_core::model::service::Protocol;
 use sealane_core::name::EndpointId;
-use sealane_core::service::Protocol;
 use tokio::time::Instant;
 
 /// The agent, as far as it is about doors: which it gives, and which gateways listen.

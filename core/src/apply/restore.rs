@@ -1,0 +1,100 @@
+//! What becomes of a state when servers go on from it that may not know all that was agreed on since: from a backup, or from
+//! one surviving disk.
+
+use crate::command::VERSION;
+use crate::identity::ServerId;
+use crate::state::{Server, State, Token, TokenScope};
+use crate::time::Millis;
+use std::sync::Arc;
+
+impl State {
+    /// Begins a generation: what was told under the former one is older than all that comes, whatever its index. By the clock,
+    /// because another copy of this state may be taken up after this one, and knows nothing of its generation.
+    ///
+    /// The ids of servers go on from there too, for those that follow here may have been given. Those of clusters are given
+    /// again, with keys of this generation: an id that this state does not know yet is not taken for that of a removed cluster.
+    pub fn part(&mut self, now: Millis) {
+        let meta = &mut self.meta;
+        let generation = (now.0 / 1000).max(meta.revision.generation.saturating_add(1));
+        meta.revision.generation = generation;
+        meta.next_server = meta.next_server.max(generation);
+    }
+
+    /// Parts from the servers that are lost, and takes in the one that begins with this state; gives its id.
+    ///
+    /// Join tokens that nobody had used by then go with them: somebody may have used them since, and none admits twice.
+    pub fn begin_anew(&mut self, now: Millis, address: String, status_address: String) -> ServerId {
+        self.part(now);
+        // No older server is left that would have to understand it.
+        self.meta.cluster_version = VERSION;
+        let id = ServerId(self.meta.next_server);
+        self.meta.next_server = id.0.saturating_add(1);
+        let server = Server { id, address, status_address, capacity: 0 };
+        self.servers = std::iter::once((id, Arc::new(server))).collect();
+        let kept = self.tokens.iter().filter(|(_, token)| may_be_repeated(token));
+        self.tokens = kept.map(|(hash, token)| (*hash, Arc::clone(token))).collect();
+        id
+    }
+}
+
+/// Whether a cluster joined by this token, and may ask for its certificate once more.
+fn may_be_repeated(token: &Token) -> bool {
+    token.consumed.is_some() && !matches!(token.scope, TokenScope::Server { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::ClusterId;
+    use crate::state::Consumed;
+    use crate::testing::{World, http, put};
+    use crate::time::Revision;
+
+    const NOW: Millis = Millis(1_797_000_000_000);
+
+    #[test]
+    fn one_state_that_is_taken_up_twice_gives_no_id_of_a_server_twice() {
+        let backup = World::of(&["east"]).state;
+        let begun = |now| backup.clone().begin_anew(now, "a:1".to_owned(), "a:2".to_owned());
+        assert_eq!((begun(NOW), begun(NOW.plus(60_000))), (ServerId(1_797_000_000), ServerId(1_797_000_060)));
+        // With a clock that went back.
+        let mut later = backup.clone();
+        later.begin_anew(NOW, "a:1".to_owned(), "a:2".to_owned());
+        assert_eq!(later.begin_anew(Millis(5), "a:1".to_owned(), "a:2".to_owned()), ServerId(1_797_000_001));
+    }
+
+    #[test]
+    fn members_stay_and_servers_and_unused_tokens_go() {
+        let mut world = World::of(&["east", "west"]);
+        world.put("west", vec![put("shop/cart", http())]);
+        let mut before = world.state;
+        before.meta.next_server = 104;
+        before.meta.cluster_version = 3;
+        let consumed = Some(Consumed { key: [9; 32], cluster: Some(ClusterId(1)) });
+        let member = TokenScope::Member { id: ClusterId(1) };
+        let server = TokenScope::Server { id: ServerId(103) };
+        before.tokens = [(1, &member, &consumed), (2, &member, &None), (3, &server, &consumed)]
+            .into_iter()
+            .map(|(n, scope, consumed)| {
+                let (hash, expires) = ([n; 32], Millis(u64::MAX));
+                let token = Token { hash, scope: scope.clone(), expires, consumed: consumed.clone() };
+                (hash, Arc::new(token))
+            })
+            .collect();
+
+        let mut after = before.clone();
+        let id = ServerId(1_797_000_000);
+        assert_eq!(after.begin_anew(NOW, "a:1".to_owned(), "a:2".to_owned()), id);
+        let (address, status_address) = ("a:1".to_owned(), "a:2".to_owned());
+        let server = Server { id, address, status_address, capacity: 0 };
+        let mut expected = before.clone();
+        expected.meta.revision = Revision { generation: id.0, ..before.meta.revision };
+        expected.meta.next_server = id.0 + 1;
+        expected.meta.cluster_version = VERSION;
+        expected.servers = std::iter::once((server.id, Arc::new(server))).collect();
+        expected.tokens.remove(&[2; 32]);
+        expected.tokens.remove(&[3; 32]);
+        assert_eq!(after, expected);
+        assert_eq!(State::from_records(after.records()), Ok(after));
+    }
+}

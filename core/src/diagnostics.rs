@@ -1,0 +1,7 @@
+//! Diagnostics: problems, change history, invariant checks, traffic summaries and what-if analysis. None of it affects a view.
+
+pub mod history;
+pub mod invariants;
+pub mod problem;
+pub mod summary;
+pub mod what_if;

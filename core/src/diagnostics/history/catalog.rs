@@ -1,0 +1,176 @@
+//! What changed of exports and their endpoints.
+
+use super::{Change, Kind, Told, count, few};
+use crate::apply::events::ShardEvent;
+use crate::diagnostics::problem::Subject;
+use crate::identity::ClusterId;
+use crate::model::endpoint::Endpoint;
+use crate::model::service::{Export, ExportSpec};
+use crate::name::{ClusterName, EndpointId, ServiceKey};
+use crate::state::{Shard, State};
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use std::sync::Arc;
+
+/// What happened to the endpoints of a service in one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EndpointChange {
+    /// The service.
+    pub service: ServiceKey,
+    /// The cluster that exports it.
+    pub cluster: ClusterName,
+    /// How many came.
+    pub added: u32,
+    /// How many went.
+    pub removed: u32,
+    /// How often one was changed: it became ready, or ceased to be.
+    pub changed: u32,
+    /// How many are ready since.
+    pub ready: u32,
+    /// How many there are since.
+    pub all: u32,
+    /// Whether the cluster lost its last ready endpoint of the service, or got its first.
+    pub is_turn: bool,
+}
+
+impl EndpointChange {
+    /// Adds a later change of the same endpoints.
+    pub fn add(&mut self, later: &EndpointChange) {
+        self.added = self.added.saturating_add(later.added);
+        self.removed = self.removed.saturating_add(later.removed);
+        self.changed = self.changed.saturating_add(later.changed);
+        (self.ready, self.all) = (later.ready, later.all);
+        self.is_turn |= later.is_turn;
+    }
+
+    /// The change in words.
+    #[must_use]
+    pub fn told(&self) -> Change {
+        let Self { service, cluster, added, removed, changed, ready, all, .. } = self;
+        let counts = [(added, "came"), (removed, "went"), (changed, "changed")];
+        let counts = counts.into_iter().filter(|(n, _)| **n > 0).map(|(n, what)| format!("{n} {what}"));
+        let counts = counts.collect::<Vec<_>>().join(", ");
+        Change {
+            kind: Kind::EndpointsChanged,
+            subject: Subject::Service(service.clone(), Some(cluster.clone())),
+            what: format!("endpoints of {service} in {cluster}: {counts}; {ready} of {all} are ready"),
+        }
+    }
+}
+
+pub(super) fn tell(
+    told: &mut Told,
+    (before, after): (&State, &State),
+    service: &ServiceKey,
+    id: ClusterId,
+    event: ShardEvent,
+) {
+    // The exports of a cluster go with it.
+    let Some(cluster) = after.clusters.get(&id).map(|cluster| &cluster.name) else { return };
+    let subject = || Subject::Service(service.clone(), Some(cluster.clone()));
+    match (before.shard(service, id), after.shard(service, id)) {
+        (None, Some(now)) => {
+            let what = format!("{cluster} exports {service}{}", described(&now.export));
+            told.say(Kind::ExportAdded, subject(), what);
+            told.endpoints.extend(endpoints(service, cluster, &OrdMap::new(), now));
+        }
+        (Some(_), None) => {
+            told.say(Kind::ExportRemoved, subject(), format!("{cluster} no longer exports {service}"));
+        }
+        (Some(then), Some(now)) => {
+            let differences = if event.export { differences(&then.export, &now.export) } else { Vec::new() };
+            if !differences.is_empty() {
+                let what = format!("{cluster} changed its export of {service}: {}", differences.join("; "));
+                told.say(Kind::ExportChanged, subject(), what);
+            }
+            told.endpoints.extend(endpoints(service, cluster, &then.endpoints, now));
+        }
+        (None, None) => {}
+    }
+}
+
+fn endpoints(
+    service: &ServiceKey,
+    cluster: &ClusterName,
+    then: &OrdMap<EndpointId, Arc<Endpoint>>,
+    now: &Shard,
+) -> Option<EndpointChange> {
+    let (mut added, mut removed, mut changed) = (0, 0, 0);
+    for difference in then.diff(&now.endpoints) {
+        match difference {
+            DiffItem::Add(..) => added += 1,
+            DiffItem::Remove(..) => removed += 1,
+            DiffItem::Update { .. } => changed += 1,
+        }
+    }
+    let any_ready = |all: &OrdMap<EndpointId, Arc<Endpoint>>| all.values().any(|endpoint| endpoint.ready);
+    (added + removed + changed > 0).then(|| EndpointChange {
+        service: service.clone(),
+        cluster: cluster.clone(),
+        added,
+        removed,
+        changed,
+        ready: count(now.endpoints.values().filter(|endpoint| endpoint.ready).count()),
+        all: count(now.endpoints.len()),
+        is_turn: any_ready(then) != any_ready(&now.endpoints),
+    })
+}
+
+/// What a new export says.
+fn described(export: &Export) -> String {
+    let ports = match &export.spec {
+        Ok(spec) => format!(", ports {}", few(&spec.ports)),
+        Err(why) => format!(", which is not valid ({})", why.reason()),
+    };
+    let importers =
+        if export.importers.is_some() { format!("; {}", importers(export)) } else { String::new() };
+    ports + &importers
+}
+
+fn importers(export: &Export) -> String {
+    match &export.importers {
+        None => "every cluster may import it".to_owned(),
+        Some(names) if names.is_empty() => "no other cluster may import it".to_owned(),
+        Some(names) => format!("only {} may import it", few(names)),
+    }
+}
+
+/// In what an export differs from what it was.
+fn differences(then: &Export, now: &Export) -> Vec<String> {
+    let mut all = match (&then.spec, &now.spec) {
+        (Ok(then), Ok(now)) => specs(then, now),
+        (Err(_), Ok(now)) => vec![format!("it is valid now, with the ports {}", few(&now.ports))],
+        (then, Err(why)) if then.as_ref().err() != Some(why) => {
+            vec![format!("it is not valid ({})", why.reason())]
+        }
+        (_, Err(_)) => Vec::new(),
+    };
+    if then.importers != now.importers {
+        all.push(importers(now));
+    }
+    all
+}
+
+fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
+    let mut all = Vec::new();
+    if then.ports != now.ports {
+        all.push(format!("its ports are {} now", few(&now.ports)));
+    }
+    if then.service_type != now.service_type {
+        all.push(format!("its type is {} now", now.service_type.as_str()));
+    }
+    let affinity = |spec: &ExportSpec| (spec.session_affinity, spec.session_affinity_timeout_s);
+    // A Service that states no families has those of its endpoints. That these came or went is told of them.
+    let has_families = !then.ip_families.is_empty() && !now.ip_families.is_empty();
+    let others = [
+        (affinity(then) != affinity(now), "its session affinity"),
+        (then.internal_traffic_policy != now.internal_traffic_policy, "its internalTrafficPolicy"),
+        (then.traffic_distribution != now.traffic_distribution, "its trafficDistribution"),
+        (has_families && then.ip_families != now.ip_families, "its IP families"),
+        (then.labels != now.labels, "its exported labels"),
+        (then.annotations != now.annotations, "its exported annotations"),
+    ];
+    let others = others.into_iter().filter(|(differ, _)| *differ).map(|(_, what)| format!("{what} changed"));
+    all.extend(others);
+    all
+}

@@ -1,0 +1,121 @@
+//! What changed of clusters: membership, lease, place, gateways, roots, namespaces, and their ways to others.
+
+use super::{Kind, Told, few};
+use crate::apply::events::{ClusterFact, Events};
+use crate::identity::ClusterId;
+use crate::model::endpoint::Gateway;
+use crate::name::{ClusterName, Namespace};
+use crate::state::{Cluster, LaneVerdict, Lease, State};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) fn tell(
+    told: &mut Told,
+    before: &State,
+    after: &State,
+    id: ClusterId,
+    facts: &BTreeSet<ClusterFact>,
+) {
+    match (before.clusters.get(&id), after.clusters.get(&id)) {
+        (None, Some(cluster)) => {
+            let name = &cluster.name;
+            told.of_cluster(Kind::ClusterJoined, name, format!("cluster {name} joined"));
+        }
+        (Some(cluster), None) => {
+            let name = &cluster.name;
+            told.of_cluster(Kind::ClusterRemoved, name, format!("cluster {name} was removed"));
+        }
+        (Some(then), Some(now)) => {
+            for fact in facts {
+                if let Some((kind, what)) = changed(*fact, then, now) {
+                    told.of_cluster(kind, &now.name, what);
+                }
+            }
+        }
+        (None, None) => {}
+    }
+}
+
+fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, String)> {
+    let name = &now.name;
+    match fact {
+        ClusterFact::Lease => match (then.lease, now.lease) {
+            (Lease::Live { .. }, Lease::Lapsed { .. }) => {
+                Some((Kind::LeaseExpired, format!("the agent of {name} is silent, and its lease expired")))
+            }
+            (Lease::Lapsed { .. }, Lease::Live { .. }) => {
+                Some((Kind::LeaseRenewed, format!("the agent of {name} is heard again")))
+            }
+            // That it came for the first time is told of its session.
+            _ => None,
+        },
+        ClusterFact::Gateways if then.gateways != now.gateways => {
+            Some((Kind::GatewaysChanged, gateways(name, &now.gateways)))
+        }
+        ClusterFact::Network if then.network != now.network => {
+            Some((Kind::PlaceChanged, format!("the network of {name} is {} now", now.network)))
+        }
+        ClusterFact::Locality if then.locality != now.locality => {
+            let [region, zone] = [&now.locality.region, &now.locality.zone]
+                .map(|place| place.as_ref().map_or("unknown", |place| place.as_str()));
+            Some((Kind::PlaceChanged, format!("{name} is in region {region} and zone {zone} now")))
+        }
+        ClusterFact::Bundle if then.bundle != now.bundle => {
+            let roots = now.bundle.as_ref().map_or(0, |bundle| bundle.roots.len());
+            Some((Kind::RootsChanged, format!("{name} published its root certificates, {roots} of them")))
+        }
+        ClusterFact::Interest => {
+            let what = namespaces(&then.interest, &now.interest)?;
+            Some((Kind::NamespacesChanged, format!("{name} {what}")))
+        }
+        // Who is probed where says nothing to people, and a member states which Kubernetes cluster it is when it connects.
+        _ => None,
+    }
+}
+
+fn gateways(name: &ClusterName, gateways: &[Gateway]) -> String {
+    if gateways.is_empty() {
+        return format!("{name} has no gateway any more");
+    }
+    let ready = gateways.iter().filter(|gateway| gateway.ready).count();
+    let each = gateways
+        .iter()
+        .map(|gateway| format!("{}{}", gateway.address, if gateway.ready { "" } else { " (not ready)" }));
+    format!("{ready} of {} gateways of {name} are ready: {}", gateways.len(), few(each))
+}
+
+fn namespaces(then: &BTreeSet<Namespace>, now: &BTreeSet<Namespace>) -> Option<String> {
+    let (more, less) = (now.difference(then), then.difference(now));
+    match (now.is_subset(then), then.is_subset(now)) {
+        (true, true) => None,
+        (false, true) => Some(format!("imports into the namespaces {} too", few(more))),
+        (true, false) => Some(format!("no longer imports into the namespaces {}", few(less))),
+        (false, false) => {
+            Some(format!("imports into the namespaces {}, and no longer into {}", few(more), few(less)))
+        }
+    }
+}
+
+/// The lanes that turned. What a cluster says first of another is told only where it is bad; a cluster that is gone says nothing.
+pub(super) fn lanes(told: &mut Told, before: &State, after: &State, events: &Events) {
+    let mut turned: BTreeMap<(&ClusterName, bool), Vec<&ClusterName>> = BTreeMap::new();
+    for (reporter, target) in &events.lanes {
+        let verdict =
+            |state: &State| state.clusters.get(reporter)?.lanes.get(target).map(|lane| lane.verdict);
+        let (then, now) = (verdict(before), verdict(after));
+        let is_up = match (then, now) {
+            (Some(LaneVerdict::Down), Some(LaneVerdict::Up)) => true,
+            (Some(LaneVerdict::Up) | None, Some(LaneVerdict::Down)) => false,
+            _ => continue,
+        };
+        if let (Some(reporter), Some(target)) = (after.clusters.get(reporter), after.clusters.get(target)) {
+            turned.entry((&reporter.name, is_up)).or_default().push(&target.name);
+        }
+    }
+    for ((reporter, is_up), targets) in turned {
+        let (kind, what) = match is_up {
+            true => (Kind::LaneUp, format!("{reporter} reaches {} again", few(targets))),
+            false => (Kind::LaneDown, format!("{reporter} does not reach {}", few(targets))),
+        };
+        told.of_cluster(kind, reporter, what);
+    }
+}

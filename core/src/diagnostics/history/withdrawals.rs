@@ -1,0 +1,78 @@
+//! Which clusters are withdrawn. That follows from the words of many, so no single command says it.
+
+use super::{Change, Kind};
+use crate::apply::events::{ClusterFact, Events};
+use crate::compute::liveness;
+use crate::diagnostics::problem::Subject;
+use crate::identity::ClusterId;
+use crate::state::{Lease, State};
+use crate::view::Standing;
+use std::collections::BTreeSet;
+
+/// The clusters that are withdrawn, as far as the history has got.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Withdrawn(BTreeSet<ClusterId>);
+
+impl Withdrawn {
+    /// Those of a state.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        let mut withdrawn = Withdrawn::default();
+        let lapsed = state.clusters.keys().copied().filter(|id| has_lapsed(state, *id));
+        let lapsed: BTreeSet<ClusterId> = lapsed.collect();
+        // What was so before is no news.
+        withdrawn.turn(state, &lapsed);
+        withdrawn
+    }
+
+    /// Says which of these clusters were withdrawn or came back, when the state became this one.
+    pub fn turn(&mut self, state: &State, doubtful: &BTreeSet<ClusterId>) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for id in doubtful {
+            let Some(cluster) = state.clusters.get(id) else {
+                self.0.remove(id);
+                continue;
+            };
+            let (name, standing) = (&cluster.name, liveness::standing(state, *id));
+            let (kind, what) = match standing {
+                Standing::Withdrawn if self.0.insert(*id) => {
+                    let verdict = liveness::verdict(state, *id);
+                    let what = format!(
+                        "other clusters do not call {name} any more: its agent is silent, and {} of them do not reach it, \
+                         while {} do",
+                        verdict.down, verdict.up
+                    );
+                    (Kind::ClusterWithdrawn, what)
+                }
+                Standing::Live | Standing::Suspect if self.0.remove(id) => {
+                    (Kind::ClusterReturned, format!("other clusters call {name} again"))
+                }
+                _ => continue,
+            };
+            changes.push(Change { kind, subject: Subject::Cluster(name.clone()), what });
+        }
+        changes
+    }
+}
+
+/// The clusters on which the verdict may be another after these events. Only a lapsed lease gives others a say.
+pub(super) fn doubtful(before: &State, after: &State, events: &Events) -> BTreeSet<ClusterId> {
+    let in_doubt = |id: &ClusterId| has_lapsed(before, *id) || has_lapsed(after, *id);
+    let is_witness = |fact: &ClusterFact| {
+        matches!(fact, ClusterFact::Membership | ClusterFact::Interest | ClusterFact::Lease)
+    };
+    let mut touched = Vec::new();
+    for (id, _) in events.clusters.iter().filter(|(_, facts)| facts.iter().any(is_witness)) {
+        // A cluster is a witness only of those that it has a lane to.
+        let records = [before, after].into_iter().filter_map(|state| state.clusters.get(id));
+        touched.push(*id);
+        touched.extend(records.flat_map(|cluster| cluster.lanes.keys().copied()));
+    }
+    let lanes = events.lanes.iter().map(|(_, target)| *target);
+    let exporters = events.shards.iter().filter(|(_, event)| event.export).map(|((_, id), _)| *id);
+    touched.into_iter().chain(lanes).chain(exporters).filter(in_doubt).collect()
+}
+
+fn has_lapsed(state: &State, id: ClusterId) -> bool {
+    matches!(state.clusters.get(&id).map(|cluster| cluster.lease), Some(Lease::Lapsed { .. }))
+}

@@ -1,0 +1,261 @@
+//! What is wrong with exports: they name no Service, nothing is behind them, or clusters export a service differently.
+
+use super::calls::{Calls, Told};
+use super::context::{Scene, is_served};
+use super::formatting::{joined, list, some};
+use super::{Code, Problem, Severity, Subject};
+use crate::diagnostics::summary::{Reason, Side};
+use crate::identity::ClusterId;
+use crate::model::service::{ExportSpec, Invalid};
+use crate::name::{ClusterName, ServiceKey};
+use crate::state::{Cluster, Shard, State};
+use crate::text::{is_near, one_line};
+use crate::view::ConflictField;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One export of a service.
+type Export<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
+
+/// What one look at every export finds.
+pub(super) struct Survey<'a> {
+    /// Exports of which there is no Service that can be exported.
+    invalid: BTreeMap<(&'a ServiceKey, ClusterId), Invalid>,
+    /// Services behind which no endpoint takes connections, with their exporters.
+    idle: BTreeMap<&'a ServiceKey, Vec<&'a Cluster>>,
+    /// Services whose exports are not all alike.
+    unlike: Vec<&'a ServiceKey>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn of(scene: &Scene<'a>) -> Self {
+        let mut survey = Survey { invalid: BTreeMap::new(), idle: BTreeMap::new(), unlike: Vec::new() };
+        let shards = scene.facts.state.shards.iter();
+        let exports: Vec<Export<'a>> =
+            shards.map(|((service, id), shard)| (service, *id, &**shard)).collect();
+        for exports in exports.chunk_by(|one, other| one.0 == other.0) {
+            survey.add(scene, exports);
+        }
+        survey
+    }
+
+    /// All exports of one service.
+    fn add(&mut self, scene: &Scene<'a>, exports: &[Export<'a>]) {
+        let mut first: Option<(&'a ServiceKey, &'a ExportSpec)> = None;
+        let (mut differ, mut exporters) = (false, Vec::new());
+        for &(service, id, shard) in exports {
+            match &shard.export.spec {
+                Err(reason) => {
+                    self.invalid.insert((service, id), *reason);
+                }
+                Ok(spec) => {
+                    differ |= first.is_some_and(|(_, first)| first != spec);
+                    first = first.or(Some((service, spec)));
+                    exporters.extend(scene.cluster(id));
+                }
+            }
+        }
+        let Some((service, _)) = first else { return };
+        if differ {
+            self.unlike.push(service);
+        }
+        // Of clusters whose agents are silent nobody knows what they have now.
+        exporters.retain(|cluster| scene.is_heard(cluster));
+        if !exporters.is_empty() && !exports.iter().any(|(_, _, shard)| is_served(shard)) {
+            self.idle.insert(service, exporters);
+        }
+    }
+
+    /// Takes away what a mistake in the objects of a service explains; says whether there was any.
+    pub(super) fn explains(&mut self, service: &ServiceKey, cluster: ClusterId) -> bool {
+        let idle = self.idle.remove(service).is_some();
+        let known = self.invalid.keys().find(|(other, id)| *other == service && *id == cluster).copied();
+        let invalid = known.and_then(|key| self.invalid.remove(&key)).is_some();
+        idle || invalid
+    }
+}
+
+pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: Survey<'a>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let asked = if survey.invalid.is_empty() { BTreeMap::new() } else { asked(scene, calls) };
+    for ((service, id), reason) in survey.invalid {
+        if let Some(cluster) = scene.cluster(id).filter(|cluster| scene.is_heard(cluster)) {
+            problems.push(refused(calls, service, cluster, reason, &asked));
+        }
+    }
+    for (service, exporters) in survey.idle {
+        problems.push(idle(scene, calls, service, &exporters));
+    }
+    problems.extend(survey.unlike.into_iter().filter_map(|service| conflict(scene, calls, service)));
+    problems
+}
+
+/// The services that programs ask for and nobody exports.
+fn asked<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
+    let mut asked: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
+    for (cluster, service) in calls.wanted(scene) {
+        if scene.facts.state.shards_of(service).next().is_none() {
+            asked.entry(service).or_default().insert(&cluster.name);
+        }
+    }
+    asked
+}
+
+fn refused(
+    calls: &mut Calls<'_>,
+    service: &ServiceKey,
+    cluster: &Cluster,
+    reason: Invalid,
+    asked: &BTreeMap<&ServiceKey, BTreeSet<&ClusterName>>,
+) -> Problem {
+    let name = &cluster.name;
+    let meant = asked.iter().find(|(other, _)| may_mean((service, reason), other));
+    let is_lost = |call: &Told<'_>| {
+        call.failure.side == Side::Calling
+            && matches!(call.failure.reason, Reason::NowhereToGo | Reason::FarEnd)
+    };
+    let mut hit = calls.take_of(service, is_lost);
+    if let Some((other, _)) = meant {
+        hit = hit.and(calls.take_of(other, is_lost));
+    }
+    let asks = meant.map_or_else(String::new, |(other, from)| {
+        format!("programs in {} ask for {other}, which nobody exports", list(from))
+    });
+    let (message, next_step) = match (reason, meant) {
+        (Invalid::NoService, Some((other, _))) => (
+            format!("{name} exports {service}, but it has no Service of that name"),
+            format!("if {other} is meant, give the ServiceExport in {name} that name"),
+        ),
+        (Invalid::NoService, None) => (
+            format!("{name} exports {service}, but it has no Service of that name"),
+            format!("correct the name of the ServiceExport in {name}, or create the Service"),
+        ),
+        (Invalid::InvalidServiceType, _) => (
+            format!(
+                "{name} exports {service}, but this Service has the type ExternalName, which cannot be exported"
+            ),
+            format!("give the Service in {name} another type, or delete its ServiceExport"),
+        ),
+    };
+    let is_felt = !hit.is_empty() || meant.is_some();
+    let nobody = if is_felt { String::new() } else { "nobody has asked for it lately".to_owned() };
+    Problem {
+        code: Code::ExportRefused,
+        severity: if is_felt { Severity::Error } else { Severity::Warning },
+        subject: Subject::Service(service.clone(), Some(name.clone())),
+        since: hit.since,
+        affects: joined([hit.sentence(), asks, nobody]),
+        message,
+        next_step,
+    }
+}
+
+/// Whether an invalid export may be a misspelling of a service.
+fn may_mean((export, reason): (&ServiceKey, Invalid), service: &ServiceKey) -> bool {
+    reason == Invalid::NoService
+        && export.namespace == service.namespace
+        && is_near(export.name.as_str(), service.name.as_str())
+}
+
+/// A sentence about an export that may be a misspelling of this service, if nobody exports the service itself.
+#[must_use]
+pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
+    if state.shards_of(service).next().is_some() {
+        return None;
+    }
+    let ((export, id), _) = state.shards.iter().find(|((export, _), shard)| {
+        shard.export.spec.as_ref().is_err_and(|reason| may_mean((export, *reason), service))
+    })?;
+    let cluster = &state.clusters.get(id)?.name;
+    Some(format!(
+        "{cluster} exports {export}, but it has no Service of that name: if {service} is meant, correct the ServiceExport"
+    ))
+}
+
+fn idle<'a>(
+    scene: &Scene<'a>,
+    calls: &mut Calls<'a>,
+    service: &ServiceKey,
+    exporters: &[&Cluster],
+) -> Problem {
+    let hit = calls.take_of(service, |_| true);
+    let shards = exporters.iter().filter_map(|cluster| scene.facts.state.shard(service, cluster.id));
+    let unready: usize = shards.map(|shard| shard.endpoints.len()).sum();
+    let names = list(exporters.iter().map(|cluster| &cluster.name));
+    let on_kubernetes = exporters.iter().any(|cluster| cluster.uid.is_some());
+    let (namespace, own, known) = (&service.namespace, &service.name, some(unready as u64, "endpoint"));
+    let (message, next_step) = match (unready, on_kubernetes) {
+        (0, true) => (
+            format!("{service} has no endpoint in {names}: its selector matches no pod"),
+            format!(
+                "compare the selector of the Service with `kubectl -n {namespace} get pods --show-labels`, and start the pods"
+            ),
+        ),
+        (0, false) => (
+            format!("{service} has no endpoint in {names}: no EndpointSlice has a label that names it"),
+            format!("give its EndpointSlice the label `kubernetes.io/service-name: {own}`, and an endpoint"),
+        ),
+        (_, true) => (
+            format!("{service} has {known} in {names}, and none is ready"),
+            format!("run `kubectl -n {namespace} get pods` there: it shows which are not ready"),
+        ),
+        (_, false) => (
+            format!("{service} has {known} in {names}, and none is ready"),
+            "start the application, and state `ready: true` in the conditions of its EndpointSlice"
+                .to_owned(),
+        ),
+    };
+    let nobody = if hit.is_empty() { "nobody has called it in the last minute" } else { "" };
+    Problem {
+        code: Code::NoEndpoints,
+        severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
+        subject: Subject::Service(service.clone(), None),
+        since: hit.since,
+        affects: joined([hit.sentence(), nobody.to_owned()]),
+        message,
+        next_step,
+    }
+}
+
+fn conflict<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, service: &ServiceKey) -> Option<Problem> {
+    let merged = scene.computation.merged(service)?;
+    let is_grave = |field: ConflictField| matches!(field, ConflictField::Port | ConflictField::Type);
+    let has_grave = merged.conflicts.iter().any(|conflict| is_grave(conflict.field));
+    let messages: Vec<&str> = merged.conflicts.iter().map(|conflict| conflict.message.as_str()).collect();
+    if messages.is_empty() {
+        return None;
+    }
+    let hit = calls.take_of(service, |call| has_grave && call.failure.reason == Reason::NowhereToGo);
+    let severity = match (has_grave, hit.is_empty()) {
+        (_, false) => Severity::Error,
+        (true, true) => Severity::Warning,
+        (false, true) => Severity::Notice,
+    };
+    Some(Problem {
+        code: Code::ExportConflict,
+        severity,
+        subject: Subject::Service(service.clone(), None),
+        since: hit.since,
+        affects: joined([hit.sentence(), format!("all importers: what {} exports counts", merged.oldest)]),
+        message: format!(
+            "{} export {service} differently. {}",
+            list(&merged.clusters),
+            one_line(messages.join(" ").trim_end_matches('.').to_owned())
+        ),
+        next_step: format!("make the exports equal: `sealane services {service}` shows in what they differ"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_near;
+
+    #[test]
+    fn a_mistyped_name_is_near_to_the_one_that_was_meant() {
+        for (one, other) in [("crat", "cart"), ("checkuot", "checkout"), ("cart", "carts"), ("api", "app")] {
+            assert!(is_near(one, other) && is_near(other, one), "{one} {other}");
+        }
+        for (one, other) in [("web", "wat"), ("cart", "till"), ("a", "b"), ("cart", "cartographer")] {
+            assert!(!is_near(one, other) && !is_near(other, one), "{one} {other}");
+        }
+    }
+}

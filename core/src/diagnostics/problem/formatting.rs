@@ -1,0 +1,83 @@
+//! Words that the sentences of problems share.
+
+use crate::text::one_line;
+use std::fmt::Display;
+
+/// How many names a sentence has at most.
+const NAMED: usize = 5;
+/// The most characters of somebody else's text in a sentence.
+const TOLD: usize = 300;
+/// Stands for a backtick of quoted text until the problem is complete. [`one_line`] escapes it, so no input can contain it.
+pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
+
+/// Names as people list them: `a`, `a and b`, `a, b and c`; after the fifth, how many more there are.
+pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
+    let mut names = names.into_iter();
+    let mut shown: Vec<String> = names.by_ref().take(NAMED).map(|name| name.to_string()).collect();
+    let more = names.count();
+    if more > 0 {
+        shown.push(format!("{more} more"));
+    }
+    match shown.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        _ => shown.concat(),
+    }
+}
+
+/// A number with its word: `1 call`, `2 calls`.
+pub(super) fn some(count: u64, one: &str) -> String {
+    if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
+}
+
+/// What an agent or a proxy wrote, as a part of a sentence. It may lie, and be long, but it stays text.
+pub(super) fn told(text: &str) -> String {
+    let text = text.trim().trim_end_matches('.');
+    let mut kept: String = text.chars().take(TOLD).collect();
+    if kept.len() < text.len() {
+        kept.push('…');
+    }
+    one_line(kept).replace('`', QUOTED_BACKTICK)
+}
+
+/// Sentences that follow each other, without those that are empty.
+pub(super) fn joined<const N: usize>(parts: [String; N]) -> String {
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_listed_as_people_do() {
+        let of = |names: &str| list(names.chars());
+        assert_eq!([of(""), of("a"), of("ab"), of("abc")], ["", "a", "a and b", "a, b and c"]);
+        assert_eq!(of("abcdefg"), "a, b, c, d, e and 2 more");
+        assert_eq!([some(1, "call"), some(2, "call")], ["1 call", "2 calls"]);
+    }
+
+    #[test]
+    fn what_others_wrote_is_short_and_moves_no_cursor() {
+        assert_eq!(told(" refused\u{1b}[2J\nthere. "), "refused\\u001b[2J\\nthere");
+        assert_eq!(told(&"é".repeat(301)), format!("{}…", "é".repeat(300)));
+    }
+
+    #[test]
+    fn quoted_backticks_are_kept_in_plain_text_and_escaped_in_markup() {
+        use crate::diagnostics::problem::{Code, Problem, Severity, Subject};
+        let problem = |name: &str, next_step: String| Problem {
+            code: Code::ManifestInvalid,
+            severity: Severity::Warning,
+            subject: Subject::Administrator(name.to_owned()),
+            since: None,
+            affects: name.to_owned(),
+            message: name.to_owned(),
+            next_step,
+        };
+        let quoted = told("a `b`\u{1}");
+        let mut found = problem(&quoted, format!("fix {quoted}, then run `sealane status`"));
+        found.resolve_quoted_backticks();
+        let next_step = r"fix a \u0060b\u0060\u0001, then run `sealane status`";
+        assert_eq!(found, problem(r"a `b`\u0001", next_step.to_owned()));
+    }
+}

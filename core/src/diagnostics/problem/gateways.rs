@@ -1,0 +1,357 @@
+//! What is wrong with gateways, and with the ways between clusters.
+//!
+//! Who does not get to a cluster says so by its lanes, and by its failed calls. Whether the cluster's gateways, the caller's own
+//! network or the way between the two is at fault is told by what the others say.
+
+use super::calls::{Calls, Hit, Told};
+use super::clusters::remaining;
+use super::context::Scene;
+use super::formatting::{joined, list, told};
+use super::{Code, Problem, Severity, Subject};
+use crate::diagnostics::summary::{Proxy, ProxyRole, Reason, Side, Summary};
+use crate::identity::ClusterId;
+use crate::model::endpoint::Gateway;
+use crate::name::{ClusterName, ServiceKey};
+use crate::state::{Cluster, LaneVerdict};
+use crate::time::Millis;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A gateway that is replaced may be away from its agent for so long.
+const REPLACED_MS: u64 = 10_000;
+
+/// Clusters that do not reach another one, with since when.
+type Cut<'a> = BTreeMap<&'a ClusterName, (&'a Cluster, Millis)>;
+
+pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
+    let mut cuts = cuts(scene, calls);
+    let mut problems = shut_in(scene, calls, &mut cuts);
+    let summaries: BTreeMap<ClusterId, &Summary> =
+        scene.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
+    for cluster in scene.clusters() {
+        let from = cuts.remove(&cluster.id).unwrap_or_default();
+        // Where others miss them, it does not take long to believe that they are down.
+        let patience = if from.is_empty() { REPLACED_MS } else { 0 };
+        let gateways = Gateways::of(cluster, summaries.get(&cluster.id).copied(), patience);
+        if gateways.are_down() {
+            problems.push(unreachable(scene, calls, cluster, &gateways, &from));
+        } else if gateways.are_draining() {
+            problems.push(all_draining(scene, calls, cluster, &gateways, &from));
+        } else if let Some(other) = other_way(cluster, &from, &mut cuts) {
+            problems.push(parted(calls, cluster, other, &from));
+        } else if !from.is_empty() {
+            problems.push(unreachable(scene, calls, cluster, &gateways, &from));
+        } else if !gateways.down.is_empty() {
+            problems.push(one_down(cluster, &gateways));
+        } else if !gateways.draining.is_empty() {
+            problems.push(some_draining(cluster, &gateways));
+        }
+    }
+    problems
+}
+
+/// Which clusters do not reach which others, of those whose agents are heard.
+fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>> {
+    let state = scene.facts.state;
+    let mut cuts: BTreeMap<ClusterId, Cut<'a>> = BTreeMap::new();
+    let heard = |id: &ClusterId| state.clusters.get(id).is_some_and(|cluster| scene.is_heard(cluster));
+    for from in scene.clusters() {
+        let down = from.lanes.iter().filter(|(_, lane)| lane.verdict == LaneVerdict::Down);
+        for (to, lane) in down.filter(|(to, _)| heard(to)) {
+            cuts.entry(*to).or_default().insert(&from.name, (from, lane.since));
+        }
+    }
+    // Calls fail before a lane is down.
+    let unreached = |call: &Told<'_>| {
+        call.lasts && call.failure.side == Side::Calling && call.failure.reason == Reason::PlaceUnreachable
+    };
+    for call in calls.left().filter(unreached) {
+        let to = call.failure.cluster.as_ref().and_then(|to| state.cluster_named(to));
+        let (Some(to), Some(from)) = (to, state.cluster_named(call.by)) else { continue };
+        let is_gateway = || addresses(to).contains(&call.failure.place);
+        let is_repaired =
+            is_up(from, &to.id) && from.lanes.get(&to.id).is_some_and(|lane| lane.since > call.ended);
+        if to.id != from.id && heard(&to.id) && !is_repaired && is_gateway() {
+            let cut = cuts.entry(to.id).or_default().entry(&from.name).or_insert((&**from, call.began));
+            cut.1 = cut.1.min(call.began);
+        }
+    }
+    cuts
+}
+
+/// The cluster that is cut off from this one as this one is from it, and neither from any other. That is taken away: the way
+/// between the two is one cause.
+fn other_way<'a>(
+    cluster: &Cluster,
+    from: &Cut<'a>,
+    cuts: &mut BTreeMap<ClusterId, Cut<'a>>,
+) -> Option<&'a Cluster> {
+    let (other, _) = *from.values().next().filter(|_| from.len() == 1)?;
+    let back = cuts.get(&other.id)?;
+    if back.len() > 1 || !back.contains_key(&cluster.name) {
+        return None;
+    }
+    cuts.remove(&other.id);
+    Some(other)
+}
+
+fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &Cut<'a>) -> Problem {
+    let (one, two) = (&cluster.name, &other.name);
+    let there = calls.take_towards(one, |told| told.by == two && is_unreached(told.failure.reason));
+    let hit = there.and(calls.take_towards(two, |told| told.by == one && is_unreached(told.failure.reason)));
+    Problem {
+        code: Code::GatewayUnreachable,
+        severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
+        subject: Subject::Cluster(one.clone()),
+        since: began(from),
+        affects: joined([
+            hit.sentence(),
+            format!("{one} and {two}: each calls the other only if nobody else has a service"),
+        ]),
+        message: format!("{one} and {two} do not reach each other's gateways"),
+        next_step: format!("look for a firewall or a missing route between {one} and {two}"),
+    }
+}
+
+/// When the first cluster was cut off. Calls that found no place do not say: they may have failed before, for another reason.
+fn began(from: &Cut<'_>) -> Option<Millis> {
+    from.values().map(|(_, since)| *since).min()
+}
+
+/// Where a cluster's gateways are dialled.
+fn addresses(cluster: &Cluster) -> BTreeSet<String> {
+    let gateways = cluster.gateways.iter().map(|gateway| &gateway.address);
+    gateways.chain(cluster.probes.iter()).map(ToString::to_string).collect()
+}
+
+/// Clusters that reach none of those that they try, though others reach these: their own way out is at fault. What they say of the
+/// others is taken away.
+fn shut_in<'a>(
+    scene: &Scene<'a>,
+    calls: &mut Calls<'a>,
+    cuts: &mut BTreeMap<ClusterId, Cut<'a>>,
+) -> Vec<Problem> {
+    let mut tried: BTreeMap<&'a ClusterName, (&'a Cluster, Vec<ClusterId>)> = BTreeMap::new();
+    for (to, cut) in &*cuts {
+        for (from, _) in cut.values() {
+            tried.entry(&from.name).or_insert_with(|| (*from, Vec::new())).1.push(*to);
+        }
+    }
+    let reached = |to: &ClusterId| scene.clusters().any(|from| is_up(from, to));
+    let shut = |(from, to): &(&Cluster, Vec<ClusterId>)| {
+        to.len() > 1 && !from.lanes.keys().any(|to| is_up(from, to)) && to.iter().all(reached)
+    };
+    let mut problems = Vec::new();
+    for (from, to) in tried.into_values().filter(shut) {
+        let (name, mut hit, mut since) = (&from.name, Hit::default(), None);
+        let clusters = &scene.facts.state.clusters;
+        let others: Vec<&ClusterName> = to.iter().filter_map(|id| Some(&clusters.get(id)?.name)).collect();
+        for (id, other) in to.iter().zip(&others) {
+            let cut = cuts.get_mut(id).and_then(|cut| cut.remove(name));
+            since = since.into_iter().chain(cut.map(|(_, at)| at)).min();
+            let theirs =
+                calls.take_towards(other, |told| told.by == name && is_unreached(told.failure.reason));
+            hit = hit.and(theirs);
+        }
+        cuts.retain(|_, cut| !cut.is_empty());
+        // Where the others do not reach it either, that has the same cause.
+        let verb = if cuts.remove(&from.id).is_some() {
+            "and the other clusters do not reach each other"
+        } else {
+            "reaches no other cluster"
+        };
+        problems.push(Problem {
+            code: Code::GatewayUnreachable,
+            severity: Severity::Error,
+            subject: Subject::Cluster(name.clone()),
+            since,
+            affects: joined([hit.sentence(), format!("{name}: it reaches only its own services")]),
+            message: format!("{name} {verb}, though the gateways of {} answer others", list(&others)),
+            next_step: format!(
+                "look at what {name} may connect to: its firewall, its NetworkPolicies and its routes to other networks"
+            ),
+        });
+    }
+    problems
+}
+
+/// Whether the probes of a cluster get to another one.
+fn is_up(from: &Cluster, to: &ClusterId) -> bool {
+    from.lanes.get(to).is_some_and(|lane| lane.verdict == LaneVerdict::Up)
+}
+
+/// Whether calls fail so because a gateway is not reached.
+fn is_unreached(reason: Reason) -> bool {
+    matches!(reason, Reason::PlaceUnreachable | Reason::NowhereToGo | Reason::Broken)
+}
+
+/// The gateways of a cluster, by what the state and its agent say of them.
+struct Gateways {
+    /// How many there are, as far as anybody says.
+    all: usize,
+    /// Those that do not work, by address or by pod.
+    down: BTreeSet<String>,
+    /// Whether one is known to work, even if it is draining.
+    works: bool,
+    /// The addresses whose gateways are draining.
+    draining: BTreeSet<String>,
+    /// Whether any address is ready.
+    ready: bool,
+}
+
+impl Gateways {
+    /// A proxy counts as down once its agent has missed it for longer than `patience`, in milliseconds.
+    fn of(cluster: &Cluster, summary: Option<&Summary>, patience: u64) -> Self {
+        let address = |gateway: &Gateway| gateway.address.to_string();
+        let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready && !gateway.is_draining());
+        let unready: BTreeSet<String> = unready.map(address).collect();
+        let draining = cluster.gateways.iter().filter(|gateway| gateway.is_draining()).map(address).collect();
+        let (all, running) = (cluster.gateways.len(), cluster.gateways.len() > unready.len());
+        let ready = cluster.gateways.iter().any(|gateway| gateway.ready);
+        let proxies = summary.into_iter().flat_map(|summary| &summary.proxies);
+        let proxies: Vec<&Proxy> = proxies.filter(|proxy| proxy.role == ProxyRole::Gateway).collect();
+        let lost = proxies.iter().filter(|proxy| proxy.lost_ms.is_some_and(|ms| ms >= patience));
+        let lost: BTreeSet<String> = lost.map(|proxy| told(&proxy.pod)).collect();
+        if lost.is_empty() {
+            return Gateways { all, down: unready, works: running, draining, ready };
+        }
+        // Behind one address there may be several, and those that are well may not be listed.
+        let unlisted = summary.is_some_and(|summary| summary.more_proxies > 0);
+        let works = lost.len() < proxies.len() || (unlisted && running);
+        Gateways { all: all.max(proxies.len()), down: lost, works, draining, ready }
+    }
+
+    /// Whether all gateways that still run are draining.
+    fn are_draining(&self) -> bool {
+        !self.draining.is_empty() && !self.ready
+    }
+
+    /// Whether there are gateways, and none of them works.
+    fn are_down(&self) -> bool {
+        !self.down.is_empty() && !self.works
+    }
+}
+
+fn unreachable<'a>(
+    scene: &Scene<'a>,
+    calls: &mut Calls<'a>,
+    cluster: &Cluster,
+    gateways: &Gateways,
+    from: &Cut<'a>,
+) -> Problem {
+    let name = &cluster.name;
+    // In one network, endpoints are reached without gateways.
+    let is_hit = |importer: &Cluster| {
+        importer.network != cluster.network && (gateways.are_down() || from.contains_key(&importer.name))
+    };
+    let is_missed = |service: &ServiceKey| {
+        let mut importers = scene.facts.state.interested_in(&service.namespace);
+        importers.any(|importer| is_hit(importer) && scene.computation.imports(importer.id, service))
+    };
+    let only: Vec<&ServiceKey> = scene.only_of(cluster.id).into_iter().filter(|s| is_missed(s)).collect();
+    let mut hit = calls.take_towards(name, |told| told.is_towards(name) && is_unreached(told.failure.reason));
+    for service in &only {
+        hit =
+            hit.and(calls.take_of(service, |told| told.lasts && told.failure.reason == Reason::NowhereToGo));
+    }
+    let (message, next_step) = if gateways.are_down() {
+        (
+            format!("no gateway of {name} works: {}", list(&gateways.down)),
+            format!(
+                "start a gateway of {name}. If one runs, look at its log, and at the port in its agent's --gateway"
+            ),
+        )
+    } else {
+        blocked(scene, cluster, from)
+    };
+    Problem {
+        code: Code::GatewayUnreachable,
+        severity: if hit.is_empty() && only.is_empty() { Severity::Warning } else { Severity::Error },
+        subject: Subject::Cluster(name.clone()),
+        since: began(from),
+        affects: joined([hit.sentence(), remaining(scene, [cluster.id], &only)]),
+        message,
+        next_step,
+    }
+}
+
+/// No gateway is ready, because all that run were told to stop. They accept connections until the end of their `--linger`.
+fn all_draining<'a>(
+    scene: &Scene<'a>,
+    calls: &mut Calls<'a>,
+    cluster: &Cluster,
+    gateways: &Gateways,
+    from: &Cut<'a>,
+) -> Problem {
+    let name = &cluster.name;
+    let mut problem = unreachable(scene, calls, cluster, gateways, from);
+    if from.is_empty() && problem.severity == Severity::Warning {
+        problem.affects =
+            format!("services that only {name} has: new calls fail once its gateways stop listening");
+    }
+    let verb = if gateways.draining.len() == 1 { "is" } else { "are" };
+    Problem {
+        message: format!("no gateway of {name} is ready: {} {verb} draining", list(&gateways.draining)),
+        next_step: format!("start another gateway of {name}, or wait for the replacement"),
+        ..problem
+    }
+}
+
+fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
+    let (name, count) = (&cluster.name, gateways.draining.len());
+    let verb = if count == 1 { "is" } else { "are" };
+    Problem {
+        message: format!(
+            "{count} of {} gateways of {name} {verb} draining: {}",
+            gateways.all,
+            list(&gateways.draining)
+        ),
+        next_step: "nothing during a restart or an upgrade. Otherwise start the gateway again".to_owned(),
+        ..one_down(cluster, gateways)
+    }
+}
+
+/// Which clusters do not reach the gateways of one, and who does; and what to do.
+fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, String) {
+    let (name, callers) = (&cluster.name, list(from.keys()));
+    let verb = if from.len() == 1 { "does" } else { "do" };
+    let missed = format!("{callers} {verb} not reach the gateways of {name} at {}", list(addresses(cluster)));
+    let others =
+        scene.clusters().filter(|other| !from.contains_key(&other.name) && is_up(other, &cluster.id));
+    let others = list(others.map(|other| &other.name));
+    if others.is_empty() && from.len() == 1 {
+        // It may have no way out itself, and nobody else can say.
+        let check = format!(
+            "check that a gateway of {name} runs at this address. If it does, look for a firewall or a missing route between \
+             {callers} and {name}: no other cluster has tried"
+        );
+        return (missed, check);
+    }
+    if others.is_empty() {
+        let check = format!(
+            "check that the gateways of {name} run at this address, and that the firewall before them lets other clusters in"
+        );
+        return (missed, check);
+    }
+    let between = format!(
+        "look for a firewall or a missing route between {callers} and {name}, unless a gateway of {name} has just stopped"
+    );
+    (format!("{missed}, though {others} can"), between)
+}
+
+fn one_down(cluster: &Cluster, gateways: &Gateways) -> Problem {
+    let (name, down) = (&cluster.name, gateways.down.len());
+    let verb = if down == 1 { "is" } else { "are" };
+    Problem {
+        code: Code::GatewayDown,
+        severity: Severity::Warning,
+        subject: Subject::Cluster(name.clone()),
+        since: None,
+        affects: "nobody now: calls go through the other gateways".to_owned(),
+        message: format!(
+            "{down} of {} gateways of {name} {verb} down: {}",
+            gateways.all,
+            list(&gateways.down)
+        ),
+        next_step: "start what is down, or look at its log".to_owned(),
+    }
+}

@@ -1,0 +1,106 @@
+//! What docs/problems.md says of each code. It is built in: whoever is woken by a problem may have no copy of the documentation.
+
+use super::Code;
+
+const PAGE: &str = include_str!("../../../../docs/problems.md");
+
+/// A part of what is said of a code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Part {
+    /// A paragraph. Commands and names stand between backticks.
+    Text(String),
+    /// A point of a list, written likewise.
+    Item(String),
+    /// What a command prints, with its line breaks.
+    Example(String),
+}
+
+impl Code {
+    /// The code of this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Code> {
+        Code::ALL.iter().copied().find(|code| code.as_str() == name)
+    }
+
+    /// What it means, with an example, and how to solve it.
+    #[must_use]
+    pub fn explained(self) -> Vec<Part> {
+        let after = PAGE.split_once(&format!("\n### {self}\n")).map_or("", |(_, after)| after);
+        parts(after.split("\n#").next().unwrap_or_default())
+    }
+}
+
+fn parts(section: &str) -> Vec<Part> {
+    let mut parts = Vec::new();
+    for (place, piece) in section.split("```").enumerate() {
+        if place % 2 == 1 {
+            // The rest of the first line says of what kind the example is.
+            let example = piece.split_once('\n').map_or("", |(_, example)| example);
+            parts.push(Part::Example(example.trim_end().to_owned()));
+            continue;
+        }
+        for paragraph in piece.split("\n\n").map(str::trim).filter(|paragraph| !paragraph.is_empty()) {
+            match paragraph.strip_prefix("- ") {
+                Some(list) => parts.extend(list.split("\n- ").map(|item| Part::Item(plain(item)))),
+                None => parts.push(Part::Text(plain(paragraph))),
+            }
+        }
+    }
+    parts
+}
+
+/// A text without line breaks, emphasis and links. Where a link led to another page, that page is named.
+fn plain(text: &str) -> String {
+    let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ").replace("**", "");
+    let (mut plain, mut rest) = (String::with_capacity(text.len()), text.as_str());
+    while let Some((before, link)) = rest.split_once('[')
+        && let Some((name, link)) = link.split_once("](")
+        && let Some((target, after)) = link.split_once(')')
+    {
+        let page = target.split('#').next().unwrap_or_default();
+        plain.push_str(before);
+        plain.push_str(&match name.ends_with(".md") {
+            true => format!("docs/{page}"),
+            false => format!("{name} (docs/{page})"),
+        });
+        rest = after;
+    }
+    plain + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_section_is_told_in_parts_without_its_markup() {
+        let section = "\nIt is\n[gone](a/b.md#c).\n\n```text\nerror: x\n  y\n```\n\n- **One**: see\n  [p.md](p.md#q).\n- `two`\n";
+        let expected = [
+            Part::Text("It is gone (docs/a/b.md).".to_owned()),
+            Part::Example("error: x\n  y".to_owned()),
+            Part::Item("One: see docs/p.md.".to_owned()),
+            Part::Item("`two`".to_owned()),
+        ];
+        assert_eq!(parts(section), expected);
+    }
+
+    #[test]
+    fn every_code_is_explained_with_an_example() {
+        for code in Code::ALL {
+            assert_eq!(Code::named(code.as_str()), Some(*code));
+            let parts = code.explained();
+            assert!(matches!(parts.first(), Some(Part::Text(_))), "{code} says nothing first: {parts:?}");
+            let more = format!("  more       sealane problem {code}");
+            let is_own = |part: &Part| matches!(part, Part::Example(text) if text.ends_with(&more));
+            assert!(parts.iter().any(is_own), "{code} has no example that ends with {more:?}: {parts:?}");
+            assert!(!matches!(parts.last(), Some(Part::Example(_))), "{code} does not say what to do");
+            for part in &parts {
+                if let Part::Text(text) | Part::Item(text) = part {
+                    assert!(!text.contains("](") && !text.starts_with('|'), "{code}: {text}");
+                    assert!(text.matches('`').count() % 2 == 0, "{code}: {text}");
+                }
+            }
+        }
+        assert_eq!(Code::named("nothing"), None);
+    }
+}

@@ -1,0 +1,269 @@
+//! What is wrong with the servers: whether a majority runs, their disks and their clocks.
+
+use super::context::Scene;
+use super::formatting::{list, told};
+use super::{Code, Facts, Health, Problem, Server, Severity, Subject};
+use crate::identity::ServerId;
+use crate::name::ClusterName;
+use crate::state::Lease;
+use crate::time::{Millis, spoken};
+use std::collections::BTreeSet;
+
+/// For how long nothing may be heard of a server that says something every second.
+const UNHEARD_MS: u64 = 3_000;
+/// A clock that is kept is nearer to the others', with the way of a message between them.
+const CLOCK_OFF_MS: u64 = 10_000;
+/// Certificates are valid from a minute before they are made. A server whose clock is further off may refuse those of the others,
+/// and then it hears none of them.
+const ASTRAY_MS: u64 = 60_000;
+/// A tenth of a large disk is far more than a server fills soon.
+const ENOUGH_FREE: u64 = 10 << 30;
+
+pub(super) fn find(scene: &Scene<'_>) -> Vec<Problem> {
+    let facts = scene.facts;
+    let all: BTreeSet<ServerId> = facts.state.servers.keys().chain(facts.servers.keys()).copied().collect();
+    let (silent, up): (Vec<ServerId>, Vec<ServerId>) = all.iter().partition(|id| is_silent(facts, **id));
+    let majority = all.len() / 2 + 1;
+    let healths = up.iter().filter_map(|id| Some((*id, health(facts, *id)?)));
+    let healths: Vec<(ServerId, &Health)> = healths.collect();
+    let full = healths.iter().filter(|(_, health)| health.disk_full.is_some()).count();
+    let astray = healths.iter().any(|(_, health)| is_off(health.clock_ms, ASTRAY_MS));
+    let mut problems: Vec<Problem> = match () {
+        () if facts.has_leader || (up.len() >= majority && up.len() - full < majority) => {
+            silent.iter().map(|id| unreachable(scene, *id, up.len() > majority)).collect()
+        }
+        // That clock is the cause. Whether the others run is seen from them.
+        () if astray && up.len() < majority => Vec::new(),
+        () => vec![no_majority(facts, &silent, all.len())],
+    };
+    for (id, health) in healths {
+        problems.extend(disk(facts, id, health));
+        problems.extend(clock(facts, id, health.clock_ms));
+        problems.extend(health.pages_closed.as_ref().map(|why| pages(facts, id, why)));
+    }
+    problems.extend(common_clock(scene));
+    problems
+}
+
+fn health<'a>(facts: &'a Facts<'_>, id: ServerId) -> Option<&'a Health> {
+    facts.servers.get(&id)?.health.as_ref()
+}
+
+impl Server {
+    /// Whether it neither answers nor is heard of. One of an older version is heard, and says nothing of itself.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.health.is_none() && self.heard_ms.is_none_or(|ms| ms > UNHEARD_MS)
+    }
+}
+
+fn is_silent(facts: &Facts<'_>, id: ServerId) -> bool {
+    facts.servers.get(&id).is_some_and(Server::is_silent)
+}
+
+/// A server as people find it: by its id and its address.
+fn named(facts: &Facts<'_>, id: ServerId) -> String {
+    match facts.state.servers.get(&id) {
+        Some(server) if !server.address.is_empty() => format!("server {id} ({})", told(&server.address)),
+        _ => format!("server {id}"),
+    }
+}
+
+/// How bad it is when a server takes no part.
+fn severity(facts: &Facts<'_>) -> Severity {
+    if facts.has_leader { Severity::Warning } else { Severity::Error }
+}
+
+fn unreachable(scene: &Scene<'_>, id: ServerId, spare: bool) -> Problem {
+    let facts = scene.facts;
+    let heard = facts.servers.get(&id).and_then(|server| server.heard_ms);
+    let since = heard.map(|ms| scene.ago(ms));
+    let disconnected = disconnected_since(scene, since);
+    let affects = match () {
+        () if !facts.has_leader => "nothing can be changed; calls go on".to_owned(),
+        () if !disconnected.is_empty() => {
+            format!(
+                "{}: no agent is connected to another server, so no change arrives or leaves; calls go on",
+                list(disconnected)
+            )
+        }
+        () if spare => "nobody now: enough other servers run".to_owned(),
+        () => "nobody now; if one more server fails, nothing can be changed".to_owned(),
+    };
+    Problem {
+        code: Code::ServerUnreachable,
+        severity: severity(facts),
+        subject: Subject::Server(id),
+        since,
+        affects,
+        message: format!("{} does not answer", named(facts, id)),
+        next_step: format!(
+            "start it, or repair its network. If its disk is lost, run `sealane server remove {id}` and let a new server join"
+        ),
+    }
+}
+
+/// The clusters whose agents reach no server, except those whose leases had lapsed before `since`.
+fn disconnected_since<'a>(scene: &Scene<'a>, since: Option<Millis>) -> Vec<&'a ClusterName> {
+    let facts = scene.facts;
+    let disconnected = facts.state.clusters.values().filter(|cluster| match cluster.lease {
+        Lease::Never => false,
+        Lease::Lapsed { since: lapsed } => since.is_none_or(|since| lapsed >= since),
+        Lease::Live { .. } => {
+            // A follower's `heard_ms` is outdated once the agent has moved on. A newer summary shows that it has.
+            let is_unheard = facts.clusters.get(&cluster.id).is_some_and(|seen| {
+                let summary_at = seen.summary.as_ref().map(|(_, age)| scene.ago(*age));
+                seen.heard_ms.is_some_and(|ms| ms > UNHEARD_MS) && summary_at <= since
+            });
+            is_unheard || scene.silent.contains(&cluster.id)
+        }
+    });
+    disconnected.map(|cluster| &cluster.name).collect()
+}
+
+fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {
+    let lost = !silent.is_empty() && all.saturating_sub(silent.len()) <= all / 2;
+    // One that was heard a moment ago and does not answer now may have just stopped.
+    let answering = facts.servers.values().filter(|server| server.health.is_some()).count();
+    let (message, next_step) = if lost {
+        let names = list(silent.iter().map(|id| named(facts, *id)));
+        let verb = if silent.len() == 1 { "does" } else { "do" };
+        (
+            format!(
+                "there is no leader, because {} of {all} servers {verb} not answer: {names}",
+                silent.len()
+            ),
+            "start servers until a majority runs. Only if the disks of a majority are lost for good, see `sealane federation \
+             recover --help`",
+        )
+    } else if answering <= all / 2 {
+        (
+            format!("there is no leader, and only {answering} of {all} servers answered just now"),
+            "start the servers that do not run. If all run, look at their logs",
+        )
+    } else {
+        (
+            "there is no leader, though a majority of the servers answers".to_owned(),
+            "wait for a minute: the servers elect one. If they do not, look at their logs, and let each reach the addresses of \
+             the others",
+        )
+    };
+    Problem {
+        code: Code::NoMajority,
+        severity: Severity::Error,
+        subject: Subject::Federation,
+        since: None,
+        affects: "all clusters: they learn nothing new of each other, and none can join; calls go on"
+            .to_owned(),
+        message,
+        next_step: next_step.to_owned(),
+    }
+}
+
+fn disk(facts: &Facts<'_>, id: ServerId, health: &Health) -> Option<Problem> {
+    let name = named(facts, id);
+    let low = health.disk_free < (health.disk_size / 10).min(ENOUGH_FREE);
+    let (code, message, next_step) = match &health.disk_full {
+        Some(why) => (
+            Code::ServerDiskFull,
+            format!("the disk of {name} is full: {}", told(why)),
+            "make room on it: the server goes on by itself",
+        ),
+        None if health.stalled => (
+            Code::ServerDiskLow,
+            format!("{name} makes no progress: its disk may be too slow"),
+            "look for what else uses the disk, and at the server's log",
+        ),
+        None if low => (
+            Code::ServerDiskLow,
+            format!(
+                "the disk of {name} has {} MiB of {} MiB left",
+                health.disk_free >> 20,
+                health.disk_size >> 20
+            ),
+            "make room on it, or give the server a larger disk",
+        ),
+        None => return None,
+    };
+    let affects = match (code, facts.has_leader) {
+        (Code::ServerDiskFull, false) => "all clusters: nothing can be changed; calls go on",
+        (Code::ServerDiskFull, true) => "nobody now: the other servers do without this one",
+        _ => "nobody now; once it is full, the server takes no part",
+    };
+    let severity = if code == Code::ServerDiskFull { severity(facts) } else { Severity::Warning };
+    let (subject, affects, next_step) = (Subject::Server(id), affects.to_owned(), next_step.to_owned());
+    Some(Problem { code, severity, subject, since: None, affects, message, next_step })
+}
+
+/// Whether a clock is off by more than so much.
+fn is_off(clock_ms: Option<i64>, most: u64) -> bool {
+    clock_ms.is_some_and(|ms| ms.unsigned_abs() > most)
+}
+
+/// What is wrong with a clock, and by how much; `None` for one that is kept.
+pub(super) fn off(clock_ms: Option<i64>) -> Option<String> {
+    let ms = clock_ms.filter(|_| is_off(clock_ms, CLOCK_OFF_MS))?;
+    let side = if ms > 0 { "ahead of" } else { "behind" };
+    Some(format!("{} {side}", spoken(ms.unsigned_abs() / 1_000)))
+}
+
+const SET_CLOCK: &str = "set the clock of its machine, and have it kept: `timedatectl set-ntp true`";
+
+fn clock(facts: &Facts<'_>, id: ServerId, clock_ms: Option<i64>) -> Option<Problem> {
+    let off = off(clock_ms)?;
+    Some(Problem {
+        code: Code::ServerClockWrong,
+        severity: severity(facts),
+        subject: Subject::Server(id),
+        since: None,
+        affects: "whoever connects to this server: it may refuse valid certificates".to_owned(),
+        message: format!("the clock of {} is {off} the clocks of most servers", named(facts, id)),
+        next_step: SET_CLOCK.to_owned(),
+    })
+}
+
+fn pages(facts: &Facts<'_>, id: ServerId, why: &str) -> Problem {
+    Problem {
+        code: Code::PagesUnavailable,
+        severity: Severity::Warning,
+        subject: Subject::Server(id),
+        since: None,
+        affects: "people who open the pages at this server; clusters and calls do not need them".to_owned(),
+        message: format!(
+            "{} does not serve its pages for people who sign in: {}",
+            named(facts, id),
+            told(why)
+        ),
+        next_step:
+            "correct the files with the certificate and its key: the server looks at them every minute"
+                .to_owned(),
+    }
+}
+
+/// By how much the agents' clocks are ahead of the servers', where more agents than there are servers agree that these are wrong.
+/// A server that is alone can not tell by itself.
+pub(super) fn common_offset(scene: &Scene<'_>) -> Option<i64> {
+    let mut clocks: Vec<i64> = scene.heard().filter_map(|(_, seen)| seen.clock_ms).collect();
+    clocks.sort_unstable();
+    let middle = *clocks.get(clocks.len() / 2)?;
+    let agree = clocks.iter().filter(|ms| ms.abs_diff(middle) <= CLOCK_OFF_MS).count();
+    let outvoted = agree > clocks.len() / 2 && agree > scene.facts.servers.len().max(1);
+    (outvoted && is_off(Some(middle), CLOCK_OFF_MS)).then_some(middle)
+}
+
+fn common_clock(scene: &Scene<'_>) -> Option<Problem> {
+    let off = off(common_offset(scene).map(i64::saturating_neg))?;
+    let mut servers = scene.facts.servers.keys();
+    let (subject, name) = match (servers.next(), servers.next()) {
+        (Some(only), None) => (Subject::Server(*only), format!("clock of {} is", named(scene.facts, *only))),
+        _ => (Subject::Federation, "clocks of the servers are".to_owned()),
+    };
+    Some(Problem {
+        code: Code::ServerClockWrong,
+        severity: Severity::Warning,
+        subject,
+        since: None,
+        affects: "all clusters: certificates and join tokens may end too early or too late".to_owned(),
+        message: format!("the {name} {off} those of most agents"),
+        next_step: SET_CLOCK.to_owned(),
+    })
+}

@@ -1,0 +1,119 @@
+//! Sidecars that take no connections, though their pods are endpoints. Gateways tell of them, and in one network the callers do.
+//!
+//! Also pods whose sidecar is missing, bypassed or disconnected, as their agent reports them.
+
+use super::calls::{Calls, ORDINARY, Told};
+use super::context::Scene;
+use super::formatting::{list, told};
+use super::{Code, Problem, Severity, Subject};
+use crate::diagnostics::summary::{Reason, SidecarFault, SidecarFaultKind};
+use crate::name::{ClusterName, ServiceKey};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Pods as `namespace/name`, with their clusters.
+pub(super) type Pods<'a> = BTreeSet<(&'a ClusterName, &'a str)>;
+
+/// The problems, and the pods that they name.
+pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem>, Pods<'a>) {
+    let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<Told<'a>>> = BTreeMap::new();
+    for call in calls.left().filter(|call| call.failure.reason == Reason::PlaceUnreachable) {
+        if let Some(cluster) = call.called().filter(|cluster| is_sidecar(scene, cluster, &call)) {
+            groups.entry((&call.failure.service, cluster)).or_default().push(call);
+        }
+    }
+    // A single handshake may be late at a sidecar that works.
+    let is_dead = |group: &[Told<'_>], counts: fn(&Told<'_>) -> bool| {
+        let failed = group.iter().filter(|call| counts(call)).map(|call| call.failure.count);
+        failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
+    };
+    // What failed before a sidecar died does not count again when that sidecar is back.
+    groups.retain(|_, group| is_dead(group, |_| true));
+    groups.values().flatten().for_each(|call| calls.replace_by(call));
+    groups.retain(|_, group| is_dead(group, |call| call.lasts));
+    let pods = groups.values().flatten().filter_map(|call| Some((call.by, call.pod()?))).collect();
+    let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<Told<'a>>)| {
+        let places: BTreeSet<&str> = group.iter().map(|call| call.failure.place.as_str()).collect();
+        let hit = calls.take_caused(service, cluster, |call| {
+            call.failure.reason == Reason::PlaceUnreachable && places.contains(call.failure.place.as_str())
+        });
+        let at = list(places.into_iter().map(told));
+        Problem {
+            code: Code::SidecarUnreachable,
+            severity: Severity::Error,
+            subject: Subject::Service(service.clone(), Some(cluster.clone())),
+            since: hit.since,
+            affects: hit.sentence(),
+            message: format!("the sidecar before {service} does not answer at {at} in {cluster}"),
+            next_step: "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that \
+                        blocks this port"
+                .to_owned(),
+        }
+    };
+    (groups.into_iter().map(problem).collect(), pods)
+}
+
+/// One problem for each fault that an agent reports. `unreachable` pods have a problem already.
+pub(super) fn find_faults(scene: &Scene<'_>, unreachable: &Pods<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (cluster, summary, _) in scene.summaries() {
+        // A listed proxy is connected, or is reported as `proxy-outdated`.
+        let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
+        let is_duplicate = |fault: &SidecarFault| {
+            let pod = fault.pod.as_str();
+            fault.kind == SidecarFaultKind::Disconnected
+                && (listed.contains(pod) || unreachable.contains(&(&cluster.name, pod)))
+        };
+        let faults = summary.sidecar_faults.iter().filter(|fault| !is_duplicate(fault));
+        problems.extend(faults.map(|fault| fault_problem(&cluster.name, fault)));
+    }
+    problems
+}
+
+fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
+    let pod = told(&fault.pod);
+    let (code, what, affects, next_step) = match fault.kind {
+        SidecarFaultKind::Missing => (
+            Code::SidecarMissing,
+            format!("pod {pod} in {cluster} asks for a sidecar and has none"),
+            "this pod: no sidecar encrypts its connections or checks its callers",
+            "remove the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/inject=disabled",
+        ),
+        SidecarFaultKind::Bypassed => (
+            Code::SidecarBypassed,
+            format!("connections of pod {pod} in {cluster} bypass its sidecar"),
+            "this pod: its sidecar neither encrypts nor checks these connections",
+            "remove the cause, then replace the pod. If it needs no capture, annotate it sealane.dev/capture=explicit",
+        ),
+        SidecarFaultKind::Disconnected => (
+            Code::SidecarDisconnected,
+            format!("the sidecar of pod {pod} in {cluster} is not connected to any agent"),
+            "this pod: its sidecar gets no configuration or certificate. If the cluster was removed and added again, \
+             calls to and from the pod fail",
+            "check that the chart has injection.enabled=true, then replace the pod",
+        ),
+    };
+    Problem {
+        code,
+        severity: Severity::Warning,
+        subject: Subject::Pod(cluster.clone(), pod),
+        since: None,
+        affects: affects.to_owned(),
+        message: if fault.reason.is_empty() { what } else { format!("{what}: {}", told(&fault.reason)) },
+        next_step: next_step.to_owned(),
+    }
+}
+
+/// Whether the agent that names the called pod also misses its sidecar.
+fn is_missed(scene: &Scene<'_>, call: &Told<'_>) -> bool {
+    let Some(pod) = call.pod() else { return false };
+    let own = scene.summaries().filter(|(cluster, ..)| cluster.name == *call.by);
+    own.flat_map(|(_, summary, _)| &summary.proxies).any(|proxy| proxy.lost_ms.is_some() && proxy.pod == pod)
+}
+
+/// Whether a call went to the sidecar of a pod that is still a ready endpoint in that cluster.
+fn is_sidecar(scene: &Scene<'_>, cluster: &ClusterName, call: &Told<'_>) -> bool {
+    let Some(address) = call.address() else { return false };
+    scene.endpoints(&call.failure.service, cluster).any(|endpoint| {
+        endpoint.ready && (endpoint.address, endpoint.inbound_port) == (address.ip(), Some(address.port()))
+    })
+}

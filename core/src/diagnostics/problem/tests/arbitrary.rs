@@ -1,0 +1,179 @@
+//! Whatever agents and servers say, problems are found in one order, and are text that a terminal only shows.
+
+use super::*;
+use crate::command::Command;
+use crate::diagnostics::summary::{Unknown, Unread};
+use crate::net::cidr::Cidr;
+use crate::testing::histories::{CLUSTERS, Step, steps};
+use crate::text::one_line;
+use proptest::prelude::*;
+
+const SERVICES: [&str; 4] = ["shop/cart", "shop/till", "shop/crat", "bank/vault"];
+const REASONS: [Reason; 9] = [
+    Reason::ApplicationRefused,
+    Reason::ApplicationHangs,
+    Reason::NowhereToGo,
+    Reason::PlaceUnreachable,
+    Reason::FarEnd,
+    Reason::NotAllowed,
+    Reason::Certificate,
+    Reason::Broken,
+    Reason::OwnLimit,
+];
+const ROLES: [ProxyRole; 3] = [ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node];
+
+fn text() -> impl Strategy<Value = String> {
+    prop::collection::vec(any::<char>(), 0..12).prop_map(|letters| letters.into_iter().collect())
+}
+
+/// Short spans are those that decide; the others must do no harm.
+fn span() -> impl Strategy<Value = u64> {
+    prop_oneof![4 => 0u64..40_000, 1 => any::<u64>()]
+}
+
+fn any_failure() -> impl Strategy<Value = Failure> {
+    let place = prop_oneof![Just("192.0.2.1:15443".to_owned()), text()];
+    let ends = (0..SERVICES.len(), any::<bool>(), prop::option::of(0..CLUSTERS.len()));
+    (ends, 0..REASONS.len(), place, text(), (span(), span(), span())).prop_map(
+        |((service, calling, cluster), reason, place, said, (count, last_ms, first_ms))| Failure {
+            service: key(SERVICES[service]),
+            side: if calling { Side::Calling } else { Side::Called },
+            cluster: cluster.map(|at| name(CLUSTERS[at])),
+            reason: REASONS[reason],
+            place,
+            said,
+            count,
+            last_ms,
+            first_ms,
+        },
+    )
+}
+
+fn any_proxy() -> impl Strategy<Value = Proxy> {
+    let times = (prop::option::of(span()), span());
+    (0..ROLES.len(), text(), times, any::<bool>(), text()).prop_map(
+        |(role, pod, (lost_ms, not_after), behind, error)| Proxy {
+            lost_ms,
+            not_after: Millis(not_after),
+            behind,
+            error,
+            ..proxy(ROLES[role], &pod)
+        },
+    )
+}
+
+fn any_summary() -> impl Strategy<Value = Summary> {
+    let unread = (prop_oneof![text(), Just("a.yaml: shop/cart".to_owned())], text());
+    let unread = unread.prop_map(|(subject, why)| Unread { subject, why });
+    let unknown = (0..SERVICES.len(), span(), span());
+    let unknown = unknown.prop_map(|(service, count, last_ms)| Unknown {
+        service: key(SERVICES[service]),
+        count,
+        last_ms,
+    });
+    let lists = (
+        prop::collection::vec(any_proxy(), 0..6),
+        prop::collection::vec(any_failure(), 0..8),
+        prop::collection::vec(unread, 0..13),
+        prop::collection::vec(unknown, 0..3),
+    );
+    let range = (0u8..3).prop_map(|at| format!("10.0.{at}.0/24").parse::<Cidr>().unwrap());
+    let ranges = prop::collection::vec(range, 0..3);
+    (lists, 0u32..2, ranges).prop_map(|(lists, more_proxies, pod_ranges)| Summary {
+        proxies: lists.0,
+        more_proxies,
+        failures: lists.1,
+        unread: lists.2,
+        unknown: lists.3,
+        pod_ranges,
+        ..Summary::default()
+    })
+}
+
+fn any_seen() -> impl Strategy<Value = Seen> {
+    let clock = prop_oneof![3 => -20_000i64..20_000, 1 => any::<i64>()];
+    let line = prop_oneof![
+        text(),
+        text().prop_map(|said| format!("shop/cart: {REFUSED}{said}")),
+        text().prop_map(|said| format!("shop/till: {NOT_READY}{said}")),
+        text().prop_map(|said| format!("{UNREAD}{said}")),
+    ];
+    let lines = prop::collection::vec(line, 0..3);
+    let times = (prop::option::of(span()), prop::option::of(span()), prop::option::of(clock));
+    let summary = prop::option::of((any_summary(), span()));
+    (times, lines, summary).prop_map(|((heard_ms, behind_ms, clock_ms), lines, summary)| Seen {
+        heard_ms,
+        behind_ms,
+        clock_ms,
+        error: lines.join("\n"),
+        summary: summary.map(|(summary, age)| (Arc::new(summary), age)),
+        ..Seen::default()
+    })
+}
+
+fn any_server() -> impl Strategy<Value = Server> {
+    let disk = (span(), span(), prop::option::weighted(0.2, text()));
+    let rest = (prop::option::of(any::<i64>()), span(), span(), any::<bool>());
+    let health = (disk, rest).prop_map(
+        |((disk_free, disk_size, disk_full), (clock_ms, certificate, issuer, stalled))| Health {
+            clock_ms,
+            disk_free,
+            disk_size,
+            disk_full,
+            certificate: Millis(certificate),
+            issuer: Millis(issuer),
+            stalled,
+            ..Health::default()
+        },
+    );
+    (prop::option::of(span()), prop::option::of(health))
+        .prop_map(|(heard_ms, health)| Server { heard_ms, health })
+}
+
+fn after(steps: &[Step]) -> World {
+    let (mut world, mut last): (_, Option<Command>) = (World::busy(), None);
+    for step in steps {
+        if let Some(command) = world.next(step, last.as_ref()) {
+            world.run(command.principal.clone(), command.action.clone());
+            last = Some(command);
+        }
+    }
+    world
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn whatever_is_said_gives_the_same_problems_in_the_same_order(
+        steps in steps(),
+        seen in prop::collection::vec(any_seen(), 5),
+        servers in prop::collection::vec(any_server(), 0..5),
+        (now, has_leader, suspected) in (span(), any::<bool>(), prop::option::of(span())),
+        administrator in prop::option::of((text(), span())),
+    ) {
+        let world = after(&steps);
+        let mut facts = Facts {
+            state: &world.state,
+            now: Millis(now),
+            has_leader,
+            suspected: suspected.map(Millis),
+            servers: (1..).map(ServerId).zip(servers).collect(),
+            clusters: world.state.clusters.keys().copied().zip(seen).collect(),
+            administrator: administrator.map(|(name, end)| (name, Millis(end))),
+            certificates: Certificates { valid_ms: 40_000, root: Some(Millis(1)), ..Certificates::default() },
+        };
+        let found = find(&facts);
+        prop_assert!(found.is_sorted_by_key(|problem| std::cmp::Reverse(problem.severity)));
+        for problem in &found {
+            let texts = [&problem.affects, &problem.message, &problem.next_step];
+            prop_assert!(texts.iter().all(|text| one_line((*text).clone()) == **text), "{problem:?}");
+            prop_assert!(texts.iter().all(|text| !text.is_empty()), "{problem:?}");
+        }
+        // In which order an agent lists what failed says nothing.
+        for (summary, _) in facts.clusters.values_mut().filter_map(|seen| seen.summary.as_mut()) {
+            Arc::make_mut(summary).failures.reverse();
+        }
+        prop_assert_eq!(find(&facts), found);
+    }
+}

@@ -1,0 +1,339 @@
+//! Servers, clusters, gateways, certificates and clocks that fail.
+
+use super::*;
+use crate::state::LaneVerdict::{Down, Up};
+use crate::testing::{lanes, scope};
+use Severity::{Error, Notice, Warning};
+
+#[test]
+fn a_dead_gateway_is_named_with_what_nobody_else_has() {
+    let mut bench = Bench::shop();
+    let since = bench.next();
+    bench.world.put("east", vec![lanes(&[("west", Down)])]);
+    let mut gateway = proxy(ProxyRole::Gateway, "sealane-system/gateway-0");
+    gateway.lost_ms = Some(5_000);
+    bench.summary("west").proxies.push(gateway);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 2);
+    let expected = problem(
+        (Code::GatewayUnreachable, Error),
+        cluster("west"),
+        Some(since),
+        [
+            "2 calls from east failed in the last minute; no other cluster has shop/cart",
+            "no gateway of west works: sealane-system/gateway-0",
+            "start a gateway of west. If one runs, look at its log, and at the port in its agent's --gateway",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_dead_gateway_of_a_cluster_without_exports_is_missed_by_no_other_cluster() {
+    let mut bench = Bench::shop();
+    let mut gateway = proxy(ProxyRole::Gateway, "sealane-system/gateway-0");
+    gateway.lost_ms = Some(60_000);
+    bench.summary("north").proxies.push(gateway);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!((found.code, found.severity), (Code::GatewayUnreachable, Warning));
+    assert_eq!(found.affects, "nobody in other clusters: no service is exported there");
+}
+
+#[test]
+fn a_gateway_that_one_side_can_not_reach_is_told_from_a_dead_one() {
+    let mut bench = Bench::shop();
+    bench.summary("west").proxies.push(proxy(ProxyRole::Gateway, "sealane-system/gateway-0"));
+    let since = bench.next();
+    bench.world.put("east", vec![lanes(&[("west", Down)])]);
+    bench.world.put("north", vec![lanes(&[("west", Up)])]);
+    let expected = problem(
+        (Code::GatewayUnreachable, Error),
+        cluster("west"),
+        Some(since),
+        [
+            "no other cluster has shop/cart",
+            "east does not reach the gateways of west at 192.0.2.1:15443, though north can",
+            "look for a firewall or a missing route between east and west, unless a gateway of west has just stopped",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_cluster_that_is_gone_is_one_problem() {
+    let mut bench = Bench::shop();
+    for witness in ["east", "north"] {
+        bench.world.put(witness, vec![lanes(&[("west", Down)])]);
+    }
+    let since = bench.next();
+    bench.world.lapse("west");
+    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 3);
+    let expected = problem(
+        (Code::ClusterGone, Error),
+        cluster("west"),
+        Some(since),
+        [
+            "3 calls from east failed in the last minute; no other cluster has shop/cart",
+            "west is gone: neither the servers nor east and north reach it, so the others no longer use it",
+            "start the machines, the network and the agent of west: then it comes back by itself. If it is gone for good, run \
+         `sealane cluster remove west`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn two_clusters_of_three_that_are_gone_are_named_together() {
+    let mut bench = Bench::shop();
+    bench.world.put("east", vec![lanes(&[("west", Down), ("north", Down)])]);
+    let since = Millis(NOW.0 - 10_000);
+    bench.suspected = Some(since);
+    for gone in ["west", "north"] {
+        bench.seen(gone).heard_ms = Some(15_000);
+    }
+    bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 3);
+    let expected = problem(
+        (Code::MostClustersSilent, Error),
+        Subject::Federation,
+        Some(since),
+        [
+            "3 calls from east failed in the last minute; no other cluster has shop/cart",
+            "the servers stopped hearing 2 of 3 clusters (west and north) all at once, and other clusters do not reach west and \
+         north either",
+            "check the network of the servers. If the clusters really are gone, run `sealane cluster confirm-lapses`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_server_that_is_gone_is_named_with_its_address() {
+    let mut bench = Bench::shop();
+    bench.stop(2, 9_000);
+    let since = Some(Millis(NOW.0 - 9_000));
+    let expected = problem(
+        (Code::ServerUnreachable, Warning),
+        Subject::Server(ServerId(2)),
+        since,
+        [
+            "nobody now; if one more server fails, nothing can be changed",
+            "server 2 (10.0.0.2:7443) does not answer",
+            "start it, or repair its network. If its disk is lost, run `sealane server remove 2` and let a new server join",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
+    let mut bench = Bench::shop();
+    bench.stop(2, 9_000);
+    bench.seen("west").heard_ms = Some(9_000);
+    assert!(bench.problems()[0].affects.starts_with("nobody now"), "it has sent a summary since");
+    bench.seen("west").summary = None;
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(found.affects.starts_with("west: no agent is connected to another server"), "{found:?}");
+    bench.suspected = Some(NOW);
+    bench.seen("east").heard_ms = None;
+    let problems = bench.problems();
+    assert_eq!(problems.len(), 2);
+    assert!(problems.iter().all(|problem| !problem.affects.contains("nobody")), "{problems:?}");
+}
+
+#[test]
+fn a_draining_gateway_is_not_taken_for_a_firewall() {
+    let mut bench = Bench::shop();
+    let draining = crate::model::endpoint::Gateway { ready: false, ..gateway("west", 1, 0) };
+    let mut publish = |gateways, lane| {
+        bench.world.put("west", vec![CatalogChange::PutGateways { gateways }]);
+        bench.world.put("east", vec![lanes(&[("west", lane)])]);
+        let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+        (found.code, found.severity, found.message.clone())
+    };
+    let one = "1 of 2 gateways of west is draining: 192.0.2.1:15443".to_owned();
+    assert_eq!(publish(vec![draining.clone(), gateway("west", 2, 1)], Up), (Code::GatewayDown, Warning, one));
+    let all = "no gateway of west is ready: 192.0.2.1:15443 is draining".to_owned();
+    assert_eq!(publish(vec![draining.clone()], Up), (Code::GatewayUnreachable, Warning, all.clone()));
+    assert_eq!(publish(vec![draining], Down), (Code::GatewayUnreachable, Error, all));
+}
+
+#[test]
+fn two_servers_of_three_that_are_gone_are_one_problem() {
+    let mut bench = Bench::shop();
+    bench.has_leader = false;
+    bench.stop(2, 9_000);
+    bench.stop(3, 12_000);
+    let expected = problem(
+        (Code::NoMajority, Error),
+        Subject::Federation,
+        None,
+        [
+            "all clusters: they learn nothing new of each other, and none can join; calls go on",
+            "there is no leader, because 2 of 3 servers do not answer: server 2 (10.0.0.2:7443) and server 3 (10.0.0.3:7443)",
+            "start servers until a majority runs. Only if the disks of a majority are lost for good, see `sealane federation recover \
+         --help`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn servers_that_have_just_stopped_are_not_said_to_answer() {
+    let mut bench = Bench::shop();
+    bench.has_leader = false;
+    let message = |bench: &Bench| match &bench.problems()[..] {
+        [found] if found.code == Code::NoMajority => found.message.clone(),
+        _ => panic!("{:?}", bench.codes()),
+    };
+    assert_eq!(message(&bench), "there is no leader, though a majority of the servers answers");
+    bench.stop(2, 900);
+    assert_eq!(message(&bench), "there is no leader, though a majority of the servers answers");
+    bench.stop(3, 1_200);
+    assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
+    // One of the two is known to be silent already.
+    bench.stop(2, 4_000);
+    assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
+}
+
+#[test]
+fn a_silent_agent_does_not_claim_that_calls_go_on_while_a_lane_is_down() {
+    let mut bench = Bench::shop();
+    bench.world.put("east", vec![lanes(&[("west", Down)])]);
+    bench.world.put("north", vec![lanes(&[("west", Up)])]);
+    bench.world.lapse("west");
+    let silent = bench.problems().into_iter().find(|problem| problem.code == Code::AgentSilent).unwrap();
+    assert!(silent.affects.starts_with("its changes reach nobody"), "{}", silent.affects);
+}
+
+#[test]
+fn a_dead_agent_is_told_from_a_dead_cluster() {
+    let mut bench = Bench::shop();
+    for witness in ["east", "north"] {
+        bench.world.put(witness, vec![lanes(&[("west", Up)])]);
+    }
+    let since = bench.next();
+    bench.world.lapse("west");
+    let expected = problem(
+        (Code::AgentSilent, Warning),
+        cluster("west"),
+        Some(since),
+        [
+            "calls go on, but its changes reach nobody, it learns of none, and after 12 hours the certificates of its proxies begin \
+         to expire",
+            "the servers no longer hear the agent of west; its gateways answer east and north",
+            "start the agent of west. If it runs, `session` in its /status says why it does not reach the servers",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_sidecar_whose_certificate_has_ended_is_named_by_its_pod() {
+    let mut bench = Bench::shop();
+    let (mut sidecar, end) = (proxy(ProxyRole::Sidecar, "shop/cart-1"), Millis(NOW.0 - 7_200_000));
+    (sidecar.not_after, sidecar.error) = (end, "the agent does not answer.".to_owned());
+    bench.summary("west").proxies.push(sidecar);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 2);
+    let subject = Subject::Pod(name("west"), "shop/cart-1".to_owned());
+    let expected = problem(
+        (Code::ProxyCertificateExpired, Error),
+        subject,
+        Some(end),
+        [
+            "2 calls from east failed in the last minute; new connections through this proxy fail",
+            "the certificate of the sidecar of shop/cart-1 in west expired 2 hours ago: the agent does not answer",
+            "let the proxy reach the agent of west: for 30 days it then renews the certificate by itself. Its log says why it does \
+         not. After that, give it a new token (`sealane agent workload-token`), or replace its pod",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_join_token_that_ended_unused_is_named_with_the_next_one() {
+    let mut bench = Bench::shop();
+    let end = bench.next().plus(60_000);
+    bench.world.token(scope("south"));
+    let expected = problem(
+        (Code::JoinTokenExpired, Notice),
+        cluster("south"),
+        Some(end),
+        [
+            "cluster south: it has not joined",
+            "the join token for cluster south expired 11 days ago, and nobody had used it",
+            "run `sealane token create --cluster south --out south.token`, and give the new token to who joins",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_servers_full_disk_is_named_with_what_waits() {
+    let mut bench = Bench::shop();
+    bench.health(2).disk_full = Some("No space left on device".to_owned());
+    let expected = problem(
+        (Code::ServerDiskFull, Warning),
+        Subject::Server(ServerId(2)),
+        None,
+        [
+            "nobody now: the other servers do without this one",
+            "the disk of server 2 (10.0.0.2:7443) is full: No space left on device",
+            "make room on it: the server goes on by itself",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn an_agents_wrong_clock_is_named_with_how_far_it_is_off() {
+    let mut bench = Bench::shop();
+    bench.seen("west").clock_ms = Some(-7_200_000);
+    let expected = problem(
+        (Code::AgentClockWrong, Warning),
+        cluster("west"),
+        None,
+        [
+            "west: other clusters may refuse the certificates that its agent signs",
+            "the clock of the agent of west is 2 hours behind the clocks of the servers",
+            "set the clock of the agent's machine, and have it kept: `timedatectl set-ntp true`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_servers_wrong_clock_is_named_whichever_server_answers() {
+    let mut bench = Bench::shop();
+    bench.health(3).clock_ms = Some(86_400_000);
+    let expected = problem(
+        (Code::ServerClockWrong, Warning),
+        Subject::Server(ServerId(3)),
+        None,
+        [
+            "whoever connects to this server: it may refuse valid certificates",
+            "the clock of server 3 (10.0.0.3:7443) is 24 hours ahead of the clocks of most servers",
+            "set the clock of its machine, and have it kept: `timedatectl set-ntp true`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn administrators_hear_beforehand_that_their_context_ends() {
+    let mut bench = Bench::shop();
+    bench.administrator = Some(("ada".to_owned(), NOW.plus(3 * 86_400_000)));
+    let subject = Subject::Administrator("ada".to_owned());
+    let expected = problem(
+        (Code::AdministratorExpiring, Warning),
+        subject,
+        None,
+        [
+            "you: the servers then refuse your commands",
+            "your own certificate, as ada, expires in 3 days",
+            "copy your context to the machine of a federation server, start that server with `--renew-admin DIR`, and copy the \
+         context back",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+    bench.administrator = Some(("ada".to_owned(), NOW.plus(30 * 86_400_000)));
+    assert_eq!(bench.problems(), Vec::<Problem>::new());
+}

@@ -1,0 +1,472 @@
+//! Applications, exports and imports that fail.
+
+use super::*;
+use crate::diagnostics::summary::{Unknown, Unread};
+use crate::model::service::{Export, Invalid};
+use crate::testing::{export, interest, port, spec};
+use Severity::{Error, Warning};
+
+/// The application of shop/cart in west fails for callers in east, who see only that the other side refuses them.
+fn fails(bench: &mut Bench, reason: Reason, place: &str) {
+    let mut told = failure("shop/cart", (Side::Called, Some("east")), reason, 4);
+    told.place = place.to_owned();
+    bench.summary("west").failures.push(told);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 4);
+}
+
+fn ask(bench: &mut Bench, from: &str, service: &str) {
+    let asked = Unknown { service: key(service), count: 5, last_ms: 1_000 };
+    bench.summary(from).unknown.push(asked);
+}
+
+#[test]
+fn a_dead_application_is_named_with_its_address_and_pod() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080 (pod shop/cart-1)");
+    let subject = service("shop/cart", Some("west"));
+    let expected = problem(
+        (Code::ApplicationRefuses, Error),
+        subject,
+        Some(BEGAN),
+        [
+            "4 calls from east failed in the last minute",
+            "the application of shop/cart refused connections at 10.0.0.1:8080 (pod shop/cart-1) in west",
+            "start the application in west. If it runs and listens at another port, correct the port in its EndpointSlice",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_pod_that_ended_is_no_dead_application_while_callers_go_elsewhere() {
+    let mut bench = Bench::shop();
+    let refused = |bench: &mut Bench, place: &str| {
+        let mut told = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationRefused, 1);
+        told.place = place.to_owned();
+        bench.summary("west").failures.push(told);
+    };
+    refused(&mut bench, "10.0.0.9:8080 (pod shop/cart-0)");
+    refused(&mut bench, "10.0.0.8:8080");
+    assert!(bench.codes().is_empty(), "{:?}", bench.codes());
+    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 1);
+    assert_eq!(bench.codes(), [(Code::ApplicationRefuses, service("shop/cart", Some("west")))]);
+    bench.summary("east").failures.clear();
+    refused(&mut bench, "10.0.0.1:8080");
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(found.message.contains("at 10.0.0.1:8080 in west"), "{}", found.message);
+}
+
+#[test]
+fn an_agent_that_lies_says_nothing_of_the_applications_of_others() {
+    let mut bench = Bench::shop();
+    let claim = failure("shop/cart", (Side::Calling, Some("west")), Reason::ApplicationRefused, 50);
+    bench.summary("east").failures.push(claim);
+    assert_eq!(bench.codes(), [(Code::ApplicationRefuses, service("shop/cart", Some("east")))]);
+}
+
+#[test]
+fn an_application_that_hangs_is_told_from_a_dead_one() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationHangs, "10.0.0.1:8080");
+    let subject = service("shop/cart", Some("west"));
+    let expected = problem(
+        (Code::ApplicationHangs, Error),
+        subject,
+        Some(BEGAN),
+        [
+            "4 calls from east failed in the last minute",
+            "the application of shop/cart does not answer at 10.0.0.1:8080 in west",
+            "look at the load and the log of the application in west, and restart it if it hangs",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_pod_with_two_addresses_has_no_other_endpoint_beside_it() {
+    let mut bench = Bench::shop();
+    let mut second = endpoint("west", 2);
+    second.address = "fd00::1".parse().unwrap();
+    bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), second.clone()])]);
+    // Callers gave up by themselves, so only the called side tells of them.
+    let mut told = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 4);
+    told.place = "10.0.0.1:8080".to_owned();
+    bench.summary("west").failures.push(told);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!((found.code, found.severity), (Code::ApplicationHangs, Error));
+    assert_eq!(found.affects, "4 calls from east failed in the last minute");
+
+    let all = vec![endpoint("west", 1), second, endpoint("west", 3)];
+    bench.world.put("west", vec![put_endpoints("shop/cart", all)]);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!(found.severity, Warning);
+    assert!(
+        found.affects.ends_with("new calls go to the other endpoints of the service"),
+        "{}",
+        found.affects
+    );
+}
+
+#[test]
+fn an_application_at_another_port_is_told_which_one_was_tried_and_where_to_correct_it() {
+    let mut bench = Bench::shop();
+    bench.on_kubernetes("west");
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    let subject = service("shop/cart", Some("west"));
+    let expected = problem(
+        (Code::ApplicationRefuses, Error),
+        subject,
+        Some(BEGAN),
+        [
+            "4 calls from east failed in the last minute",
+            "the application of shop/cart refused connections at 10.0.0.1:8080 in west",
+            "start the application in west. If it runs and listens at another port, correct the `targetPort` of its Service",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn exports_with_different_ports_name_both_clusters() {
+    let mut bench = Bench::shop();
+    bench.world.put("north", vec![put("shop/cart", export(spec(vec![port("http", 81)])))]);
+    let expected = problem(
+        (Code::ExportConflict, Warning),
+        service("shop/cart", None),
+        None,
+        [
+            "all importers: what west exports counts",
+            "north and west export shop/cart differently. Conflicting ports. Using \"http 80/TCP\" merged from all service exports, \
+         oldest first from the one in \"west\". 1/2 clusters disagree. \"http\" is 80/TCP in west and 81/TCP in north: 81/TCP is \
+         left out",
+            "make the exports equal: `sealane services shop/cart` shows in what they differ",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_bad_port_in_a_manifest_is_named_with_its_file() {
+    let mut bench = Bench::shop();
+    bench.summary("west").unread.push(Unread {
+        subject: "Service shop/cart".to_owned(),
+        why: "spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)".to_owned(),
+    });
+    let subject = service("shop/cart", Some("west"));
+    let expected = problem(
+        (Code::ManifestInvalid, Warning),
+        subject,
+        None,
+        [
+            "the object counts as it was before, or without this part",
+            "the agent of west cannot use Service shop/cart: spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)",
+            "correct it: the agent of west reads it again by itself. Its /status names each field under `source`",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_manifest_directory_that_is_missing_is_named_with_what_it_costs() {
+    let mut bench = Bench::shop();
+    bench.summary("west").unread.push(Unread {
+        subject: DIRECTORY.to_owned(),
+        why: "/srv/west: there is no such file or directory".to_owned(),
+    });
+    let expected = problem(
+        (Code::ManifestInvalid, Warning),
+        cluster("west"),
+        None,
+        [
+            "west: it ignores every change of its manifests until it can read them",
+            "the agent of west cannot read its manifest directory: /srv/west: there is no such file or directory",
+            "let the agent of west read the directory: it then goes on by itself",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_label_that_matches_nothing_is_named_where_a_service_has_no_endpoint() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put("shop/till", http())]);
+    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 1);
+    let expected = problem(
+        (Code::NoEndpoints, Error),
+        service("shop/till", None),
+        Some(BEGAN),
+        [
+            "1 call from east failed in the last minute",
+            "shop/till has no endpoint in west: no EndpointSlice has a label that names it",
+            "give its EndpointSlice the label `kubernetes.io/service-name: till`, and an endpoint",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_misspelt_export_is_told_with_the_name_that_programs_ask_for() {
+    let mut bench = Bench::shop();
+    let nothing = Export { spec: Err(Invalid::NoService), ..http() };
+    bench.world.put("west", vec![put("shop/tlil", nothing)]);
+    ask(&mut bench, "east", "shop/till");
+    let expected = problem(
+        (Code::ExportRefused, Error),
+        service("shop/tlil", Some("west")),
+        None,
+        [
+            "programs in east ask for shop/till, which nobody exports",
+            "west exports shop/tlil, but it has no Service of that name",
+            "if shop/till is meant, give the ServiceExport in west that name",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() })]);
+    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 3);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!((found.code, found.severity), (Code::ExportRefused, Error));
+    assert!(
+        found.affects.starts_with("3 calls from east failed in the last minute; programs in east ask for")
+    );
+    assert!(found.next_step.starts_with("if shop/till is meant"), "{}", found.next_step);
+}
+
+#[test]
+fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
+    let mut bench = Bench::shop();
+    // The gateway does not know who calls.
+    let mut told = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
+    told.place = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
+    bench.summary("west").failures.push(told);
+    bench.miss(("east", Some("west")), "shop/cart", Reason::FarEnd, 4);
+    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    bench.summary("west").proxies.push(lost);
+    let expected = problem(
+        (Code::SidecarUnreachable, Error),
+        service("shop/cart", Some("west")),
+        Some(BEGAN),
+        [
+            "4 calls from east failed in the last minute",
+            "the sidecar before shop/cart does not answer at 10.0.0.1:15008 (pod shop/cart-1) in west",
+            "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that blocks \
+             this port",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn one_failed_call_counts_against_a_sidecar_only_if_its_agent_misses_it() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
+    for cluster in ["east", "west"] {
+        let failure = &mut bench.summary(cluster).failures[0];
+        (failure.count, failure.last_ms) = (1, 25_000);
+    }
+    assert!(bench.codes().is_empty(), "{:?}", bench.codes());
+    let lost = Proxy { lost_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
+    bench.summary("west").proxies.push(lost);
+    assert_eq!(bench.codes(), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
+}
+
+#[test]
+fn callers_feel_both_a_dead_sidecar_and_a_dead_application_beside_it() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
+    fails(&mut bench, Reason::PlaceUnreachable, "10.0.0.1:15008");
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.2:8080");
+    let told: Vec<_> = bench.problems().into_iter().map(|found| (found.code, found.severity)).collect();
+    assert_eq!(told, [(Code::SidecarUnreachable, Error), (Code::ApplicationRefuses, Error)]);
+}
+
+#[test]
+fn in_one_network_callers_tell_of_a_dead_sidecar_while_its_pod_is_an_endpoint() {
+    let codes = |place: &str| {
+        let mut bench = Bench::shop();
+        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 3);
+        bench.summary("east").failures[0].place = place.to_owned();
+        bench.codes()
+    };
+    assert_eq!(codes("10.0.0.1:15008"), [(Code::SidecarUnreachable, service("shop/cart", Some("west")))]);
+    for place in ["10.0.0.9:15008", "10.0.0.1:8080"] {
+        assert_eq!(codes(place), [(Code::CallsFail, service("shop/cart", Some("west")))], "{place}");
+    }
+}
+
+#[test]
+fn a_cause_gets_neither_the_time_nor_the_calls_of_the_one_before_it() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    bench.summary("west").failures[0].last_ms = 15_000;
+    let mut hangs = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 3);
+    (hangs.first_ms, hangs.place) = (8_000, "10.0.0.1:8080".to_owned());
+    bench.summary("west").failures.push(hangs);
+    bench.summary("east").failures[0].count = 7;
+    let told: Vec<_> =
+        bench.problems().into_iter().map(|found| (found.code, found.since, found.affects)).collect();
+    let failed = "3 calls from east failed in the last minute".to_owned();
+    assert_eq!(told, [(Code::ApplicationHangs, Some(Millis(NOW.0 - 10_000)), failed)]);
+}
+
+#[test]
+fn an_application_is_not_blamed_once_its_sidecar_has_died() {
+    let codes = |sidecar: &str| {
+        let mut bench = Bench::shop();
+        bench
+            .world
+            .put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
+        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        bench.summary("west").failures[0].last_ms = 9_000;
+        let mut dead = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
+        (dead.first_ms, dead.place) = (5_000, sidecar.to_owned());
+        bench.summary("west").failures.push(dead);
+        bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes("10.0.0.1:15008"), [Code::SidecarUnreachable]);
+    assert_eq!(codes("10.0.0.2:15008"), [Code::ApplicationRefuses, Code::SidecarUnreachable], "another pod");
+}
+
+#[test]
+fn an_application_is_not_blamed_again_when_its_sidecar_is_back() {
+    let mut bench = Bench::shop();
+    let told = |reason, place: &str, (first_ms, last_ms)| Failure {
+        place: place.to_owned(),
+        first_ms,
+        last_ms,
+        ..failure("shop/cart", (Side::Called, None), reason, 4)
+    };
+    bench.summary("west").failures = vec![
+        told(Reason::ApplicationRefused, "10.0.0.1:8080", (50_000, 45_000)),
+        told(Reason::PlaceUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
+    ];
+    assert!(bench.codes().is_empty(), "{:?}", bench.codes());
+}
+
+#[test]
+fn only_a_sidecar_that_is_reported_replaces_its_application() {
+    let codes = |count, (began_ms, refused_ms)| {
+        let mut bench = Bench::shop();
+        fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+        bench.summary("west").failures[0].last_ms = refused_ms;
+        // In one network it is the caller that misses the sidecar.
+        bench.summary("east").failures.clear();
+        bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, count);
+        let missed = &mut bench.summary("east").failures[0];
+        (missed.first_ms, missed.place) = (began_ms, "10.0.0.1:15008".to_owned());
+        bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
+    };
+    assert_eq!(codes(4, (5_000, 9_000)), [Code::SidecarUnreachable]);
+    assert_eq!(codes(4, (40_000, 25_000)), [Code::SidecarUnreachable], "it died twice");
+    assert_eq!(codes(1, (5_000, 9_000)), [Code::ApplicationRefuses], "one late handshake");
+}
+
+#[test]
+fn calls_that_have_stopped_failing_are_told_as_such() {
+    let mut bench = Bench::shop();
+    fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
+    bench.summary("west").failures[0].last_ms = 25_000;
+    let codes: Vec<Code> = bench.problems().iter().map(|found| found.code).collect();
+    assert!(codes.contains(&Code::CallsFail), "what still fails has another cause: {codes:?}");
+    bench.summary("east").failures[0].last_ms = 25_000;
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert_eq!(found.affects, "4 calls from east failed in the last minute, but none in the last 20 seconds");
+}
+
+#[test]
+fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
+    let mut bench = Bench::shop();
+    bench.world.put("west", vec![put("shop/till", http())]);
+    let mut refused = failure("shop/till", (Side::Called, Some("east")), Reason::ApplicationRefused, 4);
+    refused.place = "10.0.0.1:8080".to_owned();
+    bench.summary("west").failures.push(refused);
+    bench.miss(("east", Some("west")), "shop/till", Reason::FarEnd, 4);
+    let told = |bench: &Bench| match &bench.problems()[..] {
+        [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
+        _ => panic!("{:?}", bench.codes()),
+    };
+    assert_eq!(told(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "nobody has called since");
+    bench.miss(("east", None), "shop/till", Reason::NowhereToGo, 2);
+    assert_eq!(told(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
+    let misspelt = put("shop/tlil", Export { spec: Err(Invalid::NoService), ..http() });
+    bench.world.put("west", vec![CatalogChange::RemoveExport { service: key("shop/till") }, misspelt]);
+    assert_eq!(told(&bench), (Code::ExportRefused, "2 calls".to_owned()));
+}
+
+#[test]
+fn whoever_asks_for_a_service_is_told_of_an_export_that_may_mean_it() {
+    let mut bench = Bench::shop();
+    for export in ["shop/tlil", "shop/crat"] {
+        bench.world.put("west", vec![put(export, Export { spec: Err(Invalid::NoService), ..http() })]);
+    }
+    let told = |service: &str| misspelling(&bench.world.state, &key(service));
+    let sentence = "west exports shop/tlil, but it has no Service of that name: if shop/till is meant, correct the ServiceExport";
+    assert_eq!(told("shop/till").as_deref(), Some(sentence));
+    assert_eq!(["shop/cart", "shop/tlil", "bank/till", "shop/web"].map(told), [None, None, None, None]);
+}
+
+#[test]
+fn a_sidecar_with_another_identity_is_told_with_the_one_that_callers_expect() {
+    let mut bench = Bench::shop();
+    bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 4);
+    let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+    assert!(
+        found.message.contains("; callers expect spiffe://west.fed/ns/shop/sa/cart, by"),
+        "{}",
+        found.message
+    );
+}
+
+#[test]
+fn a_namespace_that_the_importer_lacks_is_named() {
+    let mut bench = Bench::shop();
+    bench.world.put("east", vec![interest(&["bank"])]);
+    ask(&mut bench, "east", "shop/cart");
+    let expected = problem(
+        (Code::NamespaceMissing, Warning),
+        cluster("east"),
+        None,
+        [
+            "programs in east ask for shop/cart, and do not get there",
+            "east does not import into the namespace shop, because it has none or its labels exclude it",
+            "add a Namespace shop to the manifests of east. If there is one, look at its label sealane.dev/import, and at the agent's \
+         --interest-selector",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn an_importer_that_is_not_allowed_is_named_with_who_forbids_it() {
+    let mut bench = Bench::shop();
+    let limited = Export { importers: Some([name("north")].into()), ..http() };
+    bench.world.put("west", vec![put("shop/cart", limited)]);
+    ask(&mut bench, "east", "shop/cart");
+    let expected = problem(
+        (Code::ImporterNotAllowed, Warning),
+        service("shop/cart", None),
+        None,
+        [
+            "programs in east ask for shop/cart, and do not get there",
+            "shop/cart is exported by west only to certain clusters, and not to east",
+            "if they may call it, add east to the annotation sealane.dev/importers of the ServiceExport in west",
+        ],
+    );
+    assert_eq!(bench.problems(), [expected]);
+}
+
+#[test]
+fn what_may_not_be_imported_is_an_error_once_calls_fail() {
+    let mut bench = Bench::shop();
+    bench.world.put("east", vec![interest(&["bank"])]);
+    ask(&mut bench, "east", "shop/cart");
+    let severity =
+        |bench: &Bench| bench.problems().iter().map(|problem| problem.severity).collect::<Vec<_>>();
+    assert_eq!(severity(&bench), [Warning]);
+    bench.miss(("east", None), "shop/cart", Reason::NowhereToGo, 3);
+    assert_eq!(severity(&bench), [Error]);
+}

@@ -1,0 +1,39 @@
+//! Pods whose sidecar is missing, bypassed or disconnected.
+
+use super::*;
+use crate::diagnostics::summary::{SidecarFault, SidecarFaultKind};
+
+fn fault(pod: &str, kind: SidecarFaultKind, reason: &str) -> SidecarFault {
+    SidecarFault { pod: pod.to_owned(), kind, reason: reason.to_owned() }
+}
+
+#[test]
+fn each_sidecar_fault_names_its_pod_once() {
+    let mut bench = Bench::shop();
+    bench.summary("west").sidecar_faults = vec![
+        fault("shop/a", SidecarFaultKind::Missing, "quota\nexceeded"),
+        fault("shop/b", SidecarFaultKind::Bypassed, "same UID"),
+        fault("shop/c", SidecarFaultKind::Disconnected, ""),
+        fault("shop/lost", SidecarFaultKind::Disconnected, ""),
+    ];
+    bench.summary("west").proxies = vec![Proxy {
+        role: ProxyRole::Sidecar,
+        pod: "shop/lost".to_owned(),
+        version: String::new(),
+        lost_ms: Some(60_000),
+        revision: Revision::default(),
+        behind: false,
+        not_after: FAR,
+        error: String::new(),
+    }];
+    let pod = |pod: &str| Subject::Pod(name("west"), pod.to_owned());
+    let expected = [
+        (Code::ProxyOutdated, pod("shop/lost")),
+        (Code::SidecarMissing, pod("shop/a")),
+        (Code::SidecarBypassed, pod("shop/b")),
+        (Code::SidecarDisconnected, pod("shop/c")),
+    ];
+    assert_eq!(bench.codes(), expected);
+    let message = "pod shop/a in west asks for a sidecar and has none: quota\\nexceeded";
+    assert_eq!(bench.problems()[1].message, message);
+}

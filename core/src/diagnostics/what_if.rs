@@ -1,0 +1,185 @@
+//! What if: where callers would go if some facts were different.
+//!
+//! Law: facts change by commands through `apply`, and what follows comes from the same computation as the views. So the answer
+//! can not disagree with what would happen, and what the servers would refuse is refused here. Nothing of it is ever committed.
+
+mod compare;
+mod facts;
+#[cfg(test)]
+mod tests;
+
+pub use compare::{Difference, Shift, compare};
+pub use facts::{Fact, Which};
+
+use crate::apply::events::Events;
+use crate::command::{Action, CatalogChange, Command};
+use crate::compute::{Computation, liveness};
+use crate::identity::{ClusterId, Principal};
+use crate::name::{ClusterName, ServiceKey};
+use crate::reply::{CatalogError, Reply};
+use crate::state::{Cluster, LaneVerdict, Lease, State};
+use crate::view::Standing;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Why something can not be supposed, and what can.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    /// No such cluster.
+    #[error("there is no cluster {0}; `sealane clusters` lists all clusters")]
+    NoCluster(ClusterName),
+    /// It has no catalog that could change.
+    #[error("the agent of cluster {0} has never connected, so nothing depends on that cluster yet")]
+    NeverConnected(ClusterName),
+    /// A cluster does not export a service.
+    #[error("cluster {cluster} does not export {service}; `sealane services` shows who does")]
+    NotExported {
+        /// The cluster.
+        cluster: ClusterName,
+        /// The service.
+        service: ServiceKey,
+    },
+    /// A cluster has no such gateway or endpoint.
+    #[error("cluster {cluster} has no {what} at {address}; those that it has are at: {known}")]
+    NoPlace {
+        /// The cluster.
+        cluster: ClusterName,
+        /// What was looked for.
+        what: &'static str,
+        /// The address that was given.
+        address: String,
+        /// The addresses that are there.
+        known: String,
+    },
+    /// The servers would refuse it.
+    #[error("the servers would refuse this of cluster {cluster}: {why}")]
+    Refused {
+        /// The cluster.
+        cluster: ClusterName,
+        /// Their reason.
+        why: String,
+    },
+}
+
+/// A state as it would be.
+#[derive(Debug, Clone)]
+pub struct Supposed {
+    state: State,
+    events: Events,
+    down: BTreeSet<ClusterId>,
+    /// The clusters that are withdrawn as things are. They stay so: who is supposed to be gone bears no witness any more, but
+    /// that brings back nobody.
+    withdrawn: BTreeMap<ClusterId, Standing>,
+}
+
+impl Supposed {
+    /// As things are.
+    #[must_use]
+    pub fn new(state: &State) -> Self {
+        let standings =
+            state.clusters.values().map(|cluster| (cluster.id, liveness::standing(state, cluster.id)));
+        let withdrawn = standings.filter(|(_, standing)| *standing == Standing::Withdrawn).collect();
+        Supposed { state: state.clone(), events: Events::default(), down: BTreeSet::new(), withdrawn }
+    }
+
+    /// What follows from it.
+    fn computation(&self) -> Computation<'_> {
+        Computation::with_standings(&self.state, self.withdrawn.clone())
+    }
+
+    /// The state.
+    #[must_use]
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Supposes one fact more of a cluster.
+    ///
+    /// # Errors
+    /// When it can not be so.
+    pub fn suppose(&mut self, cluster: &ClusterName, fact: &Fact) -> Result<(), Unfit> {
+        let member = self.member(cluster)?;
+        for change in facts::changes(&self.state, &member, fact)? {
+            self.write(cluster, vec![change])?;
+        }
+        Ok(())
+    }
+
+    /// Supposes that clusters are gone: their agents are silent, and no other cluster reaches them.
+    ///
+    /// # Errors
+    /// When there is no such cluster.
+    pub fn take_down(&mut self, clusters: &BTreeSet<ClusterName>) -> Result<(), Unfit> {
+        if clusters.is_empty() {
+            return Ok(());
+        }
+        for name in clusters {
+            let member = self.member(name)?;
+            self.down.insert(member.id);
+            if let Some(session) = &member.session {
+                self.run(name, None, Action::Lapse { cluster: member.id, session: session.id })?;
+            }
+        }
+        let is_witness = |cluster: &&Arc<Cluster>| {
+            matches!(cluster.lease, Lease::Live { .. }) && !self.down.contains(&cluster.id)
+        };
+        let witnesses = self.state.clusters.values().filter(is_witness).map(|cluster| cluster.name.clone());
+        let witnesses: Vec<ClusterName> = witnesses.collect();
+        let lanes: Vec<_> = clusters.iter().map(|name| (name.clone(), LaneVerdict::Down, None)).collect();
+        for witness in &witnesses {
+            let mut said = self.lanes_to_repeat(witness);
+            said.retain(|(name, ..)| !clusters.contains(name));
+            said.extend(lanes.iter().cloned());
+            self.write(witness, vec![CatalogChange::PutLanes { lanes: said }])?;
+        }
+        Ok(())
+    }
+
+    /// The lanes that a cluster has to name again, because the first lanes of a session are all that there are.
+    fn lanes_to_repeat(&self, cluster: &ClusterName) -> Vec<(ClusterName, LaneVerdict, Option<u32>)> {
+        let is_first =
+            |cluster: &&Arc<Cluster>| cluster.session.as_ref().is_some_and(|session| !session.synced);
+        let lanes = self.state.cluster_named(cluster).filter(is_first).into_iter().flat_map(|c| &c.lanes);
+        let named = lanes.filter_map(|(target, lane)| {
+            Some((self.state.clusters.get(target)?.name.clone(), lane.verdict, lane.rtt_us))
+        });
+        named.collect()
+    }
+
+    fn member(&self, name: &ClusterName) -> Result<Arc<Cluster>, Unfit> {
+        self.state.cluster_named(name).cloned().ok_or_else(|| Unfit::NoCluster(name.clone()))
+    }
+
+    /// A write of a cluster's own agent.
+    fn write(&mut self, name: &ClusterName, changes: Vec<CatalogChange>) -> Result<(), Unfit> {
+        let member = self.member(name)?;
+        let session = member.session.as_ref().ok_or_else(|| Unfit::NeverConnected(name.clone()))?;
+        let (session, sequence) = (session.id, session.sequence + 1);
+        let action = Action::Catalog { cluster: member.id, session, sequence, changes };
+        let refused = |why: String| Unfit::Refused { cluster: name.clone(), why };
+        match self.run(name, Some(Principal::Agent(name.clone())), action)? {
+            Reply::Catalog(Ok(result)) => match result.refused.into_iter().next() {
+                Some((_, refusal)) => Err(refused(refusal.message)),
+                None => Ok(()),
+            },
+            Reply::Catalog(Err(CatalogError::NotMember)) => Err(Unfit::NoCluster(name.clone())),
+            Reply::Catalog(Err(error)) => Err(refused(error.to_string())),
+            Reply::Refused(refusal) => Err(refused(refusal.message)),
+            _ => Ok(()),
+        }
+    }
+
+    fn run(
+        &mut self,
+        name: &ClusterName,
+        principal: Option<Principal>,
+        action: Action,
+    ) -> Result<Reply, Unfit> {
+        let command = Command { min_version: action.version(), at: self.state.meta.now, principal, action };
+        let applied = self.state.apply(self.state.meta.revision.index + 1, &command);
+        let applied =
+            applied.map_err(|why| Unfit::Refused { cluster: name.clone(), why: why.to_string() })?;
+        self.events.merge(applied.events);
+        Ok(applied.reply)
+    }
+}

@@ -1,0 +1,145 @@
+//! Facts that can be supposed of a cluster, as the changes that its agent would write.
+
+use super::Unfit;
+use crate::command::CatalogChange;
+use crate::identity::SpiffeId;
+use crate::model::endpoint::{Endpoint, Locality};
+use crate::model::service::Export;
+use crate::name::{ClusterName, EndpointId, ServiceAccount, ServiceKey};
+use crate::state::{Cluster, Shard, State};
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// How many endpoints one change may have.
+const CHUNK: usize = 100;
+/// How many addresses a refusal names.
+const SHOWN: usize = 10;
+/// Where sidecars take connections for their pods.
+const INBOUND: u16 = 15_008;
+
+/// Which gateways or endpoints are meant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Which {
+    /// All of them.
+    All,
+    /// Those at these addresses.
+    At(BTreeSet<String>),
+}
+
+/// Something that could be so of one cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fact {
+    /// Gateways are not ready.
+    GatewaysNotReady(Which),
+    /// Endpoints of a service are not ready.
+    EndpointsNotReady(ServiceKey, Which),
+    /// The cluster does not export a service.
+    NotExported(ServiceKey),
+    /// It exports a service, or exports it like this. A service that it did not export before has one ready pod with a sidecar.
+    Exported(ServiceKey, Export),
+}
+
+/// What the agent of a cluster would write if a fact were so.
+pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<Vec<CatalogChange>, Unfit> {
+    let shard = |service: &ServiceKey| {
+        state
+            .shard(service, cluster.id)
+            .cloned()
+            .ok_or_else(|| Unfit::NotExported { cluster: cluster.name.clone(), service: service.clone() })
+    };
+    match fact {
+        Fact::GatewaysNotReady(which) => {
+            let mut gateways = (*cluster.gateways).clone();
+            let known = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
+            check(&cluster.name, "gateway", which, &known)?;
+            for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
+                // With weight 0 it would count as draining.
+                (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
+            }
+            Ok(vec![CatalogChange::PutGateways { gateways }])
+        }
+        Fact::EndpointsNotReady(service, which) => {
+            let shard = shard(service)?;
+            not_ready(&cluster.name, service, &shard, which)
+        }
+        Fact::NotExported(service) => {
+            shard(service)?;
+            Ok(vec![CatalogChange::RemoveExport { service: service.clone() }])
+        }
+        Fact::Exported(service, export) => {
+            let mut changes =
+                vec![CatalogChange::PutExport { service: service.clone(), export: export.clone() }];
+            if state.shard(service, cluster.id).is_none() && export.spec.is_ok() {
+                let endpoints = vec![assumed(cluster, service, export)];
+                changes.push(CatalogChange::PutEndpoints { service: service.clone(), endpoints });
+            }
+            Ok(changes)
+        }
+    }
+}
+
+impl Which {
+    fn has(&self, address: &str) -> bool {
+        match self {
+            Which::All => true,
+            Which::At(addresses) => addresses.contains(address),
+        }
+    }
+}
+
+/// Whether there is everything that is meant.
+fn check(
+    cluster: &ClusterName,
+    what: &'static str,
+    which: &Which,
+    known: &BTreeSet<String>,
+) -> Result<(), Unfit> {
+    let Which::At(addresses) = which else { return Ok(()) };
+    match addresses.difference(known).next() {
+        None => Ok(()),
+        Some(address) => {
+            let shown: Vec<&str> = known.iter().take(SHOWN).map(String::as_str).collect();
+            let known = if shown.is_empty() { "none".to_owned() } else { shown.join(", ") };
+            Err(Unfit::NoPlace { cluster: cluster.clone(), what, address: address.clone(), known })
+        }
+    }
+}
+
+fn not_ready(
+    cluster: &ClusterName,
+    service: &ServiceKey,
+    shard: &Shard,
+    which: &Which,
+) -> Result<Vec<CatalogChange>, Unfit> {
+    let known = shard.endpoints.values().map(|endpoint| endpoint.address.to_string()).collect();
+    check(cluster, "endpoint", which, &known)?;
+    let meant = |endpoint: &&Arc<Endpoint>| which.has(&endpoint.address.to_string());
+    let unready =
+        |endpoint: &Arc<Endpoint>| Endpoint { ready: false, draining: false, ..(**endpoint).clone() };
+    let endpoints: Vec<Endpoint> = shard.endpoints.values().filter(meant).map(unready).collect();
+    let chunks = endpoints
+        .chunks(CHUNK)
+        .map(|chunk| CatalogChange::PutEndpoints { service: service.clone(), endpoints: chunk.to_vec() });
+    Ok(chunks.collect())
+}
+
+/// The pod that a new export is supposed to have. Its address is one for documentation, and is shown to nobody.
+fn assumed(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint {
+    let ports = export.spec.iter().flat_map(|spec| &spec.ports);
+    let account = ServiceAccount::parse("default").ok();
+    Endpoint {
+        id: EndpointId::parse("e-aaaaaaaaaaaaa").expect("it has the one form that ids have"),
+        address: Ipv4Addr::new(192, 0, 2, 1).into(),
+        ports: ports.map(|port| (port.name.clone(), port.port)).collect(),
+        ready: true,
+        draining: false,
+        locality: Locality::default(),
+        spiffe_id: account
+            .map(|account| SpiffeId::workload(&cluster.trust_domain, &service.namespace, &account)),
+        inbound_port: Some(INBOUND),
+        hostname: None,
+        network: None,
+        stray: false,
+    }
+}

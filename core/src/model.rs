@@ -1,0 +1,5 @@
+//! The data that clusters publish: services, endpoints, gateways and trust bundles.
+
+pub mod endpoint;
+pub mod service;
+pub mod trust_bundle;

@@ -1,0 +1,4 @@
+//! Network addressing: CIDR ranges and SNI names.
+
+pub mod cidr;
+pub mod sni;

@@ -1,0 +1,72 @@
+//! The first words of a client, which have to come in time.
+//!
+//! An HTTP/2 connection is asked whether it lives, but only once its client has introduced itself. A client that finished the
+//! TLS handshake and then says nothing, or half a record for ever, would keep its place until then.
+
+use crate::guarded_stream::Guard;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Sleep;
+
+/// How HTTP/2 begins, in bytes.
+pub(crate) const HTTP2_PREFACE: usize = 24;
+
+/// Breaks a stream when its first bytes do not come in time.
+pub(crate) struct Opening {
+    /// How many are missing, and until when.
+    awaited: Option<(usize, Pin<Box<Sleep>>)>,
+}
+
+impl Opening {
+    /// So many bytes have to come within a time.
+    pub(crate) fn new(bytes: usize, within: Duration) -> Self {
+        Opening { awaited: (bytes > 0).then(|| (bytes, Box::pin(tokio::time::sleep(within)))) }
+    }
+}
+
+impl Guard for Opening {
+    fn read(
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = into.filled().len();
+        let read = stream.poll_read(cx, into);
+        let Some((missing, late)) = &mut self.awaited else { return read };
+        if read.is_pending() && late.as_mut().poll(cx).is_ready() {
+            let why = "the client said nothing after the TLS handshake, or not enough";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
+        }
+        *missing = missing.saturating_sub(into.filled().len() - before);
+        if *missing == 0 {
+            self.awaited = None;
+        }
+        read
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guarded_stream::Guarded;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[tokio::test]
+    async fn what_does_not_come_in_time_breaks_the_stream_and_silence_afterwards_does_not() {
+        let within = Duration::from_millis(100);
+        for (said, breaks) in [(0, true), (23, true), (24, false), (30, false)] {
+            let (mut client, server) = duplex(64);
+            let mut server = Guarded::new(server, Opening::new(HTTP2_PREFACE, within));
+            client.write_all(&vec![1; said]).await.unwrap();
+            let mut heard = vec![0; said];
+            server.read_exact(&mut heard).await.unwrap();
+            let more = tokio::time::timeout(3 * within, server.read_u8()).await;
+            let broke = more.map(|read| read.unwrap_err().kind());
+            assert_eq!(broke.ok(), breaks.then_some(io::ErrorKind::TimedOut), "{said} bytes");
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! What is said to a proxy before it passes on bytes: CONNECT of HTTP/1.1 (RFC 9110), or SOCKS 5 (RFC 1928, RFC 1929).
+
+use super::Target;
+use super::forward_proxy::{Credentials, Protocol, Proxy};
+use crate::error_text::system;
+use std::io;
+use std::net::IpAddr;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// The longest answer to CONNECT that is read.
+const ANSWER: usize = 16 * 1024;
+/// How much of a proxy's own words is passed on.
+const REASON: usize = 100;
+
+/// Asks a proxy for a tunnel to a target. Then the stream is as if it led there.
+pub(super) async fn open<S>(stream: &mut S, proxy: &Proxy, target: &Target) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let opened = match proxy.protocol() {
+        Protocol::Http | Protocol::Https => connect(stream, proxy.credentials(), target).await,
+        Protocol::Socks => socks(stream, proxy.credentials(), target).await,
+    };
+    opened.map_err(|refused| match refused {
+        Refused::No(why) => {
+            let asked = if proxy.protocol() == Protocol::Socks { "a connection" } else { "CONNECT" };
+            io::Error::new(
+                io::ErrorKind::ConnectionRefused,
+                format!("the {proxy} refused {asked} to {target}: {why}"),
+            )
+        }
+        Refused::Broken(e) => io::Error::new(e.kind(), format!("the {proxy} did not answer: {}", system(&e))),
+    })
+}
+
+/// Why there is no tunnel.
+#[derive(Debug)]
+enum Refused {
+    /// It said so.
+    No(String),
+    /// It hung up, or does not speak what it should.
+    Broken(io::Error),
+}
+
+impl From<io::Error> for Refused {
+    fn from(error: io::Error) -> Self {
+        Refused::Broken(error)
+    }
+}
+
+fn broken(why: &str) -> Refused {
+    Refused::Broken(io::Error::new(io::ErrorKind::InvalidData, why))
+}
+
+async fn connect<S>(stream: &mut S, credentials: Option<&Credentials>, target: &Target) -> Result<(), Refused>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let mut request = zeroize::Zeroizing::new(format!(
+        "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: sealane\r\n"
+    ));
+    if let Some(credentials) = credentials {
+        request.push_str("Proxy-Authorization: ");
+        request.push_str(&credentials.basic());
+        request.push_str("\r\n");
+    }
+    request.push_str("\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut answer = Vec::new();
+    // What follows the header is nothing of the target's: it speaks TLS or HTTP, where the client begins.
+    while !has_ended(&answer) {
+        if answer.len() >= ANSWER {
+            return Err(broken("its answer has no end"));
+        }
+        if stream.read_buf(&mut answer).await? == 0 {
+            return Err(Refused::Broken(io::ErrorKind::UnexpectedEof.into()));
+        }
+    }
+    judge(&answer)
+}
+
+fn has_ended(answer: &[u8]) -> bool {
+    answer.windows(4).any(|w| w == b"\r\n\r\n") || answer.windows(2).any(|w| w == b"\n\n")
+}
+
+/// What the first line of an answer to CONNECT says.
+fn judge(answer: &[u8]) -> Result<(), Refused> {
+    let line = answer.split(|b| *b == b'\n').next().unwrap_or_default();
+    let line = String::from_utf8_lossy(line);
+    let mut words = line.trim_end().splitn(3, ' ');
+    let (version, code, reason) = (words.next(), words.next(), words.next().unwrap_or_default());
+    let code = code.filter(|c| c.len() == 3).and_then(|c| c.parse::<u16>().ok());
+    match (version, code) {
+        (Some(version), Some(code)) if version.starts_with("HTTP/1.") => match code {
+            200..300 => Ok(()),
+            407 => Err(Refused::No(
+                "407, it wants another user and password (http://USER:PASSWORD@HOST:PORT)".to_owned(),
+            )),
+            _ => Err(Refused::No(format!("{code} {}", plain(reason)).trim_end().to_owned())),
+        },
+        _ => Err(broken("its answer is no HTTP")),
+    }
+}
+
+/// A stranger's words, fit for a log.
+fn plain(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(REASON).collect()
+}
+
+async fn socks<S>(stream: &mut S, credentials: Option<&Credentials>, target: &Target) -> Result<(), Refused>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    const NONE: u8 = 0;
+    const PASSWORD: u8 = 2;
+    let methods: &[u8] = if credentials.is_some() { &[5, 2, NONE, PASSWORD] } else { &[5, 1, NONE] };
+    stream.write_all(methods).await?;
+    match (read::<2, _>(stream).await?, credentials) {
+        ([5, NONE], _) => {}
+        ([5, PASSWORD], Some(credentials)) => {
+            let mut request = zeroize::Zeroizing::new(vec![1]);
+            for word in [&credentials.user, &credentials.password] {
+                request.push(length(word)?);
+                request.extend_from_slice(word);
+            }
+            stream.write_all(&request).await?;
+            if read::<2, _>(stream).await?[1] != 0 {
+                return Err(Refused::No("wrong user or password".to_owned()));
+            }
+        }
+        ([5, _], None) => {
+            return Err(Refused::No(
+                "it wants a user and a password (socks5://USER:PASSWORD@HOST:PORT)".to_owned(),
+            ));
+        }
+        ([5, _], Some(_)) => return Err(Refused::No("it takes no password".to_owned())),
+        _ => return Err(broken("its answer is no SOCKS 5")),
+    }
+    let mut request = vec![5, 1, 0];
+    match target.host.parse() {
+        Ok(IpAddr::V4(address)) => {
+            request.push(1);
+            request.extend_from_slice(&address.octets());
+        }
+        Ok(IpAddr::V6(address)) => {
+            request.push(4);
+            request.extend_from_slice(&address.octets());
+        }
+        Err(_) => {
+            request.extend_from_slice(&[3, length(target.host.as_bytes())?]);
+            request.extend_from_slice(target.host.as_bytes());
+        }
+    }
+    request.extend_from_slice(&target.port.to_be_bytes());
+    stream.write_all(&request).await?;
+    let [version, reply, _, kind] = read::<4, _>(stream).await?;
+    if version != 5 {
+        return Err(broken("its answer is no SOCKS 5"));
+    }
+    if reply != 0 {
+        return Err(Refused::No(because(reply)));
+    }
+    // The address from which it connects, which nobody needs.
+    let rest = match kind {
+        1 => 4,
+        4 => 16,
+        3 => usize::from(read::<1, _>(stream).await?[0]),
+        _ => return Err(broken("its answer is no SOCKS 5")),
+    };
+    stream.read_exact(&mut vec![0; rest + 2]).await?;
+    Ok(())
+}
+
+async fn read<const N: usize, S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+fn length(word: &[u8]) -> Result<u8, Refused> {
+    u8::try_from(word.len())
+        .map_err(|_| Refused::No("a name or password is longer than SOCKS allows".to_owned()))
+}
+
+fn because(reply: u8) -> String {
+    match reply {
+        2 => "its rules do not allow it".to_owned(),
+        3 => "it cannot reach the network".to_owned(),
+        4 => "it cannot reach the host".to_owned(),
+        5 => "connection refused".to_owned(),
+        _ => format!("reply {reply}"),
+    }
+}
+
+#[cfg(any(test, fuzzing))]
+pub(crate) mod check;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use tokio::io::{DuplexStream, duplex};
+
+    fn target(host: &str) -> Target {
+        Target { host: host.to_owned(), port: 7443, tls: true }
+    }
+
+    /// What became of a tunnel by a proxy that reads and writes in turn, and what it read.
+    async fn ask(proxy: &str, host: &str, script: &[(usize, &[u8])]) -> (Result<(), String>, Vec<u8>) {
+        let proxy = Proxy::parse("HTTPS_PROXY", proxy).unwrap();
+        let (mut near, mut far): (DuplexStream, DuplexStream) = duplex(64 * 1024);
+        let target = target(host);
+        let serve = async {
+            let mut heard = Vec::new();
+            for (length, answer) in script {
+                let mut bytes = vec![0; *length];
+                far.read_exact(&mut bytes).await.unwrap();
+                heard.extend(bytes);
+                far.write_all(answer).await.unwrap();
+            }
+            drop(far);
+            heard
+        };
+        let (opened, heard) = tokio::join!(open(&mut near, &proxy, &target), serve);
+        (opened.map_err(|e| e.to_string()), heard)
+    }
+
+    #[tokio::test]
+    async fn connect_names_the_target_and_who_asks() {
+        let request = "CONNECT fed.example:7443 HTTP/1.1\r\nHost: fed.example:7443\r\nUser-Agent: sealane\r\n\
+            Proxy-Authorization: Basic bWU6c2VjcmV0\r\n\r\n";
+        let ok: &[u8] = b"HTTP/1.1 200 Connection established\r\nVia: a\r\n\r\n";
+        let (opened, heard) = ask("me:secret@p:3128", "fed.example", &[(request.len(), ok)]).await;
+        assert_eq!((opened, String::from_utf8(heard).unwrap()), (Ok(()), request.to_owned()));
+        let request = "CONNECT [2001:db8::1]:7443 HTTP/1.1\r\n";
+        let (opened, heard) = ask("p:3128", "2001:db8::1", &[(request.len(), b"HTTP/1.0 200\n\n")]).await;
+        assert_eq!((opened, String::from_utf8(heard).unwrap()), (Ok(()), request.to_owned()));
+    }
+
+    #[tokio::test]
+    async fn a_refusal_names_the_proxy_and_its_reason() {
+        let refused = "the HTTP proxy http://p:3128 refused CONNECT to fed.example:7443: ";
+        let silent = "the HTTP proxy http://p:3128 did not answer: ";
+        let long = [b"HTTP/1.1 200 OK\r\nA: ".as_slice(), &[b'a'; ANSWER]].concat();
+        let cases: [(&[u8], String); 6] = [
+            (b"HTTP/1.1 403 Forbidden\r\n\r\n", format!("{refused}403 Forbidden")),
+            (b"HTTP/1.1 503\r\n\r\n", format!("{refused}503")),
+            (
+                b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n",
+                format!("{refused}407, it wants another user and password (http://USER:PASSWORD@HOST:PORT)"),
+            ),
+            (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", format!("{silent}its answer is no HTTP")),
+            (b"HTTP/1.1 200 OK\r\n", format!("{silent}unexpected end of file")),
+            (&long, format!("{silent}its answer has no end")),
+        ];
+        for (answer, expected) in cases {
+            let (opened, _) = ask("me:secret@p:3128", "fed.example", &[(1, answer)]).await;
+            assert_eq!(opened, Err(expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn socks_proxies_resolve_names_and_ask_for_passwords() {
+        let connected: &[u8] = &[5, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        let (opened, heard) = ask("socks5://p", "fed.example", &[(3, &[5, 0]), (18, connected)]).await;
+        assert_eq!(opened, Ok(()));
+        assert_eq!(heard, [[5, 1, 0, 5, 1, 0, 3, 11].as_slice(), b"fed.example", &[29, 19]].concat());
+
+        let script: [(usize, &[u8]); 3] = [(4, &[5, 2]), (6, &[1, 0]), (10, &[5, 2, 0, 1])];
+        let (opened, heard) = ask("socks5://me:x@p", "192.0.2.1", &script).await;
+        let refused = "the SOCKS proxy socks5://p:1080 refused a connection to ";
+        assert_eq!(opened, Err(format!("{refused}192.0.2.1:7443: its rules do not allow it")));
+        assert_eq!(heard[4..10], [1, 2, b'm', b'e', 1, b'x']);
+
+        let (opened, _) = ask("socks5://p", "fed.example", &[(3, &[5, 255])]).await;
+        assert!(opened.unwrap_err().contains("it wants a user and a password"));
+    }
+
+    proptest! {
+        #[test]
+        fn no_answer_does_harm(
+            good in prop::sample::select(vec![
+                &b""[..],
+                b"HTTP/1.1 200 OK\r\nVia: a\r\n\r\n",
+                b"HTTP/1.1 403 Forbidden\n\n",
+                &[5, 0, 5, 0, 0, 1, 0, 0, 0, 0, 0, 0],
+                &[5, 2, 1, 0, 5, 0, 0, 3, 2, b'a', b'b', 0, 0],
+            ]),
+            changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
+            more in prop::collection::vec(any::<u8>(), 0..40),
+        ) {
+            let mut answer = good.to_vec();
+            for (at, value) in changes {
+                if !good.is_empty() {
+                    answer[at.index(good.len())] = value;
+                }
+            }
+            answer.extend(more);
+            check::check(&answer);
+        }
+    }
+}

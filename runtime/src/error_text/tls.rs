@@ -1,0 +1,85 @@
+//! Why a TLS handshake failed. It says whose certificate is to blame, and by which clock.
+
+use rustls::{AlertDescription, CertificateError};
+use rustls_pki_types::UnixTime;
+use sealane_core::time::Millis;
+use sealane_trust::verify::VerifyError;
+
+/// Of a server that shows what most tools make where they are asked for a self-signed certificate.
+const AUTHORITY: &str = "the peer shows the certificate of an authority (CA:TRUE), which may sign others but cannot stand for a \
+                         server: give the server one that this authority signed, or a self-signed one with CA:FALSE";
+
+/// An error of rustls in our words.
+pub(super) fn words(error: &rustls::Error) -> String {
+    use rustls::Error as E;
+    match error {
+        E::InvalidCertificate(refusal) => refused(refusal),
+        E::AlertReceived(alert) => alerted(*alert),
+        E::NoCertificatesPresented => VerifyError::Empty.to_string(),
+        E::InvalidMessage(_) => {
+            "what answers there does not speak TLS: check the address and the port".to_owned()
+        }
+        E::PeerIncompatible(_) | E::NoApplicationProtocol => {
+            "what answers there speaks another TLS than Sealane: check the address and the port".to_owned()
+        }
+        other => other.to_string(),
+    }
+}
+
+/// What this side's verifier said rather than how rustls wraps it.
+fn refused(refusal: &CertificateError) -> String {
+    let millis = |time: &UnixTime| Millis(time.as_secs().saturating_mul(1000));
+    match refusal {
+        CertificateError::Other(refusal) => match refusal.0.downcast_ref::<webpki::Error>() {
+            Some(webpki::Error::CaUsedAsEndEntity) => AUTHORITY.to_owned(),
+            Some(other) => format!("the peer's certificate cannot be used ({other})"),
+            None => refusal.0.to_string(),
+        },
+        CertificateError::ExpiredContext { time, not_after } => {
+            VerifyError::Expired { not_after: millis(not_after), now: millis(time) }.to_string()
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            VerifyError::NotYetValid { not_before: millis(not_before), now: millis(time) }.to_string()
+        }
+        CertificateError::UnknownIssuer => VerifyError::UnknownIssuer.to_string(),
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            VerifyError::WrongUsage.to_string()
+        }
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            let names: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
+            let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
+            format!(
+                "the peer's certificate is for {names} and not for {}: check the address, or use one of the certificate's \
+                 names",
+                expected.to_str()
+            )
+        }
+        other => format!("the peer's certificate cannot be used ({other})"),
+    }
+}
+
+/// The name in `DnsName("web")`.
+fn bare(name: &str) -> &str {
+    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
+    inner.trim_matches('"')
+}
+
+/// What the other side said of this one.
+fn alerted(alert: AlertDescription) -> String {
+    use AlertDescription as A;
+    let said = match alert {
+        A::CertificateExpired => {
+            "it has expired or is not valid yet by the clock there: compare both clocks, and renew the certificate if they are \
+             right"
+        }
+        A::UnknownCA => "it is not signed by a root that is trusted there",
+        A::CertificateRevoked => "it was revoked",
+        A::CertificateRequired => "there is none",
+        A::BadCertificate | A::UnsupportedCertificate | A::CertificateUnknown | A::AccessDenied => {
+            "whoever it names is not accepted there"
+        }
+        A::NoApplicationProtocol => return super::NO_HTTP.to_owned(),
+        other => return format!("the peer ended the TLS handshake ({other:?})"),
+    };
+    format!("the peer refuses this side's certificate: {said}")
+}

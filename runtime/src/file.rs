@@ -1,0 +1,297 @@
+//! Files that must be whole or absent, and files that must be nobody else's.
+
+use crate::error_text::system;
+use rustix::fs::OFlags;
+use sealane_core::text::encoding;
+use std::fs::{File, Metadata, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// Who may read a file that is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The owner only (0600): keys and tokens.
+    Private,
+    /// Everyone (0644): certificates.
+    Public,
+}
+
+/// A file that could not be written or was not fit to be read.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// The file is readable or writable by its group or by others.
+    #[error(
+        "{path} has mode {mode:03o}, but only its owner may have access to a secret file: run `chmod 600 {path}`",
+        path = .path.display()
+    )]
+    Exposed {
+        /// The file.
+        path: PathBuf,
+        /// Its permission bits.
+        mode: u32,
+    },
+    /// It is no regular file.
+    #[error("{path} is a directory, a pipe or a device: give a regular file", path = .0.display())]
+    NotAFile(PathBuf),
+    /// The file is larger than anything that is expected in it.
+    #[error("{path} is larger than {limit} bytes", path = .path.display())]
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+        /// The bound.
+        limit: u64,
+    },
+    /// The operating system said no.
+    #[error("cannot {what} {path}: {}", system(.source), path = .path.display())]
+    Io {
+        /// What was tried.
+        what: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// Why it failed.
+        source: io::Error,
+    },
+    /// The directory belongs to a process that runs.
+    #[error("{path} is in use by another process", path = .0.display())]
+    InUse(PathBuf),
+}
+
+impl FileError {
+    /// Whether the file does not exist, rather than being there and unfit to be read.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        matches!(self, FileError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+}
+
+fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+    let path = path.to_owned();
+    move |source| FileError::Io { what, path, source }
+}
+
+/// The directory of a file.
+#[must_use]
+pub fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Writes a file so that after a crash it is either as before or whole: a temporary file beside it, synced, renamed
+/// over it, and the directory synced.
+///
+/// # Errors
+/// When any of these steps fails; the temporary file is removed then.
+pub fn write(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError> {
+    let directory = parent(path);
+    let name = path.file_name().ok_or_else(|| FileError::NotAFile(path.to_owned()))?;
+    let suffix = sealane_trust::random::<8>().map_err(|e| failed("write", path)(io::Error::other(e)))?;
+    let mut temporary_name = std::ffi::OsString::from(".");
+    temporary_name.push(name);
+    temporary_name.push(format!(".{}", data_encoding::HEXLOWER.encode(&suffix)));
+    let temporary = directory.join(temporary_name);
+    let written = write_new(&temporary, bytes, access)
+        .and_then(|()| std::fs::rename(&temporary, path).map_err(failed("write", path)));
+    if written.is_err() {
+        // The first error is the one to report; a temporary file left behind is never read.
+        let _ = std::fs::remove_file(&temporary);
+        return written;
+    }
+    File::open(directory).and_then(|d| d.sync_all()).map_err(failed("sync", directory))
+}
+
+fn write_new(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError> {
+    let mode = match access {
+        Access::Private => 0o600,
+        Access::Public => 0o644,
+    };
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
+        .map_err(failed("create", path))?;
+    file.set_permissions(std::fs::Permissions::from_mode(mode)).map_err(failed("set the mode of", path))?;
+    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write", path))
+}
+
+/// Takes a directory for this process, for as long as the outcome lives.
+///
+/// # Errors
+/// [`FileError::InUse`] when another one has it; when its file `lock` can not be made or locked.
+pub fn lock(directory: &Path) -> Result<File, FileError> {
+    let path = directory.join("lock");
+    let file = File::options().create(true).truncate(false).write(true).open(&path);
+    let file = file.map_err(failed("open", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(FileError::InUse(directory.to_owned())),
+        Err(TryLockError::Error(source)) => Err(failed("lock", &path)(source)),
+    }
+}
+
+/// Reads a secret file of at most `limit` bytes. A file that the administrator owns may be readable by a group: that is how
+/// Kubernetes gives a Secret to a process that is not root.
+///
+/// # Errors
+/// When the file can be read or written by anyone else than its owner, is no regular file, is larger, or can not be read.
+pub fn read_private(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
+    read_guarded(path, limit, refused_bits)
+}
+
+/// Reads a secret text file that a user provides, such as a token, in any [supported encoding](encoding).
+///
+/// # Errors
+/// As [`read_private`].
+pub fn read_private_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
+    Ok(Zeroizing::new(encoding::decode(&read_private(path, limit)?)))
+}
+
+/// Reads a text file that a user provides, in any [supported encoding](encoding).
+///
+/// # Errors
+/// As [`read`].
+pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
+    Ok(Zeroizing::new(encoding::decode(&Zeroizing::new(read(path, limit)?))))
+}
+
+/// Reads up to `limit` bytes of text from standard input, in any [supported encoding](encoding).
+///
+/// # Errors
+/// When it can not be read.
+pub fn read_stdin_text(limit: u64) -> Result<Zeroizing<String>, FileError> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    io::stdin().take(limit).read_to_end(&mut bytes).map_err(failed("read", Path::new("standard input")))?;
+    Ok(Zeroizing::new(encoding::decode(&bytes)))
+}
+
+/// Reads a token that the kubelet keeps in a file of at most `limit` bytes. It may be readable by the pod's group also where
+/// the process owns it: the kubelet leaves no choice.
+///
+/// # Errors
+/// As [`read_private`].
+pub fn read_projected(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
+    read_guarded(path, limit, |owner, reader| match owner == reader {
+        true => 0o037,
+        false => refused_bits(owner, reader),
+    })
+}
+
+fn read_guarded(
+    path: &Path,
+    limit: u64,
+    refused: impl Fn(u32, u32) -> u32,
+) -> Result<Zeroizing<Vec<u8>>, FileError> {
+    let (file, known) = open(path)?;
+    let mode = known.mode() & 0o777;
+    if mode & refused(known.uid(), rustix::process::geteuid().as_raw()) != 0 {
+        return Err(FileError::Exposed { path: path.to_owned(), mode });
+    }
+    read_bounded((file, &known), path, limit).map(Zeroizing::new)
+}
+
+/// The permissions that a secret file must not give, from who owns it and who reads it.
+fn refused_bits(owner: u32, reader: u32) -> u32 {
+    const ROOT: u32 = 0;
+    if owner == ROOT && reader != ROOT { 0o037 } else { 0o077 }
+}
+
+/// Reads a file of at most `limit` bytes.
+///
+/// # Errors
+/// When it is no regular file, is larger, or can not be read.
+pub fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
+    let (file, known) = open(path)?;
+    read_bounded((file, &known), path, limit)
+}
+
+/// Opens a regular file, and nothing else. Whoever opens a pipe as usual waits until somebody writes into it, perhaps for ever.
+fn open(path: &Path) -> Result<(File, Metadata), FileError> {
+    let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
+    let file = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
+    let file = file.map_err(|error| match error.raw_os_error() {
+        // So the kernel says it of sockets, and of devices that are not there.
+        Some(code) if code == rustix::io::Errno::NXIO.raw_os_error() => FileError::NotAFile(path.to_owned()),
+        _ => failed("read", path)(error),
+    })?;
+    // The open file is asked, not the path, so that nobody can exchange it in between.
+    let known = file.metadata().map_err(failed("read", path))?;
+    if known.is_file() { Ok((file, known)) } else { Err(FileError::NotAFile(path.to_owned())) }
+}
+
+/// Reads a file as [`read`] does; `None` where there is none. One that can not be looked at is not a missing one.
+///
+/// # Errors
+/// When it is there and can not be read, or nobody can say whether it is.
+pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError> {
+    match read(path, limit) {
+        Err(error) if error.is_missing() => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Whether there is a file.
+///
+/// # Errors
+/// When nobody can say so.
+pub fn is_there(path: &Path) -> Result<bool, FileError> {
+    path.try_exists().map_err(failed("look for", path))
+}
+
+fn read_bounded((file, known): (File, &Metadata), path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
+    // Room for all of it, so that a secret is not copied about by a growing buffer.
+    let room = usize::try_from(known.len().min(limit)).unwrap_or(0) + 1;
+    let mut bytes = Vec::with_capacity(room);
+    file.take(limit + 1).read_to_end(&mut bytes).map_err(failed("read", path))?;
+    if bytes.len() as u64 > limit {
+        return Err(FileError::TooLarge { path: path.to_owned(), limit });
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_without_a_folder_is_in_this_one() {
+        let of = |path: &'static str| parent(Path::new(path)).to_str().unwrap();
+        assert_eq!([of("a"), of("./a"), of("b/a"), of("/a")], [".", ".", "b", "/"]);
+    }
+
+    #[test]
+    fn the_group_may_read_what_the_kubelet_projects() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        std::fs::write(&path, "t").unwrap();
+        let with = |mode| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+        with(0o640);
+        assert_eq!(read_projected(&path, 8).unwrap().as_slice(), b"t");
+        assert!(read_private(&path, 8).is_err());
+        for exposed in [0o660, 0o644, 0o604] {
+            with(exposed);
+            assert!(matches!(read_projected(&path, 8), Err(FileError::Exposed { .. })), "{exposed:o}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_file_is_refused_and_holds_nobody_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let (pipe, socket) = (directory.path().join("pipe"), directory.path().join("socket"));
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        for path in [pipe.as_path(), &socket, Path::new("/dev/zero"), directory.path()] {
+            assert!(matches!(read(path, 8), Err(FileError::NotAFile(_))), "{}", path.display());
+            assert!(matches!(read_private(path, 8), Err(FileError::NotAFile(_))), "{}", path.display());
+        }
+    }
+
+    #[test]
+    fn a_group_may_read_what_the_administrator_gives_to_somebody_else() {
+        let (root, reader, other) = (0, 65532, 1000);
+        let may = |owner, reader, mode| mode & refused_bits(owner, reader) == 0;
+        assert!(may(reader, reader, 0o600) && may(root, reader, 0o440) && may(root, reader, 0o640));
+        assert!(!may(root, reader, 0o460) && !may(root, reader, 0o444));
+        assert!(!may(reader, reader, 0o640) && !may(other, reader, 0o440) && !may(root, root, 0o640));
+    }
+}

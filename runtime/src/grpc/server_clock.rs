@@ -1,0 +1,78 @@
+//! What the clock of a server of ours says.
+//!
+//! Every answer over HTTP has a date, also one that refuses. So a machine can find out that its clock is wrong when no
+//! certificate fits any more, neither the peer's here nor its own there.
+
+use super::channel::{Target, target};
+use crate::egress::{Egress, Stream};
+use http::{HeaderMap, Request, header};
+use http_body_util::Empty;
+use hyper::body::Bytes;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use jiff::fmt::rfc2822::DateTimeParser;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use sealane_core::time::Millis;
+use sealane_trust::tls::{ALPN_H2, Anybody, client_config};
+use std::io;
+use std::sync::Arc;
+use tokio_rustls::TlsConnector;
+
+/// Asks the server at an address (HOST:PORT), to the second. The configuration says which server is believed; the caller says
+/// how long this may take.
+///
+/// # Errors
+/// When there is no such server, or its answer has no date.
+pub async fn time_of(address: &str, tls: Arc<ClientConfig>) -> io::Result<Millis> {
+    let Target { place, name } = target(address).map_err(io::Error::other)?;
+    ask(Egress::default().connect(&place, None).await?, name, tls).await
+}
+
+/// Asks whatever program of Sealane is at the other end of a connection to a host, to the second. No root is known here: this is
+/// good for telling people, and for nothing else.
+///
+/// # Errors
+/// When there is another program, or its answer has no date.
+pub async fn time_at(stream: Stream, host: &str) -> io::Result<Millis> {
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    ask(stream, name, client_config(None, Arc::new(Anybody), &[ALPN_H2])).await
+}
+
+async fn ask(stream: Stream, name: ServerName<'static>, tls: Arc<ClientConfig>) -> io::Result<Millis> {
+    let stream = TlsConnector::from(tls).connect(name, stream).await?;
+    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let (mut http, connection) = handshake.map_err(io::Error::other)?;
+    let request = Request::get("https://sealane.internal/livez").body(Empty::<Bytes>::new());
+    let request = request.map_err(io::Error::other)?;
+    let answer = tokio::select! {
+        answer = http.send_request(request) => answer.map_err(io::Error::other)?,
+        ended = connection => {
+            let why = ended.err().map_or_else(|| "the connection was closed".to_owned(), |e| e.to_string());
+            return Err(io::Error::other(why));
+        }
+    };
+    date(answer.headers()).ok_or_else(|| io::Error::other("the answer has no date"))
+}
+
+fn date(headers: &HeaderMap) -> Option<Millis> {
+    let text = headers.get(header::DATE)?.to_str().ok()?;
+    let time = DateTimeParser::new().parse_timestamp(text).ok()?;
+    u64::try_from(time.as_millisecond()).ok().map(Millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::HeaderValue;
+
+    #[test]
+    fn the_date_of_an_answer_is_read_and_nothing_else_is_taken_for_one() {
+        let read = |text: &'static str| {
+            date(&HeaderMap::from_iter([(header::DATE, HeaderValue::from_static(text))]))
+        };
+        assert_eq!(read("Sat, 21 Nov 2026 00:00:00 GMT"), Some(Millis(1_795_219_200_000)));
+        assert_eq!(read("yesterday"), None);
+        assert_eq!(date(&HeaderMap::new()), None);
+    }
+}

@@ -1,0 +1,284 @@
+//! Requests to HTTPS servers: one connection each, and one answer, both bounded in time and size. What may be longer than
+//! memory comes piece by piece.
+
+use crate::egress::{Egress, Stream, Target};
+use crate::error_text::causes;
+use http::response::Parts;
+use http::{HeaderMap, Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+/// A client, by its TLS configuration: without ALPN, or with HTTP/1.1.
+#[derive(Debug, Clone)]
+pub struct Client {
+    /// Who is believed, and who we are.
+    pub tls: Arc<ClientConfig>,
+    /// Which servers are reached through a forward proxy.
+    pub egress: Egress,
+    /// How long connecting may take, handshake included.
+    pub connect: Duration,
+    /// How long an answer may take after that.
+    pub answer: Duration,
+    /// How long an answer may be.
+    pub most: usize,
+}
+
+/// There is no answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GetError {
+    /// The request can not be made.
+    #[error("this is not the address of an HTTPS server: write https://HOST")]
+    Address,
+    /// Nobody took the connection in time.
+    #[error("no connection{0} within {n} s", n = .1.as_secs())]
+    NoConnection(String, Duration),
+    /// The server said nothing.
+    #[error("no answer within {n} s", n = .0.as_secs())]
+    Silent(Duration),
+    /// The answer is too long.
+    #[error("the answer is larger than {0} bytes")]
+    TooLarge(usize),
+    /// Anything else.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Client {
+    /// The answer's status and body.
+    ///
+    /// # Errors
+    /// When there is none. An answer that says no is one.
+    pub async fn get(&self, url: &str) -> Result<(StatusCode, Bytes), GetError> {
+        self.exchange(url, None).await
+    }
+
+    /// The same for a POST of these bytes.
+    ///
+    /// # Errors
+    /// When there is none. An answer that says no is one.
+    pub async fn post(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), GetError> {
+        self.exchange(url, Some(body)).await
+    }
+
+    async fn exchange(&self, url: &str, posted: Option<Bytes>) -> Result<(StatusCode, Bytes), GetError> {
+        let (stream, request) = self.begin(url, posted).await?;
+        timeout(self.answer, self.ask(stream, request)).await.map_err(|_| GetError::Silent(self.answer))?
+    }
+
+    /// The answer's status, and its body as it comes: the head and each piece may take as long as a whole answer, and `most`
+    /// bounds nothing.
+    ///
+    /// # Errors
+    /// When there is none. An answer that says no is one.
+    pub async fn open(&self, url: &str) -> Result<(StatusCode, Coming), GetError> {
+        let (head, coming) = self.fetch(url, &HeaderMap::new()).await?;
+        Ok((head.status, coming))
+    }
+
+    /// The same with the answer's whole head, for a request that says more.
+    ///
+    /// # Errors
+    /// As [`Client::open`].
+    pub async fn fetch(&self, url: &str, headers: &HeaderMap) -> Result<(Parts, Coming), GetError> {
+        let (stream, mut request) = self.begin(url, None).await?;
+        request.headers_mut().extend(headers.clone());
+        let asked = async {
+            let (mut sender, connection) =
+                http1::handshake(TokioIo::new(stream)).await.map_err(|e| failed(&e))?;
+            let work = Work(tokio::spawn(connection));
+            let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
+            let (head, body) = response.into_parts();
+            let coming = Coming { body, patience: self.answer, _asker: sender, _work: work };
+            Ok::<_, GetError>((head, coming))
+        };
+        timeout(self.answer, asked).await.map_err(|_| GetError::Silent(self.answer))?
+    }
+
+    /// A connection, and what is to be asked on it.
+    async fn begin(
+        &self,
+        url: &str,
+        posted: Option<Bytes>,
+    ) -> Result<(TlsStream<Stream>, Request<Full<Bytes>>), GetError> {
+        let uri: Uri = url.parse().map_err(|_| GetError::Address)?;
+        let target = Target::of(&uri).filter(|t| t.tls).ok_or(GetError::Address)?;
+        let host = uri.authority().ok_or(GetError::Address)?.as_str();
+        let path = uri.path_and_query().map_or("/", |p| p.as_str());
+        let request = if posted.is_some() { Request::post(path) } else { Request::get(path) };
+        let request = request
+            .header(header::HOST, host)
+            .header(header::USER_AGENT, "sealane")
+            .body(Full::new(posted.unwrap_or_default()))
+            .map_err(|_| GetError::Address)?;
+        let connected = timeout(self.connect, self.reach(&target)).await;
+        let stream =
+            connected.map_err(|_| GetError::NoConnection(self.egress.through(&target), self.connect))??;
+        Ok((stream, request))
+    }
+
+    async fn reach(&self, target: &Target) -> Result<TlsStream<Stream>, GetError> {
+        let name = ServerName::try_from(target.host.clone()).map_err(|_| GetError::Address)?;
+        let tls = TlsConnector::from(Arc::clone(&self.tls));
+        let handshake = move |stream| tls.connect(name.clone(), stream);
+        crate::happy_eyeballs::connect(&self.egress, target, None, handshake).await.map_err(|e| failed(&e))
+    }
+
+    async fn ask(
+        &self,
+        stream: TlsStream<Stream>,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(StatusCode, Bytes), GetError> {
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|e| failed(&e))?;
+        let answer = async {
+            let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
+            let (status, body) = (response.status(), Limited::new(response.into_body(), self.most));
+            let body = body.collect().await.map_err(|e| match e.downcast_ref::<hyper::Error>() {
+                Some(error) => failed(error),
+                None => GetError::TooLarge(self.most),
+            })?;
+            Ok::<_, GetError>((status, body.to_bytes()))
+        };
+        // The connection does the work; it ends with the answer, or before it when it fails.
+        let mut connection = std::pin::pin!(connection);
+        let mut answer = std::pin::pin!(answer);
+        tokio::select! {
+            answer = &mut answer => answer,
+            ended = &mut connection => match ended {
+                Ok(()) => answer.await,
+                Err(error) => Err(failed(&error)),
+            },
+        }
+    }
+}
+
+/// The body of an answer on its way.
+#[derive(Debug)]
+pub struct Coming {
+    body: Incoming,
+    patience: Duration,
+    // Without it the connection may close before the answer is there.
+    _asker: http1::SendRequest<Full<Bytes>>,
+    _work: Work,
+}
+
+impl Coming {
+    /// The next piece; `None` after the last one.
+    ///
+    /// # Errors
+    /// When the connection ends before the answer does, or nothing comes for too long.
+    pub async fn piece(&mut self) -> Result<Option<Bytes>, GetError> {
+        loop {
+            let frame = timeout(self.patience, self.body.frame()).await;
+            match frame.map_err(|_| GetError::Silent(self.patience))? {
+                None => return Ok(None),
+                Some(Err(error)) => return Err(failed(&error)),
+                Some(Ok(frame)) => {
+                    if let Ok(piece) = frame.into_data() {
+                        return Ok(Some(piece));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A connection that does its work beside whoever reads from it, and ends with them.
+#[derive(Debug)]
+struct Work(JoinHandle<Result<(), hyper::Error>>);
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+fn failed(error: &(dyn std::error::Error + 'static)) -> GetError {
+    GetError::Failed(causes(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acceptor::revocation::Revocations;
+    use crate::acceptor::{Acceptor, Limits};
+    use http::Response;
+    use sealane_trust::fixture::Federation;
+    use sealane_trust::tls::{ALPN_HTTP1, ClientAuth, FederationPeers, client_config, server_config};
+    use std::convert::Infallible;
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+
+    /// A client, and the address of a server that answers with the path, or not at all.
+    async fn served() -> (Client, String) {
+        let federation = Federation::new();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let tls = server_config(&federation.identity("server/1"), ClientAuth::None, &[ALPN_HTTP1]);
+        let (revocations, shutdown) = (Revocations::none(), CancellationToken::new());
+        let acceptor = Acceptor { listener, tls, limits: Limits::default(), revocations, shutdown };
+        let service = tower::service_fn(async |request: Request<Incoming>| {
+            let path = request.uri().to_string();
+            if request.method() == http::Method::POST {
+                let posted = request.into_body().collect().await.unwrap().to_bytes();
+                return Ok(Response::new(Full::new(posted)));
+            }
+            let code = match path.as_str() {
+                "/silent" => std::future::pending().await,
+                "/missing" => 404,
+                _ => 200,
+            };
+            let body = Full::new(Bytes::from(path));
+            Ok::<_, Infallible>(Response::builder().status(code).body(body).unwrap())
+        });
+        tokio::spawn(crate::grpc::serve_http(acceptor, service));
+        let policy = Arc::new(FederationPeers::servers(federation.bundle()));
+        let client = Client {
+            tls: client_config(None, policy, &[ALPN_HTTP1]),
+            egress: Egress::default(),
+            connect: Duration::from_secs(10),
+            answer: Duration::from_secs(1),
+            most: 16,
+        };
+        (client, format!("https://{address}"))
+    }
+
+    #[tokio::test]
+    async fn an_answer_is_given_or_the_reason_why_there_is_none() {
+        let (client, server) = served().await;
+        let get = async |path: &str| client.get(&format!("{server}{path}")).await;
+        assert_eq!(get("/a?b=c").await, Ok((StatusCode::OK, Bytes::from("/a?b=c"))));
+        assert_eq!(get("/missing").await, Ok((StatusCode::NOT_FOUND, Bytes::from("/missing"))));
+        let posted = client.post(&server, Bytes::from("posted")).await;
+        assert_eq!(posted, Ok((StatusCode::OK, Bytes::from("posted"))));
+        assert_eq!(get("/longer-than-sixteen").await, Err(GetError::TooLarge(16)));
+        assert_eq!(get("/silent").await.unwrap_err().to_string(), "no answer within 1 s");
+        assert_eq!(client.get("http://127.0.0.1").await, Err(GetError::Address));
+
+        let (status, mut coming) = client.open(&format!("{server}/longer-than-sixteen")).await.unwrap();
+        let mut body = Vec::new();
+        while let Some(piece) = coming.piece().await.unwrap() {
+            body.extend_from_slice(&piece);
+        }
+        assert_eq!((status, &body[..]), (StatusCode::OK, &b"/longer-than-sixteen"[..]));
+
+        // It accepts, by its backlog, and says nothing.
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", silent.local_addr().unwrap());
+        let hasty = Client { connect: Duration::from_secs(1), ..client.clone() };
+        assert_eq!(hasty.get(&url).await.unwrap_err().to_string(), "no connection within 1 s");
+        drop(silent);
+        let away = hasty.get(&url).await.unwrap_err().to_string();
+        assert!(away.starts_with("connection refused"), "{away}");
+    }
+}

@@ -1,0 +1,25 @@
+//! What every Sealane program needs to run: TLS listeners and their limits, gRPC and HTTPS clients, egress through forward
+//! proxies, files and error texts.
+//!
+//! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
+
+pub mod acceptor;
+pub mod egress;
+pub mod env;
+pub mod error_text;
+pub mod file;
+pub mod grpc;
+mod guarded_stream;
+mod happy_eyeballs;
+pub mod https;
+pub mod key_file;
+pub mod native_roots;
+
+/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
+#[cfg(fuzzing)]
+pub mod fuzz {
+    /// What a forward proxy answers.
+    pub fn proxy_answer(bytes: &[u8]) {
+        crate::egress::tunnel::check::check(bytes);
+    }
+}

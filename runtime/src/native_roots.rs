@@ -1,0 +1,30 @@
+//! The root certificates of the operating system.
+
+use crate::file;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use sealane_core::text::encoding;
+use sealane_trust::pem::decode;
+use sealane_trust::tls::web_client;
+
+/// The largest bundle of root certificates. Those of Linux distributions have about 250 KiB.
+const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
+
+/// The certificate authorities that this machine believes; without any, [`web_client`] says so.
+pub async fn roots_of_this_machine() -> Vec<CertificateDer<'static>> {
+    let read = tokio::task::spawn_blocking(system_roots);
+    let found = read.await.unwrap_or_default();
+    // Machines hold some that no library takes.
+    found.into_iter().filter(|root| web_client(std::slice::from_ref(root)).is_ok()).collect()
+}
+
+/// The root certificates of this machine. The library skips those after a byte-order mark, so `SSL_CERT_FILE` is decoded here.
+fn system_roots() -> Vec<CertificateDer<'static>> {
+    let mut roots = rustls_native_certs::load_native_certs().certs;
+    let file =
+        std::env::var_os("SSL_CERT_FILE").and_then(|path| file::read(path.as_ref(), MAX_CA_BUNDLE).ok());
+    if let Some(bytes) = file.filter(|bytes| !encoding::is_plain_utf8(bytes)) {
+        roots.extend(CertificateDer::pem_slice_iter(&decode(&bytes)).flatten());
+    }
+    roots
+}
