@@ -13,9 +13,7 @@ pub(crate) use condition::{shorten, with_notes};
 pub use confirmed::{Acknowledged, Confirmed, Edition, Editions};
 pub use exports::{conditions, refusal, validities};
 pub use imports::{ImportSpec, ImportStatus, crossing, family_of};
-pub use slices::{
-    SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE, endpoint_conditions, slice_name, slice_ports, slices,
-};
+pub use slices::{endpoint_conditions, slice_name, slice_ports, slices};
 
 use crate::catalog::Shard;
 use crate::config::{Common, Outbound};
@@ -27,11 +25,6 @@ use sealane_core::service::Traffic;
 use sealane_core::view::{ViewItem, ViewKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The manager's name in labels.
-pub const MANAGER: &str = "sealane-agent";
-/// The label that names the manager of a ServiceImport.
-pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 /// What the objects are made of.
 #[derive(Debug, Clone, Default)]

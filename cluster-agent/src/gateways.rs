@@ -13,7 +13,7 @@ mod refused;
 
 pub use ask::{Doorbell, keep_ringing};
 pub use home::{Home, Lookout, Ready};
-pub use outside::{ADDRESS, Outlook, Outside, follow_outside};
+pub use outside::{Outlook, Outside, follow_outside};
 pub use refused::keep_telling_refused;
 
 use crate::config::{Proxies, ProxyStatus};

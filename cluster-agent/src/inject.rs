@@ -25,12 +25,8 @@ mod uid;
 mod wish;
 
 pub use audit::SidecarAudit;
-pub use patch::PROXY;
 pub use resources::{Amounts, Resources};
 pub use spread::follow as follow_namespaces;
-
-pub(crate) use patch::RULES;
-pub(crate) use uid::PROXY_UID;
 
 use crate::ca::{Ca, CaError, Published};
 use crate::identity::audience;
@@ -48,18 +44,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The label by which a namespace or a pod asks for sidecars (`enabled`), or a pod refuses one (`disabled`).
-pub const LABEL: &str = "sealane.dev/inject";
-/// The annotation that says what became of it.
-pub const STATUS: &str = "sealane.dev/inject-status";
-/// The annotation that marks the mirror of a pod that a node runs by itself: it gets no sidecar.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// The annotation with the fingerprint of the configuration that a sidecar was injected for.
 const INJECTED_BY: &str = "sealane.dev/injected-by";
-/// The annotation with the UID that the capture rules exempt. Without it, that is [`USER`].
-pub(crate) const INJECTED_UID: &str = "sealane.dev/injected-uid";
-/// The sidecar's default UID. No common image has such a user.
-pub(crate) const USER: u32 = 5678;
 /// Where a sidecar listens: for other proxies, for what the kernel redirects, and for probes and metrics.
 const INBOUND: u16 = 15_008;
 const CAPTURE: u16 = 15_001;

@@ -1,8 +1,8 @@
 //! Whether an object of the API server is ours. Law: two things must say so, our label and our entry in its `managedFields`;
 //! others may write the one or the other.
 
-use crate::desired::MANAGER;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
+use sealane_core::labels::MANAGER;
 
 /// Whether an entry is of our server-side applies.
 #[must_use]
@@ -43,7 +43,7 @@ pub fn is_ours(meta: &ObjectMeta, label: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::desired::MANAGED_BY;
+    use sealane_core::labels::MANAGED_BY;
 
     #[test]
     fn a_label_alone_or_an_entry_alone_makes_nothing_ours() {

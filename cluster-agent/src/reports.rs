@@ -7,12 +7,12 @@
 mod said;
 
 use crate::config::ProxyStatus;
-use crate::desired::MANAGER;
 use crate::kubernetes::ask_in_term;
 use crate::news;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
+use sealane_core::labels::MANAGER;
 use sealane_core::name::Namespace;
 use sealane_trust::clock;
 use serde_json::{Value, json};

@@ -4,7 +4,6 @@
 //! are found by their name, also those that a former run left in a namespace that needs none any more.
 
 use crate::ca::Published;
-use crate::desired::{MANAGED_BY, MANAGER};
 use crate::kubernetes::ask_in_term;
 use crate::lease::Leadership;
 use crate::news::next;
@@ -12,6 +11,7 @@ use crate::ours::is_ours;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::Namespace;
 use sealane_trust::pem;
 use serde_json::{Value, json};

@@ -5,7 +5,6 @@
 //! address outside it.
 
 use crate::backoff::Backoff;
-use crate::desired::MANAGER;
 use crate::doors::DOORS;
 use crate::kubernetes::{REQUEST, why};
 use crate::news;
@@ -14,6 +13,7 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use sealane_core::cidr::Cidr;
+use sealane_core::labels::MANAGER;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;

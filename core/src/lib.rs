@@ -13,6 +13,7 @@ pub mod events;
 pub mod history;
 pub mod identity;
 pub mod incremental;
+pub mod labels;
 pub mod liveness;
 pub mod name;
 pub mod problem;

@@ -9,7 +9,7 @@ use crate::output::{self, Format, or_dash, quoted};
 use crate::programs::{Cluster, NAMESPACE};
 use anyhow::{Context, Result};
 use clap::Args;
-use sealane_agent::inject;
+use sealane_core::labels;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,7 @@ async fn once(args: &ProxiesArgs, format: Format) -> Result<()> {
     let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", running, "--output=json"], b"").await?;
     // Of each pod only what is needed is kept: a cluster may have very many.
     let pods: Pods = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
-    let asking = format!("--selector={}=enabled", inject::LABEL);
+    let asking = format!("--selector={}=enabled", labels::LABEL);
     let asking = cluster.kubectl(&["get", "namespaces", &asking, "--output=name"], b"").await?;
     let asking = asking.lines().filter_map(|name| name.strip_prefix("namespace/")).collect();
     let mut found = Proxies::of(new, &pods.items, &asking, &args.kube_context);
@@ -203,7 +203,7 @@ impl Proxy {
     /// The proxy of a pod, where it has one.
     fn of(new: &Images, pod: &Pod, asking: &BTreeSet<&str>, context: &str) -> Option<Self> {
         let Metadata { name, namespace, labels, .. } = &pod.metadata;
-        let sidecar = pod.spec.init_containers.iter().find(|container| container.name == inject::PROXY);
+        let sidecar = pod.spec.init_containers.iter().find(|container| container.name == labels::PROXY);
         let is_gateway = namespace == NAMESPACE
             && GATEWAY.iter().all(|(key, said)| labels.get(*key).is_some_and(|l| l == said));
         let (role, container, usual) = match sidecar {
@@ -242,11 +242,11 @@ impl Proxy {
 
 /// Whether a pod without a sidecar asks for one, and nobody wrote why it has none: no agent answered when it started.
 fn lacks_sidecar(pod: &Metadata, asking: &BTreeSet<&str>) -> bool {
-    let asks = match pod.labels.get(inject::LABEL) {
+    let asks = match pod.labels.get(labels::LABEL) {
         Some(own) => own == "enabled",
         None => asking.contains(pod.namespace.as_str()),
     };
-    let is_told = [inject::STATUS, inject::MIRROR].iter().any(|name| pod.annotations.contains_key(*name));
+    let is_told = [labels::STATUS, labels::MIRROR].iter().any(|name| pod.annotations.contains_key(*name));
     asks && !is_told && ![NAMESPACE, "kube-system"].contains(&pod.namespace.as_str())
 }
 

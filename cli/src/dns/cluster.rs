@@ -12,10 +12,10 @@ use kube::api::{
 };
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
-use sealane_agent::desired::MANAGED_BY;
 use sealane_agent::kubernetes::REQUEST;
 use sealane_agent::object::Object;
 use sealane_agent::ours::bears;
+use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::Namespace;
 use serde_json::{Value, json};
 use std::net::IpAddr;

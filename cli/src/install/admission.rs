@@ -11,7 +11,7 @@ use crate::commands::add::AddArgs;
 use crate::hub::{Hub, Servers};
 use crate::programs::{Cluster, NAMESPACE, Refused};
 use anyhow::{Result, bail, ensure};
-use sealane_agent::desired::MANAGED_BY;
+use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::ClusterName;
 use sealane_core::state::Grant;
 use sealane_federation::rest::types::Clusters;

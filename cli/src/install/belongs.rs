@@ -4,7 +4,7 @@ use super::uncalled::AGENT;
 use crate::hub::Servers;
 use crate::programs::{Cluster, Refused};
 use anyhow::{Result, bail, ensure};
-use sealane_agent::desired::{MANAGED_BY, MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::ClusterName;
 use sealane_federation::rest::types::Cluster as Member;
 use serde_json::Value;

@@ -4,7 +4,7 @@ use super::reach::GATEWAYS;
 use crate::hub::Servers;
 use crate::programs::Cluster;
 use anyhow::Result;
-use sealane_agent::gateways::ADDRESS;
+use sealane_core::labels::ADDRESS;
 use sealane_core::state::Grant;
 use serde::Serialize;
 use serde_json::Value;

@@ -5,7 +5,7 @@ use crate::kubernetes::in_time;
 use anyhow::{Context, Result};
 use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};
-use sealane_agent::desired::{MANAGED_BY, SLICE_MANAGER};
+use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER};
 
 /// One kind of objects.
 #[derive(Debug)]

@@ -1,8 +1,8 @@
 //! What says that an object which has its name from us is ours.
 
 use kube::core::ObjectMeta;
-use sealane_agent::desired::{MANAGED_BY, MANAGER};
 use sealane_agent::ours::{bears, is_ours};
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 
 /// The labels of the agents and their pods, as the chart gives them.
 pub(super) const AGENTS: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";

@@ -1,10 +1,10 @@
 //! EndpointSlices of imports: one for each source cluster, family and set of target ports.
 
-use super::MANAGER;
 use super::imports::family_of;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::endpoint::{GatewayHost, Locality};
+use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use sealane_core::name::{ClusterName, PortName, ServiceKey};
 use sealane_core::service::Port;
 use sealane_core::view::{Import, Path};
@@ -12,12 +12,6 @@ use std::collections::BTreeMap;
 
 /// The most endpoints in a slice, by the API.
 const CHUNK: usize = 1_000;
-/// The label that names the service of a slice of another, or this, cluster.
-pub const SLICE_SERVICE: &str = "multicluster.kubernetes.io/service-name";
-/// The label that names the cluster that a slice's endpoints are in.
-pub const SLICE_SOURCE: &str = "multicluster.kubernetes.io/source-cluster";
-/// The label that names a slice's manager.
-pub const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// What the endpoints of one slice have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,6 +12,7 @@ use kube::runtime::watcher;
 use kube::runtime::watcher::Event;
 use kube::{Api, Client};
 use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::labels::ADDRESS;
 use sealane_core::name::ServiceKey;
 use sealane_trust::egress::without_brackets;
 use std::collections::BTreeSet;
@@ -21,8 +22,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The annotation of the Service by which its owner says where others reach the gateways.
-pub const ADDRESS: &str = "sealane.dev/gateway-address";
 /// The port of the Service that other clusters dial; the first one where none is called so.
 const PORT: &str = "gateway";
 /// The most addresses that are told: the store takes no more gateways of one cluster.

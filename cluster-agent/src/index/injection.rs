@@ -2,8 +2,8 @@
 
 use super::written::ContainerStatus;
 use super::{INBOUND_PORT, PodSpec, PodStatus};
-use crate::inject::{INJECTED_UID, LABEL, MIRROR, PROXY, PROXY_UID, RULES, STATUS, USER};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::labels::{INJECTED_UID, LABEL, MIRROR, PROXY, PROXY_UID, RULES, STATUS, USER};
 use sealane_core::summary::short;
 
 /// Whether a pod has an injected sidecar.

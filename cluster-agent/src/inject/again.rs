@@ -5,10 +5,10 @@
 //!
 //! A container that was put before the sidecar would wait for its own startup probe for ever: then the sidecar comes first again.
 
-use super::STATUS;
 use super::inbound::{self, Inbound};
-use super::patch::{PROXY, RULES, annotate};
+use super::patch::annotate;
 use crate::index::INBOUND_CAPTURE;
+use sealane_core::labels::{PROXY, RULES, STATUS};
 use sealane_core::text::one_line;
 use serde_json::{Value, json};
 

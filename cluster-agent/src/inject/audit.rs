@@ -2,10 +2,10 @@
 //!
 //! It also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
 
-use super::LABEL;
 use crate::config::ProxyStatus;
 use crate::experience::Experiences;
 use crate::index::{Index, Injection, Pod, PodKey};
+use sealane_core::labels::LABEL;
 use sealane_core::name::Namespace;
 use sealane_core::summary::{SidecarFault, SidecarFaultKind, short};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,8 +120,8 @@ fn should_be_connected(index: &Index, pod: &Pod) -> bool {
 mod tests {
     use super::*;
     use crate::index::{Flaws, INBOUND_PORT, NamespacePart};
-    use crate::inject::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
     use SidecarFaultKind::{Bypassed, Disconnected, Missing};
+    use sealane_core::labels::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
     use serde_json::{Value, json};
 
     /// The namespaces `shop` and `kube-system` ask for sidecars.

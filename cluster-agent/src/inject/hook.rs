@@ -4,9 +4,8 @@
 //!
 //! Law: written only while the Lease is held, and nothing but `caBundle`, in the one configuration of our name.
 
-use super::{LABEL, STATUS, dry_run};
+use super::dry_run;
 use crate::ca::Published;
-use crate::desired::MANAGER;
 use crate::kubernetes::{Bell, why};
 use crate::lease::{Leadership, WRITE};
 use crate::roots_map;
@@ -14,6 +13,7 @@ use data_encoding::BASE64;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::Client;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
+use sealane_core::labels::{LABEL, MANAGER, STATUS};
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;

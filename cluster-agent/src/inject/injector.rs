@@ -222,9 +222,9 @@ fn outcome(review: &PodReview, wish: &Wish, verdict: &Verdict) -> Option<Outcome
 mod tests {
     use super::*;
     use crate::inject::plan::tests::settings;
-    use crate::inject::{LABEL, STATUS};
     use http::{Method, Request, Response};
     use kube::client::Body;
+    use sealane_core::labels::{LABEL, STATUS};
     use serde_json::json;
     use std::convert::Infallible;
 

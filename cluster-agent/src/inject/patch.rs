@@ -5,17 +5,14 @@
 
 use super::inbound::Inbound;
 use super::wish::Wish;
-use super::{ADMIN, CAPTURE, INBOUND, INJECTED_UID, STATUS, Settings, TEST, USER};
+use super::{ADMIN, CAPTURE, INBOUND, Settings, TEST};
 use crate::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
 use crate::roots_map;
 use sealane_core::cidr::Cidr;
+use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS, USER};
 use sealane_core::text::one_line;
 use serde_json::{Map, Value, json};
 
-/// The container of the sidecar, by whose name a pod that has one is known.
-pub const PROXY: &str = "sealane-proxy";
-/// The one that writes the rules.
-pub(crate) const RULES: &str = "sealane-capture";
 /// What the sidecar gets its identity with, and where it mounts that.
 pub(super) const VOLUME: &str = "sealane-identity";
 const MOUNT: &str = "/var/run/sealane";

@@ -1,9 +1,9 @@
 //! Which namespaces need the cluster's roots: the agents' own, and those of pods with a sidecar or that will have one.
 
-use super::LABEL;
 use crate::index::Index;
 use crate::news;
 use crate::source::Reading;
+use sealane_core::labels::LABEL;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};

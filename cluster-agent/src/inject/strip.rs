@@ -1,8 +1,10 @@
 //! Removes an injected sidecar from a saved pod, so that the pod can get this cluster's. Pure.
 
-use super::patch::{self, PROXY, RULES, STATE, VOLUME};
-use super::{INJECTED_BY, INJECTED_UID, STATUS, inbound};
+use super::patch;
+use super::patch::{STATE, VOLUME};
+use super::{INJECTED_BY, inbound};
 use crate::index::{INBOUND_CAPTURE, INBOUND_PORT};
+use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS};
 use serde_json::{Value, json};
 
 /// The JSON patch that undoes an injection; empty for a pod without a sidecar.

@@ -2,14 +2,12 @@
 //!
 //! The capture rules exempt this UID, so no other container of the pod may have it.
 
-use super::USER;
 use super::wish::Marks;
+use sealane_core::labels::{PROXY_UID, USER};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-/// The annotation that sets the UID.
-pub(crate) const PROXY_UID: &str = "sealane.dev/proxy-uid";
 /// The UIDs that OpenShift allows in a namespace, as `FIRST/COUNT` or `FIRST-LAST`.
 const OPENSHIFT_RANGE: &str = "openshift.io/sa.scc.uid-range";
 /// The highest UID that Kubernetes accepts.

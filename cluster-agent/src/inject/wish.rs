@@ -1,10 +1,11 @@
 //! What a pod asks for, by its labels and annotations and those of its namespace. The pod's own word counts first.
 
 use super::resources::{Amounts, Resources};
-use super::uid::{PROXY_UID, ProxyUid};
-use super::{ADMIN, CAPTURE, INBOUND, LABEL, MIRROR, patch};
+use super::uid::ProxyUid;
+use super::{ADMIN, CAPTURE, INBOUND, patch};
 use crate::index::{INBOUND_PORT, OPEN_PORTS};
 use sealane_core::cidr::Cidr;
+use sealane_core::labels::{LABEL, MIRROR, PROXY_UID};
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,6 @@
 //! Events (`events.k8s.io/v1`) as the agent writes them.
 
 use super::REQUEST;
-use crate::desired::MANAGER;
 use crate::index::PodKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -9,6 +8,7 @@ use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use sealane_core::labels::MANAGER;
 use sealane_core::text::one_line;
 use tokio::time::timeout;
 

@@ -1,13 +1,13 @@
 //! The loop around the election: one request at a time to the API server.
 
 use super::{DURATION, Election, Name, RENEW, Record, Standing, Step, WRITE};
-use crate::desired::{MANAGED_BY, MANAGER};
 use crate::kubernetes::{Break, History, Restored, is_overtaken};
 use crate::news;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::Namespace;
 use serde::Serialize;
 use std::time::Duration;

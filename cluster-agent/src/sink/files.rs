@@ -13,9 +13,10 @@ pub use writer::{WriteError, Writer, replace};
 
 use crate::config::Outbound;
 use crate::desired::{
-    Condition, Draft, ImportSpec, ImportStatus, MANAGED_BY, MANAGER, Sources, Subject, conditions, crossing,
-    family_of, shorten, slices, with_notes,
+    Condition, Draft, ImportSpec, ImportStatus, Sources, Subject, conditions, crossing, family_of, shorten,
+    slices, with_notes,
 };
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::ServiceKey;
 use sealane_core::reach::{Front, Ground, OutOfReach, reach};
 use sealane_core::service::{IpFamily, ServiceType};

@@ -4,7 +4,6 @@ mod grants;
 
 use super::{Credentials, Looked, VaultError};
 use crate::ca::{Ca, CaError, Given, Request, Roots};
-use crate::desired::{MANAGED_BY, MANAGER};
 use crate::kubernetes::{REQUEST, is_overtaken};
 use crate::state::Membership;
 use k8s_openapi::ByteString;
@@ -12,6 +11,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use kube::api::{Api, PostParams};
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::{Namespace, TrustDomain};
 use sealane_trust::key::PrivateKey;
 use std::collections::BTreeMap;

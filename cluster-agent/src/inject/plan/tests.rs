@@ -1,6 +1,6 @@
 use super::*;
-use crate::inject::patch::{PROXY, RULES};
 use crate::inject::resources::Resources;
+use sealane_core::labels::{PROXY, RULES};
 
 pub(in crate::inject) fn settings(cluster: &str) -> Arc<Settings> {
     Arc::new(Settings {

@@ -3,7 +3,7 @@
 use super::difference::Difference;
 use super::effect::{Target, shown};
 use super::seen::Kind;
-use crate::desired::{MANAGED_BY, MANAGER, SLICE_MANAGER};
+use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 
 /// How an object is otherwise than it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]

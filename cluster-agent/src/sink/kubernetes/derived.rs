@@ -3,7 +3,8 @@
 use super::far::ENDPOINT;
 use super::seen::Kind;
 use crate::config::Outbound;
-use crate::desired::{MANAGED_BY, MANAGER, SLICE_SERVICE, family_of};
+use crate::desired::family_of;
+use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_SERVICE};
 use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::service::{InternalTrafficPolicy, IpFamily, Port, SessionAffinity, Traffic};
 use sealane_core::view::Import;

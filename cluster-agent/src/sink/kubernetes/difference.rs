@@ -7,8 +7,8 @@ use super::far;
 use super::seen::{Kind, Part, REVISION};
 use super::slices::KUBE_PROXY;
 use super::whole::whole;
-use crate::desired::{MANAGED_BY, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use crate::object::Object;
+use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use serde_json::{Value, json};
 
 /// How many differences are named.

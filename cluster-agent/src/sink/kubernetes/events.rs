@@ -6,13 +6,13 @@
 use super::api::{RequestError, Resources, ask};
 use super::effect::Note;
 use super::seen::ObjectKey;
-use crate::desired::MANAGER;
 use crate::kubernetes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::{Event, EventSeries};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, Patch, PatchParams, PostParams};
+use sealane_core::labels::MANAGER;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -7,7 +7,6 @@ use super::observed::Observed;
 use super::schema::Missing;
 use super::seen::{Kind, ObjectKey, Owner, Seen};
 use super::writer::is_refusal;
-use crate::desired::{MANAGED_BY, MANAGER};
 use crate::lease::Leadership;
 use crate::ours::is_ours;
 use http::Request;
@@ -18,6 +17,7 @@ use kube::api::{
     Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
     PostParams, Preconditions,
 };
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::service::IpFamily;
 use serde_json::{Value, json};
 

@@ -25,11 +25,11 @@ use super::seen::{Digest, FEDERATION, Kind, ObjectKey, Owner, Part, REVISION, Se
 use super::slices::{Slice, slices};
 use crate::config::Outbound;
 use crate::desired::{
-    Condition, Draft, ImportSpec, ImportStatus, MANAGED_BY, MANAGER, Sources, conditions, crossing,
-    family_of, shorten, validities,
+    Condition, Draft, ImportSpec, ImportStatus, Sources, conditions, crossing, family_of, shorten, validities,
 };
 use crate::doors::Listening;
 use sealane_core::identity::FederationId;
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::time::{Millis, Revision};

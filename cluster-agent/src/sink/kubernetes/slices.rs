@@ -8,11 +8,9 @@ use super::places::{Chosen, Place};
 use super::schema::Missing;
 use super::seen::{Kind, Owner};
 use crate::config::Outbound;
-use crate::desired::{
-    MANAGER, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE, endpoint_conditions, family_of, slice_name,
-    slice_ports,
-};
+use crate::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
 use pack::{MOST, Packs, pack};
+use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use sealane_core::name::{ClusterName, PortName, TopologyName};
 use sealane_core::service::{IpFamily, ServiceType, Traffic};
 use serde_json::{Value, json};

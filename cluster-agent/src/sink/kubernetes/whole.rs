@@ -182,7 +182,7 @@ fn own(owned: &mut Value, field: &str, value: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::desired::MANAGER;
+    use sealane_core::labels::MANAGER;
 
     fn entry(manager: &str, operation: &str, fields: Value) -> ManagedFieldsEntry {
         ManagedFieldsEntry {

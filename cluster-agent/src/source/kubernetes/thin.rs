@@ -2,7 +2,6 @@
 //! parser and never held, managed fields and the containers of a thousand pods first of all.
 
 use super::kind::{Kind, ObjectName};
-use crate::desired::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 use crate::index::policy::{AccessPolicyObject, header_flaws};
 use crate::index::{
     self, FieldError, Flaws, NamespaceObject, NodeObject, NodeSpec, NodeStatus, Part, PodObject, PodSpec,
@@ -11,6 +10,7 @@ use crate::index::{
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 use sealane_core::name::ServiceKey;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

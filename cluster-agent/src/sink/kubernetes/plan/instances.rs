@@ -9,9 +9,8 @@ use super::super::seen::{Kind, ObjectKey, Seen};
 use super::super::slices::{KUBE_PROXY, Slice};
 use super::Planner;
 use crate::config::Outbound;
-use crate::desired::{
-    MANAGER, SLICE_MANAGER, SLICE_SOURCE, endpoint_conditions, family_of, slice_name, slice_ports,
-};
+use crate::desired::{endpoint_conditions, family_of, slice_name, slice_ports};
+use sealane_core::labels::{MANAGER, SLICE_MANAGER, SLICE_SOURCE};
 use sealane_core::name::{EndpointId, PortName};
 use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::view::Import;

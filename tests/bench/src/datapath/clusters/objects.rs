@@ -3,7 +3,7 @@
 //! Applications and clients are threads of the benchmark, in the networks of pods whose own program only waits.
 
 use crate::datapath::envoy::config::{self, Passage, Speaks};
-use sealane_agent::inject::{LABEL, PROXY};
+use sealane_core::labels::{LABEL, PROXY};
 use sealane_tests::clusters::{PAUSE, export};
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

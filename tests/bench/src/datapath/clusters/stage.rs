@@ -4,14 +4,13 @@ use super::alike::Alike;
 use super::objects::{
     self, APPLICATION, BARE, DIRECT, ENVOY, Envoy, GATEWAY, Injected, NAMESPACE, PORT, SIDED,
 };
-use crate::datapath::Who;
 use crate::datapath::backend::Backend;
 use crate::datapath::hop::Hops;
-use crate::datapath::identities;
 use crate::datapath::load::Target;
+use crate::datapath::{Who, identities};
 use anyhow::{Context, Result, ensure};
 use sealane::local::wait::{until, until_true};
-use sealane_agent::inject::PROXY;
+use sealane_core::labels::PROXY;
 use sealane_tests::clusters::layout::Plan;
 use sealane_tests::clusters::{Environment, Pod};
 use sealane_tests::oci::product::program;
