@@ -5,7 +5,6 @@
 //! address outside it.
 
 use crate::backoff::Backoff;
-use crate::desired::MANAGER;
 use crate::doors::DOORS;
 use crate::kubernetes::{REQUEST, why};
 use crate::news;
@@ -13,6 +12,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
+use sealane_core::labels::MANAGER;
 use sealane_core::net::cidr::Cidr;
 use serde_json::json;
 use std::time::Duration;

@@ -8,9 +8,9 @@ use crate::kubernetes::{WATCH, why_unwatched};
 use crate::news;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use kube::runtime::watcher;
-use kube::runtime::watcher::Event;
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
+use sealane_core::labels::ADDRESS;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
 use sealane_runtime::egress::without_brackets;
@@ -21,8 +21,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The annotation of the Service by which its owner says where others reach the gateways.
-pub const ADDRESS: &str = "sealane.dev/gateway-address";
 /// The port of the Service that other clusters dial; the first one where none is called so.
 const PORT: &str = "gateway";
 /// The most addresses that are told: the store takes no more gateways of one cluster.
