@@ -1,27 +1,33 @@
 //! Wiring: from the command line to a running proxy, and its end.
 
-use crate::admin;
-use crate::answers::Answers;
-use crate::args::{Args, Role};
-use crate::connections::Connections;
-use crate::discover::Discovery;
-use crate::discover::build::Builder;
-use crate::discover::persist::Store;
-use crate::drain::Drain;
-use crate::experience::Teller;
-use crate::gate::{Gate, Limits};
+pub(crate) mod admin;
+pub mod args;
+
+use crate::config::builder::Builder;
+use crate::config::persist::Store;
+use crate::config::snapshot::Current;
+use crate::context::Context;
+use crate::control::discovery::Discovery;
+use crate::control::lane_probe;
+use crate::control::queries::Answers;
 use crate::identity::{Behalves, Keeper, Sources};
-use crate::listen::inbound_capture::{self, AppPorts};
-use crate::listen::{app_health, doors, explicit, orig_dst, proof};
-use crate::probe;
-use crate::rights;
-use crate::role::gateway::door::Porter;
-use crate::role::{Context, gateway, sidecar};
-use crate::session::held;
-use crate::snapshot::Current;
-use crate::splice::Pipes;
-use crate::telemetry::Metrics;
+use crate::inbound::capture::{self as inbound_capture, AppPorts};
+use crate::inbound::revocation;
+use crate::io::drain::Drain;
+use crate::io::splice::Pipes;
+use crate::listen::app_health;
+use crate::listen::conn_limit::{Gate, Limits};
+use crate::outbound::{capture, listeners};
+use crate::role::gateway::gateway_port::Porter;
+use crate::role::gateway::port_listeners;
+use crate::role::{gateway, sidecar};
+use crate::session::memory_budget;
+use crate::telemetry::capture_check;
+use crate::telemetry::connection_stats::Teller;
+use crate::telemetry::connections::Connections;
+use crate::telemetry::metrics::Metrics;
 use anyhow::{Context as _, bail};
+use args::{Args, Role};
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::{acceptor, file};
 use std::fs::File;
@@ -153,7 +159,7 @@ struct Listeners {
 /// Where peers and applications connect.
 struct Traffic {
     inbound: TcpListener,
-    outbound: Vec<(TcpListener, explicit::ImportPort)>,
+    outbound: Vec<(TcpListener, crate::config::snapshot::ImportPort)>,
     capture: Option<TcpListener>,
     capture_inbound: Option<TcpListener>,
 }
@@ -203,7 +209,7 @@ impl Traffic {
         if let Some(behalves) = behalves {
             let gate = Gate::new(limits(args).of_doors());
             let porter = Porter::new(Arc::clone(context), gate, Arc::clone(&behalves));
-            background.spawn(doors::serve(porter, args.inbound.ip()));
+            background.spawn(port_listeners::serve(porter, args.inbound.ip()));
             background.spawn(behalves.follow());
         }
         for (listener, import) in self.outbound {
@@ -212,15 +218,15 @@ impl Traffic {
                 tracing::warn!(%service, port, "--outbound names a service or port that is not imported at the moment: \
                                                 connections to it are refused until it is");
             }
-            background.spawn(explicit::serve(Arc::clone(context), listener, import));
+            background.spawn(listeners::serve(Arc::clone(context), listener, import));
         }
         if args.listen_imports {
-            background.spawn(explicit::follow(Arc::clone(context)));
+            background.spawn(listeners::follow(Arc::clone(context)));
         }
         if let Some(listener) = self.capture {
-            background.spawn(orig_dst::serve(Arc::clone(context), listener));
+            background.spawn(capture::serve(Arc::clone(context), listener));
             if let Some(trial) = args.test_capture {
-                background.spawn(proof::keep(Arc::clone(&context.metrics), trial));
+                background.spawn(capture_check::keep(Arc::clone(&context.metrics), trial));
             }
         }
         if let Some(listener) = self.capture_inbound {
@@ -241,7 +247,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let metrics = Arc::new(Metrics::new());
     let shown = Arc::new(admin::Shown {
         context: OnceLock::new(),
-        awaited: admin::Awaited::default(),
+        awaited: crate::identity::wait_reason::Awaited::default(),
         metrics: Arc::clone(&metrics),
         drain: drain.clone(),
     });
@@ -253,7 +259,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
     }
 
-    let mark = (args.capture.is_some() && orig_dst::may_mark()).then_some(orig_dst::MARK);
+    let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::MARK);
     if args.capture.is_some() && mark.is_none() {
         tracing::warn!(
             "the proxy may not mark its sockets (CAP_NET_ADMIN is missing): the rule that redirects connections must \
@@ -297,16 +303,16 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let (results, probed) = mpsc::channel(PROBE_RESULTS);
     background.spawn(keeper.keep(metrics, discovery.answered()));
     background.spawn(discovery.run(probed));
-    background.spawn(rights::follow(Arc::clone(&context), args.revoked_timeout));
-    background.spawn(held::follow(Arc::clone(&context.held)));
+    background.spawn(revocation::follow(Arc::clone(&context), args.revoked_timeout));
+    background.spawn(memory_budget::follow(Arc::clone(&context.held)));
     if args.probe || args.role == Role::Gateway {
-        background.spawn(probe::follow(Arc::clone(&context), results));
+        background.spawn(lane_probe::follow(Arc::clone(&context), results));
     }
     // Nobody is served by guesses: the first configuration, saved or from the agent, comes before the first connection.
     let mut changes = context.current.changes();
     while !context.current.load().configured() && changes.changed().await.is_ok() {}
     listeners.traffic.open(&mut background, &context, &args, behalves);
-    doors::tried(&context.current).await;
+    port_listeners::tried(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // The only place that sets it.
     let _ = shown.context.set(context);

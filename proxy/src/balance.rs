@@ -1,11 +1,12 @@
-//! Endpoint health, hedged connection attempts, and their timeouts.
+//! Load balancing: the endpoint picker, endpoint health, retries and hedged connection attempts.
 
-pub(crate) mod addresses;
+pub(crate) mod address_health;
 pub(crate) mod hedge;
 mod outlier;
+pub(crate) mod picker;
+mod preauth_limit;
 pub(crate) mod reprobe;
-mod strangers;
-pub(crate) mod timeouts;
+pub(crate) mod retry;
 
-pub(crate) use outlier::{Health, Standing, now_ms};
-pub(crate) use strangers::{Caller, Strangers, Visit};
+pub(crate) use outlier::{Health, Standing};
+pub(crate) use preauth_limit::{Caller, Strangers, Visit};

@@ -6,19 +6,20 @@
 //!
 //! A certificate that expired, because the agent was away, is good for its own renewal: see [`standing`].
 
-mod behalf;
-mod proof;
-mod standing;
-mod token;
+mod attestation;
+mod delegated;
+mod expiry;
+mod token_file;
+pub(crate) mod wait_reason;
 
-pub(crate) use behalf::Behalves;
-pub(crate) use proof::PodFiles;
-pub(crate) use standing::{expired, turns_away};
-pub(crate) use token::{Agent, TokenError};
+pub(crate) use attestation::PodFiles;
+pub(crate) use delegated::Behalves;
+pub(crate) use expiry::{expired, turns_away};
+pub(crate) use token_file::{Agent, TokenError};
 
-use crate::admin::Awaited;
-use crate::telemetry::Metrics;
-use proof::{PodFileError, Proof, Unissued};
+use crate::telemetry::metrics::Metrics;
+use attestation::{PodFileError, Proof, Unissued};
+use expiry::Standing;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
@@ -33,12 +34,12 @@ use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::svid::Svid;
 use sealane_trust::tls::{self, FederationPeers, Identity, IdentityError};
 use sealane_trust::{clock, pem};
-use standing::Standing;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use wait_reason::Awaited;
 use zeroize::Zeroizing;
 
 /// The key that the token is used with, until there is an SVID.
@@ -162,7 +163,7 @@ fn policy(bundle: Bundle) -> Arc<FederationPeers> {
 
 /// How long a start waits for another identity than this one.
 fn patience(saved: &Identity, policy: &FederationPeers) -> Duration {
-    if standing::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
+    if expiry::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
 }
 
 impl Keeper {
@@ -211,7 +212,7 @@ impl Keeper {
         if let Some(token) = token.as_deref().filter(|_| wait && (saved.is_none() || known.is_none())) {
             appears(token, &awaited).await;
         }
-        let token = token.as_deref().map_or(Err(TokenError::Absent), token::Token::read);
+        let token = token.as_deref().map_or(Err(TokenError::Absent), token_file::Token::read);
         let has_expired = |identity: &Identity| identity.current().is_expired(clock::now());
         let (saved, known) = match (&token, saved, directory.as_deref()) {
             // What has expired is no reason to do without what somebody made for this proxy.
@@ -485,7 +486,7 @@ fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused
 
 /// Gets another identity for one that still serves, by a new token; where the agent is away that can wait.
 async fn exchange(
-    token: &token::Token,
+    token: &token_file::Token,
     addresses: &[String],
     directory: &Path,
     (mark, awaited): (Option<u32>, &Awaited),

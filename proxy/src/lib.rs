@@ -2,56 +2,40 @@
 //!
 //! Law: plain text never leaves the host; nothing is decided by what a peer claims, only by what its certificate
 //! proves; the configuration in use changes at once and drops no connection (but those of a removed cluster, those that an
-//! access policy refuses, and after a while those that it would not let in any more). What decides (`route`, `pick`,
-//! `authorize`) is pure; what acts is the life of a connection, written down in `role`.
+//! access policy refuses, and after a while those that it would not let in any more). What decides (`inbound::route`,
+//! `balance::picker`, `authz`) is pure; what acts is the life of a connection, written down in `outbound`, `inbound` and `role`.
 
-mod admin;
-mod alive;
-mod answers;
 mod app;
-pub mod args;
-mod authorize;
+mod authz;
 mod balance;
-mod blame;
-mod connections;
-mod detect;
-mod discover;
-mod drain;
-mod experience;
-mod gate;
+mod config;
+mod context;
+mod control;
 mod identity;
+mod inbound;
+mod io;
 mod listen;
-mod low_water;
-mod on_call;
-mod origins;
-mod pick;
-mod probe;
-mod rights;
+mod outbound;
 mod role;
-mod route;
 mod session;
-mod snapshot;
-mod splice;
-mod tcp;
 mod telemetry;
+mod timeouts;
 mod tls;
-mod way;
-mod wire;
 
+pub use app::args::Args;
 pub use app::run;
-pub use args::Args;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
     /// The first bytes of a connection.
     pub fn client_hello(bytes: &[u8]) {
-        crate::tls::hello::check::check(bytes);
+        crate::tls::client_hello::check::check(bytes);
     }
 
     /// What a load balancer says first.
     pub fn proxy_header(bytes: &[u8]) {
-        crate::listen::proxied::check::check(bytes);
+        crate::listen::proxy_protocol::check::check(bytes);
     }
 
     /// The frames of a session.

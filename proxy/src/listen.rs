@@ -1,16 +1,13 @@
 //! Accepting: whatever happens to one connection, the next is taken.
 
 pub(crate) mod app_health;
-pub(crate) mod doors;
-pub(crate) mod explicit;
-pub(crate) mod inbound_capture;
-pub(crate) mod orig_dst;
-pub(crate) mod proof;
-pub(crate) mod proxied;
+pub(crate) mod conn_limit;
+pub(crate) mod original_dst;
+pub(crate) mod proxy_protocol;
 
-use crate::role::Context;
-use crate::tcp::reset_on_drop;
-use crate::{way, wire};
+use crate::context::Context;
+use crate::io::linger::reset_on_drop;
+use crate::io::{source_addr, tcp_stream};
 use sealane_runtime::error_text::system;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -48,7 +45,7 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     };
     ip.is_loopback()
         || ip == to.ip().to_canonical()
-        || way::source(from) == Some(ip)
+        || source_addr::source(from) == Some(ip)
         || binds(from) && !binds(SocketAddr::new(nobodys, 0))
 }
 
@@ -59,7 +56,7 @@ pub(crate) async fn accept(
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
     // Where this fails, each connection is tuned by itself.
-    let _ = wire::tune(&listener);
+    let _ = tcp_stream::tune(&listener);
     let mut end = pin!(end);
     let mut pause = Duration::from_millis(5);
     loop {
@@ -71,7 +68,7 @@ pub(crate) async fn accept(
         match accepted {
             Ok((stream, from)) => {
                 pause = Duration::from_millis(5);
-                if wire::inherit(&stream).is_ok() {
+                if tcp_stream::inherit(&stream).is_ok() {
                     serve(stream, from);
                 }
             }

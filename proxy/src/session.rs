@@ -6,26 +6,25 @@
 //!
 //! What decides is pure: [`choice`], [`slots`], [`refusal`], [`conduct`], [`frames`], the ways of [`moving`] and the bounds of [`held`].
 
-mod batch;
-pub(crate) mod carrier;
-mod choice;
-pub(crate) mod conduct;
-pub(crate) mod count;
+pub(crate) mod flow_control;
 pub(crate) mod frames;
-pub(crate) mod held;
-pub(crate) mod life;
-pub(crate) mod moving;
-mod pace;
-pub(crate) mod refusal;
-pub(crate) mod shelf;
+pub(crate) mod max_age;
+pub(crate) mod memory_budget;
+pub(crate) mod migration;
+mod pacing;
+pub(crate) mod pool;
+pub(crate) mod proxy_status;
+pub(crate) mod rapid_reset;
+pub(crate) mod recv_buffer;
+mod selection;
 pub(crate) mod slots;
-pub(crate) mod stock;
+pub(crate) mod transport;
 pub(crate) mod tunnel;
-pub(crate) mod windows;
+mod write_batch;
 
-pub(crate) use choice::Rules;
+pub(crate) use selection::Rules;
 
-use crate::wire::PLAIN;
+use crate::io::tcp_stream::PLAIN;
 use std::time::Duration;
 
 /// The name of our tunnels in an extended CONNECT. No application's own request has one.
@@ -55,7 +54,7 @@ const HEADERS: u32 = 16 * 1024;
 /// Room for small frames that wait in the HTTP/2 library until the streams' tasks take them. Each takes what it lacks to 256
 /// bytes, which is about the memory that the library needs for it, and beyond this the session ends. The tasks take them after each
 /// turn of the [`carrier`], whatever their applications do. The rest is for a task whose thread gets no processor for a while.
-const SMALL_FRAMES: usize = 64 * carrier::FRAMES * 256;
+const SMALL_FRAMES: usize = 64 * transport::FRAMES * 256;
 
 /// Streams that were broken off, of which late frames are known for a second.
 const BROKEN_OFF: usize = 512;

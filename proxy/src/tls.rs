@@ -1,17 +1,15 @@
 //! mTLS between proxies: TLS 1.3, ALPN `sealane-h2/1`, `sealane-tcp/1` or `sealane-continue/1`, one trust domain at a time.
 
-pub(crate) mod answerer;
 pub(crate) mod client;
-pub(crate) mod hello;
-pub(crate) mod read;
+pub(crate) mod client_hello;
+pub(crate) mod expected_peer;
+pub(crate) mod read_hello;
 pub(crate) mod server;
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::wire::Wire;
 use std::io;
-use std::time::Duration;
 
 /// The protocol of a single connection: no preamble, close_notify is half-close.
 pub(crate) const ALPN: &[u8] = b"sealane-tcp/1";
@@ -21,13 +19,6 @@ pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
 /// What all our protocols begin with, also those to come.
 pub(crate) const ALPN_OURS: &[u8] = b"sealane-";
-/// How long a handshake may take, from the first byte on.
-pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
-
-/// A stream of which we are the server.
-pub(crate) type ServerStream = tokio_rustls::server::TlsStream<Wire>;
-/// A stream of which we are the client.
-pub(crate) type ClientStream = tokio_rustls::client::TlsStream<Wire>;
 
 /// The fatal alert that the peer sent, where that is why a stream ended.
 pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {

@@ -1,7 +1,7 @@
 //! A proxy with an agent of the test's own: identity by token, configuration by stream, restart without either.
 
 use super::*;
-use crate::discover::items::Item;
+use crate::config::items::Item;
 use crate::role::tests::{Cluster, LOCALHOST, listener, nobody, outbound, says};
 use clap::Parser;
 use sealane_core::diagnostics::summary::{Experience, Reason};

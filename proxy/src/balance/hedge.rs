@@ -2,7 +2,7 @@
 //!
 //! Invariant: an attempt sends no application data, so running several never duplicates a request.
 
-use super::now_ms;
+use crate::io::clock::now_ms;
 use futures::future::BoxFuture;
 use std::future::poll_fn;
 use std::task::Poll;

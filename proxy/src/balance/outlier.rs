@@ -8,21 +8,12 @@
 //!
 //! Lock-free. Entries are kept by the configuration, keyed (address, cluster, service, port).
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::time::Instant;
 
 const FIRST_MS: u64 = 1_000;
 const LONGEST_MS: u64 = 30_000;
 /// How long a trial may take before another connection may try.
 const TRIAL_MS: u64 = 5_000;
-
-/// Milliseconds of a monotonic clock, from 1.
-pub(crate) fn now_ms() -> u64 {
-    static START: OnceLock<Instant> = OnceLock::new();
-    let elapsed = START.get_or_init(Instant::now).elapsed().as_millis();
-    u64::try_from(elapsed).unwrap_or(u64::MAX).saturating_add(1)
-}
 
 /// How a place stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

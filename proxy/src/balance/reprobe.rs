@@ -3,7 +3,8 @@
 //! A probe repeats the attempt that got no answer, without a call behind it. An application sees one empty connection when
 //! its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it at little cost.
 
-use super::{Health, Standing, now_ms};
+use super::{Health, Standing};
+use crate::io::clock::now_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

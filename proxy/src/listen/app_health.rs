@@ -4,12 +4,12 @@
 //! Anybody may ask, and learns what the kubelet learns: whether the application is well. Nothing else reaches the application
 //! this way.
 
+mod insecure_tls;
 pub(crate) mod probe;
-mod unverified;
 
-use crate::gate::{Gate, Limits};
+use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
-use crate::tcp::reset_on_drop;
+use crate::listen::conn_limit::{Gate, Limits};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;

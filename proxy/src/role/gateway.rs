@@ -11,30 +11,34 @@
 //! `internal_error`. That counts against its endpoint, and the same ClientHello goes to the next one. The same holds for an
 //! inbound proxy that is silent.
 
-pub(crate) mod door;
+pub(crate) mod gateway_port;
+pub(crate) mod port_listeners;
 
-use crate::balance::timeouts::{SIDECAR_HEDGE_DELAY, SIDECAR_TIMEOUT};
-use crate::balance::{Standing, now_ms, reprobe};
-use crate::experience::End;
-use crate::gate::{Gate, Pass};
-use crate::listen::{accept, proxied};
-use crate::on_call::until;
-use crate::pick::{self, pick_place};
-use crate::role::Context;
-use crate::role::inbound::{self, Arrived};
+use crate::balance::picker::{self, pick_place};
+use crate::balance::{Standing, reprobe};
+use crate::config::snapshot::{Inbound, Place, Snapshot};
+use crate::context::Context;
+use crate::inbound::connect_retry::{
+    AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller,
+};
+use crate::inbound::route::{Lost, Probes, Routed, route};
+use crate::inbound::{self, Arrived};
+use crate::io::clock::now_ms;
+use crate::io::linger::reset_on_drop;
+use crate::io::poll_on_wake::until;
+use crate::io::splice;
+use crate::io::tcp_stream::Lent;
+use crate::listen::conn_limit::{Gate, Pass};
+use crate::listen::{accept, proxy_protocol};
 use crate::role::sidecar::turned_back;
-use crate::role::tries::{AttemptError, Fallback, Load, StopReason, Tries, Unserved, more_from_caller};
-use crate::route::{Lost, Probes, Routed, route};
 use crate::session::slots;
-use crate::snapshot::{Inbound, Place, Snapshot};
-use crate::splice;
-use crate::tcp::reset_on_drop;
-use crate::telemetry::{Direction, Route, Verdict};
+use crate::telemetry::connection_stats::End;
+use crate::telemetry::metrics::{Direction, Route, Verdict};
+use crate::timeouts::{SIDECAR_HEDGE_DELAY, SIDECAR_TIMEOUT};
 use crate::tls;
-use crate::tls::answerer::Answerer;
-use crate::tls::hello::Alert;
-use crate::tls::read::refuse;
-use crate::wire::Lent;
+use crate::tls::client_hello::Alert;
+use crate::tls::expected_peer::Answerer;
+use crate::tls::read_hello::refuse;
 use sealane_core::net::sni::Slot;
 use std::io;
 use std::net::SocketAddr;
@@ -62,7 +66,7 @@ pub(crate) async fn serve(context: Arc<Context>, gate: Arc<Gate>, listener: TcpL
 
 /// The life of a connection that a load balancer passes on: for whom it is, and then as any other.
 async fn announced(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
-    if let Some((stream, from)) = proxied::client(&context, &gate, stream, from).await {
+    if let Some((stream, from)) = proxy_protocol::client(&context, &gate, stream, from).await {
         connection(context, gate, stream, from).await;
     }
 }
@@ -130,20 +134,21 @@ async fn lead(
 /// Endpoints with and without a proxy share the load as if they were alike.
 fn chooses_bare(proxied: &[Arc<Place>], bare: &[Arc<Place>]) -> bool {
     let now = now_ms();
-    let seen: Vec<pick::Place> = (proxied.iter().chain(bare))
-        .map(|p| pick::Place {
+    let seen: Vec<picker::Place> = (proxied.iter().chain(bare))
+        .map(|p| picker::Place {
             standing: p.health.standing(now),
             load: p.load.load(Ordering::Relaxed),
             tried: false,
         })
         .collect();
-    let usable = |place: &pick::Place| place.standing != Standing::Ejected;
+    let usable = |place: &picker::Place| place.standing != Standing::Ejected;
     pick_place(&seen, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&seen[at]))
 }
 
 /// The endpoint that has a slot.
 fn holder(slot: Slot, places: &[Arc<Place>]) -> Option<usize> {
-    let marks: Vec<u64> = places.iter().map(|place| pick::mark(place.endpoint.as_str().as_bytes())).collect();
+    let marks: Vec<u64> =
+        places.iter().map(|place| picker::mark(place.endpoint.as_str().as_bytes())).collect();
     slots::holder(slot, &marks)
 }
 

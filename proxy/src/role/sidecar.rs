@@ -1,15 +1,14 @@
 //! The proxy beside one application: out to imports, and in from those who import what it serves.
 
-pub(crate) mod outbound;
-
-use crate::experience::Failure;
-use crate::gate::Gate;
+use crate::context::Context;
+use crate::inbound;
+use crate::inbound::connect_retry::Fallback;
+use crate::inbound::route::{Probes, Routed, route};
 use crate::listen::accept;
-use crate::role::tries::Fallback;
-use crate::role::{Context, inbound};
-use crate::route::{Probes, Routed, route};
-use crate::telemetry::{Direction, Verdict};
-use crate::tls::read::{Hello, refuse};
+use crate::listen::conn_limit::Gate;
+use crate::telemetry::connection_stats::Failure;
+use crate::telemetry::metrics::{Direction, Verdict};
+use crate::tls::read_hello::{Hello, refuse};
 use sealane_core::diagnostics::summary::Reason;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +38,7 @@ pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: T
                 Box::pin(arrived.unanswered()).await;
             }
         }
-        Ok(Routed::Probe) => refuse(stream, crate::tls::hello::Alert::UnrecognizedName).await,
+        Ok(Routed::Probe) => refuse(stream, crate::tls::client_hello::Alert::UnrecognizedName).await,
         Err(lost) => turned_back(&context, Direction::Inbound, stream, hello, from, &lost).await,
     }
 }
@@ -51,7 +50,7 @@ pub(crate) async fn turned_back(
     stream: TcpStream,
     hello: Hello,
     from: SocketAddr,
-    lost: &crate::route::Lost,
+    lost: &crate::inbound::route::Lost,
 ) {
     let connection = context.connections.begin(direction, lost.service(), from);
     connection.note(|facts| facts.sni.clone_from(&hello.asks.server_name));

@@ -2,10 +2,17 @@
 //! sidecar of `west` and its application.
 
 use super::*;
-use crate::discover::build::Builder;
-use crate::discover::items::{Change, InboundItem, Item, Key, OutboundItem, PeerItem, TargetItem};
-use crate::gate::{Gate, Limits};
-use crate::listen::explicit::{self, ImportPort};
+use crate::config::builder::Builder;
+use crate::config::items::{Change, InboundItem, Item, Key, OutboundItem, PeerItem, TargetItem};
+use crate::config::snapshot::Current;
+use crate::config::snapshot::ImportPort;
+use crate::context::Context;
+use crate::io::drain::Drain;
+use crate::io::splice::Pipes;
+use crate::listen::conn_limit::{Gate, Limits};
+use crate::outbound::listeners;
+use crate::telemetry::connections::Connections;
+use crate::telemetry::metrics::{Direction, Metrics};
 use crate::tls::server::Carries;
 use crate::tls::tests::Ca;
 use sealane_core::identity::SpiffeId;
@@ -17,8 +24,11 @@ use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey};
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, Path};
+use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,9 +36,9 @@ use tokio::net::{TcpListener, TcpStream};
 mod access;
 mod capture;
 mod chain;
-mod doors;
-mod experience;
+mod connection_stats;
 mod failover;
+mod gateway_ports;
 mod refusals;
 mod sessions;
 
@@ -195,7 +205,7 @@ impl Proxy {
     pub(crate) async fn outbound(&self) -> SocketAddr {
         let (listener, address) = listener().await;
         let import = ImportPort { service: service(), port: 80 };
-        tokio::spawn(explicit::serve(Arc::clone(&self.context), listener, import));
+        tokio::spawn(listeners::serve(Arc::clone(&self.context), listener, import));
         address
     }
 

@@ -5,7 +5,7 @@
 //! it believed; a slot keeps its endpoint when that number changes.
 
 use super::SLOTS;
-use crate::pick::stir;
+use crate::balance::picker::stir;
 use sealane_core::net::sni::Slot;
 
 /// The most slots with a session at a time. With their successors, they fill a caller's pool.
@@ -97,7 +97,7 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pick::mark;
+    use crate::balance::picker::mark;
     use proptest::prelude::*;
 
     fn slot(number: u16) -> Slot {

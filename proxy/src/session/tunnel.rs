@@ -3,17 +3,17 @@
 //! The end of a direction is the end of the stream's direction. A stream that breaks is reset, so that nobody takes half an
 //! answer for a whole one.
 
-use super::carrier::Told;
-use super::choice::is_bulk;
-use super::held::{Counted, Holder};
-use super::moving::CONTINUED;
-use super::moving::ticket::Ticket;
-use super::pace::Spent;
-use super::refusal::{Ending, Refusal};
-use super::shelf::{Reached, Seat};
-use super::stock::{self, Stock};
+use super::memory_budget::{Counted, Holder};
+use super::migration::CONTINUED;
+use super::migration::ticket::Ticket;
+use super::pacing::Spent;
+use super::pool::{Reached, Seat};
+use super::proxy_status::{Ending, Refusal};
+use super::recv_buffer::{self, Stock};
+use super::selection::is_bulk;
+use super::transport::Told;
 use super::{MAX_ABORTED_STREAMS, UNSENT};
-use crate::wire::{Far, poll_read_filled};
+use crate::io::tcp_stream::{Far, poll_read_filled};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
@@ -381,7 +381,7 @@ impl AsyncBufRead for Tunnel {
     fn consume(self: Pin<&mut Self>, n: usize) {
         let this = self.get_mut();
         this.moves(0, n);
-        stock::consume(&mut this.chunk, n);
+        recv_buffer::consume(&mut this.chunk, n);
         if let Answer::Taken(receive) = &mut this.answer {
             // It fails for a stream that is gone, and then there is no window to open.
             let _ = receive.flow_control().release_capacity(n);

@@ -1,14 +1,16 @@
 //! The side that dials: connected means that the handshake finished with one of exactly the identities expected.
 
-use crate::balance::addresses::AddressHealth;
+use crate::balance::address_health::AddressHealth;
 use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
-use crate::balance::timeouts::{ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, PROXY_CONNECT_TIMEOUT};
-use crate::balance::{Health, now_ms, reprobe};
-use crate::blame;
-use crate::tls::answerer::Answerer;
-use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, ClientStream, HANDSHAKE, alert_of, why};
-use crate::way;
-use crate::wire::Wire;
+use crate::balance::{Health, reprobe, retry};
+use crate::io::clock::now_ms;
+use crate::io::source_addr;
+use crate::io::tcp_stream::{ClientStream, Wire};
+use crate::timeouts::{
+    ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, HANDSHAKE, PROXY_CONNECT_TIMEOUT,
+};
+use crate::tls::expected_peer::Answerer;
+use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, alert_of, why};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use sealane_core::identity::SpiffeId;
@@ -100,7 +102,7 @@ impl DialError {
         let (DialError::Resolve { source, .. }
         | DialError::Connect { source, .. }
         | DialError::Handshake { source, .. }) = self;
-        blame::is_ours(source)
+        retry::is_ours(source)
     }
 
     /// Whether the far side says that the name is not served there: the place itself is not to blame.
@@ -123,7 +125,7 @@ pub(crate) async fn connect(address: SocketAddr, mark: Option<u32>) -> io::Resul
         socket2::SockRef::from(&socket).set_mark(mark)?;
     }
     let stream = socket.connect(address).await.map_err(|error| told_apart(address, error))?;
-    crate::wire::tune(&stream)?;
+    crate::io::tcp_stream::tune(&stream)?;
     Ok(stream)
 }
 
@@ -141,7 +143,7 @@ fn told_apart(address: SocketAddr, error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::AddrNotAvailable {
         return error;
     }
-    match way::source(address) {
+    match source_addr::source(address) {
         Some(_) => io::Error::new(error.kind(), NO_PORT),
         None => Errno::NETUNREACH.into(),
     }
@@ -398,7 +400,7 @@ mod tests {
     #[test]
     fn a_place_without_a_way_is_told_from_a_machine_without_ports() {
         let ours =
-            |address: &str| blame::is_ours(&told_apart(address.parse().unwrap(), Errno::ADDRNOTAVAIL.into()));
+            |address: &str| retry::is_ours(&told_apart(address.parse().unwrap(), Errno::ADDRNOTAVAIL.into()));
         assert!(ours("127.0.0.1:1"));
         assert!(!ours("[fe80::1]:1"), "it does not say by which interface");
     }

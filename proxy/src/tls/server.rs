@@ -1,12 +1,13 @@
 //! The side that is dialled: the client proves an identity of a trust domain that we know, and is admitted by it,
 //! within the handshake. A refusal is an alert, before any byte of the application.
 
-use crate::authorize::{Admits, Domains, authorize};
-use crate::snapshot::Peer;
-use crate::tcp::{end_on_drop, reset_on_drop};
-use crate::tls::read::part;
-use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_SESSION, HANDSHAKE, ServerStream};
-use crate::wire::{Filled, Wire};
+use crate::authz::peer::Peer;
+use crate::authz::{Admits, Domains, authorize};
+use crate::io::linger::{end_on_drop, reset_on_drop};
+use crate::io::tcp_stream::{Filled, ServerStream, Wire};
+use crate::timeouts::HANDSHAKE;
+use crate::tls::read_hello::part;
+use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_SESSION};
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;

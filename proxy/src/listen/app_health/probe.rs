@@ -3,7 +3,7 @@
 //! It is written as in the pod's manifest, so that whoever injects the proxy only has to copy it. The answers are judged as the
 //! kubelet does, except that a redirect counts as an answer and is not followed.
 
-use super::unverified;
+use super::insecure_tls;
 use crate::tls::client::connect;
 use crate::tls::why;
 use bytes::Bytes;
@@ -190,7 +190,7 @@ impl HttpGet {
         let status = match self.scheme {
             Scheme::Http => get(stream, request).await?,
             Scheme::Https => {
-                let tls = unverified::config().map_err(|error| error.to_string())?;
+                let tls = insecure_tls::config().map_err(|error| error.to_string())?;
                 let stream = TlsConnector::from(tls).connect(pod.into(), stream).await;
                 get(stream.map_err(|error| why(&error))?, request).await?
             }

@@ -1,9 +1,9 @@
 //! Access policies along the whole path: who is refused, where, and what is told of it.
 
 use super::*;
-use crate::authorize::access::{Mode, Policy, Rule};
-use crate::connections::BARRED;
-use crate::rights;
+use crate::authz::policy::{Mode, Policy, Rule};
+use crate::inbound::revocation;
+use crate::telemetry::connections::BARRED;
 
 /// A target that callers of one namespace alone may reach.
 fn guarded(target: TargetItem, mode: Mode, namespace: &str) -> TargetItem {
@@ -89,7 +89,7 @@ async fn ends_when_refused(carried: fn(Item) -> Item, before: usize) {
     }
     chain.server.connections("inbound", before).await;
     // An export that goes would have ended it after an hour.
-    tokio::spawn(rights::follow(Arc::clone(&chain.server.context), Duration::from_secs(3600)));
+    tokio::spawn(revocation::follow(Arc::clone(&chain.server.context), Duration::from_secs(3600)));
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
     client.write_all(b"x").await.unwrap();

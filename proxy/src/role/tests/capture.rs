@@ -1,7 +1,7 @@
 //! Transparent capture against the kernel's own redirect, in a network namespace of the test's own.
 
 use super::*;
-use crate::listen::orig_dst;
+use crate::outbound::capture;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
@@ -52,7 +52,7 @@ fn the_kernels_redirect_is_followed() {
 #[tokio::test]
 #[ignore = "only inside the namespace that the test above makes"]
 async fn inside_the_namespace() {
-    assert!(orig_dst::may_mark(), "root of the namespace may mark");
+    assert!(capture::may_mark(), "root of the namespace may mark");
     let mut chain = Chain::to(says("west").await).await;
     let capture: SocketAddr = CAPTURE.parse().unwrap();
     let client = &mut chain.client;
@@ -68,8 +68,8 @@ async fn inside_the_namespace() {
         Item::Outbound(import),
     ]);
     let context = Arc::get_mut(&mut marking.context).unwrap();
-    context.mark = Some(orig_dst::MARK);
-    tokio::spawn(orig_dst::serve(Arc::clone(&marking.context), TcpListener::bind(capture).await.unwrap()));
+    context.mark = Some(capture::MARK);
+    tokio::spawn(capture::serve(Arc::clone(&marking.context), TcpListener::bind(capture).await.unwrap()));
 
     assert_eq!(
         hear((IpAddr::from(IMPORT), 80).into()).await.as_deref(),

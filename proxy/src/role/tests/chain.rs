@@ -94,7 +94,7 @@ async fn a_cut_answer_is_never_taken_for_a_whole_one() {
     server.write_all(b"half an ans").await.unwrap();
     let mut start = [0u8; 11];
     client.read_exact(&mut start).await.unwrap();
-    crate::tcp::reset_on_drop(&server);
+    crate::io::linger::reset_on_drop(&server);
     drop(server);
     let end = client.read(&mut start).await;
     assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
@@ -407,7 +407,7 @@ async fn probes_prove_the_gateway_identity() {
     let at = |address| PeerItem { probes: vec![gateway_address(address)], ..chain.west.peer(false) };
     let good = at(chain.gateway_address);
     chain.client.tell(vec![Item::Peer(good)]);
-    tokio::spawn(crate::probe::follow(Arc::clone(&chain.client.context), results));
+    tokio::spawn(crate::control::lane_probe::follow(Arc::clone(&chain.client.context), results));
     let up = probed.recv().await.unwrap().remove(0);
     assert_eq!((up.cluster.as_str(), up.ok, up.error.as_str()), ("west", true, ""));
     let seen = &chain.gateway.connections("probe", 1).await[0];
@@ -446,7 +446,7 @@ async fn dies_after_the_handshake(cluster: &Cluster, path: &str) -> SocketAddr {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let accepted = tokio_rustls::TlsAcceptor::from(Arc::clone(&config)).accept(stream).await;
-            crate::tcp::reset_on_drop(accepted.unwrap().get_ref().0);
+            crate::io::linger::reset_on_drop(accepted.unwrap().get_ref().0);
         }
     });
     address
@@ -474,7 +474,7 @@ async fn a_connection_at_rest_is_small() {
     let (other, from) = listener.accept().await.unwrap();
     let context = Arc::clone(&chain.client.context);
     let import = ImportPort { service: service(), port: 80 };
-    let outbound = sidecar::outbound::serve(Arc::clone(&context), stream, from, import);
+    let outbound = crate::outbound::serve(Arc::clone(&context), stream, from, import);
     let inbound = sidecar::connection(context, Gate::new(Limits::default()), other, from);
     let sizes = (size_of_val(&outbound), size_of_val(&inbound));
     println!("{sizes:?}");

@@ -1,9 +1,9 @@
 //! Frozen and busy parts of the path, and the spread of connections over endpoints, with sessions on and off.
 
 use super::*;
-use crate::balance::addresses::AddressHealth;
+use crate::balance::address_health::AddressHealth;
 use crate::balance::{Health, Standing};
-use crate::session::carrier::SILENCE;
+use crate::session::transport::SILENCE;
 use crate::tls::client::Dialer;
 use futures::future::join_all;
 use sealane_runtime::egress::DnsCache;
@@ -197,7 +197,7 @@ async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
         while let Ok((mut near, _)) = listener.accept().await {
             let sidecars = sidecars.clone();
             tokio::spawn(async move {
-                let Ok(hello) = crate::tls::read::hello(&mut near).await else { return };
+                let Ok(hello) = crate::tls::read_hello::hello(&mut near).await else { return };
                 let slot = hello.asks.server_name.as_ref().unwrap().as_bytes()[1] - b'0';
                 let mut far = TcpStream::connect(sidecars[usize::from(slot)]).await.unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();
@@ -333,7 +333,7 @@ async fn a_call_that_its_client_resets_while_it_waits_is_given_up() {
     while connections.open().is_empty() {
         sleep(Duration::from_millis(10)).await;
     }
-    crate::tcp::reset_on_drop(&client);
+    crate::io::linger::reset_on_drop(&client);
     drop(client);
     while !connections.open().is_empty() {
         sleep(Duration::from_millis(10)).await;

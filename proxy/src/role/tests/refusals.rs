@@ -38,7 +38,7 @@ async fn an_unknown_service_is_refused_by_the_gateway() {
 async fn a_gateway_leads_only_to_what_its_cluster_exports_in_however_many_pieces_it_is_asked() {
     let chain = Chain::to(says("x").await).await;
     let answer = async |name: &str| {
-        let hello = crate::tls::hello::tests::real(name);
+        let hello = crate::tls::client_hello::tests::real(name);
         // One message in several records, and these in several segments.
         let record = |part: &[u8]| [&[22, 3, 1, 0, u8::try_from(part.len()).unwrap()][..], part].concat();
         let records: Vec<u8> = hello[5..].chunks(50).flat_map(record).collect();
@@ -60,7 +60,7 @@ async fn a_gateway_leads_only_to_what_its_cluster_exports_in_however_many_pieces
         "probe.east.sealane.internal",
         "cart.shop.svc.cluster.local",
     ] {
-        assert_eq!(answer(name).await, crate::tls::hello::Alert::UnrecognizedName.record(), "{name}");
+        assert_eq!(answer(name).await, crate::tls::client_hello::Alert::UnrecognizedName.record(), "{name}");
     }
 }
 
@@ -141,7 +141,7 @@ async fn strangers_that_come_at_once_reach_an_application_a_few_times_and_others
     let (app, counted) = counts_and_says_hello().await;
     let chain = Chain::to(app).await;
     let sidecar = chain.server.sidecar().await;
-    let hello = crate::tls::hello::tests::real("p80.cart.shop.svc.clusterset.local");
+    let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     let mut silent = Vec::new();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(sidecar).await.unwrap();
@@ -239,7 +239,7 @@ async fn whole_client_hellos_of_a_stranger_do_not_fill_the_gateway() {
     let chain = Chain::to(says("served").await).await;
     let door =
         chain.gateway.gateway(Limits { dallying: 8, spared: Duration::ZERO, ..Limits::default() }).await;
-    let hello = crate::tls::hello::tests::real("p80.cart.shop.svc.clusterset.local");
+    let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     let mut slow = Vec::new();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(door).await.unwrap();
@@ -261,7 +261,7 @@ async fn whole_client_hellos_of_a_stranger_do_not_fill_the_gateway() {
 #[tokio::test]
 async fn half_a_record_and_then_nothing_keeps_no_place_at_a_gateway() {
     let chain = Chain::to(says("secret").await).await;
-    let hello = crate::tls::hello::tests::real("p80.cart.shop.svc.clusterset.local");
+    let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
     // Half of what may be an answer to the server, and a whole one that is wrong.
     let half = [&[23u8, 3, 3, 0x10, 0][..], &[7; 200]].concat();
     let wrong = [&[23u8, 3, 3, 0, 200][..], &[7; 200]].concat();
@@ -289,7 +289,7 @@ async fn a_client_hello_has_five_seconds() {
     client.write_all(&[22, 3, 1]).await.unwrap();
     let (mut stream, _) = listener.accept().await.unwrap();
     let began = tokio::time::Instant::now();
-    let refused = crate::tls::read::hello(&mut stream).await.unwrap_err();
+    let refused = crate::tls::read_hello::hello(&mut stream).await.unwrap_err();
     assert_eq!((refused.reason(), began.elapsed().as_secs()), ("client_hello_timeout", 5));
 }
 

@@ -2,15 +2,16 @@
 //! about those.
 
 use super::*;
-use crate::session::carrier::SILENCE;
-use crate::session::held::TOO_MUCH;
-use crate::session::shelf::MOST;
+use crate::config::snapshot::tls_name;
+use crate::io::tcp_stream::ClientStream;
+use crate::session::memory_budget::TOO_MUCH;
+use crate::session::pool::MOST;
+use crate::session::transport::SILENCE;
 use crate::session::{IDLE, STREAMS, TUNNEL};
-use crate::snapshot::tls_name;
-use crate::tls::answerer::Answerer;
+use crate::tls;
 use crate::tls::client::DialError;
-use crate::tls::hello::Alert;
-use crate::tls::{self, ClientStream};
+use crate::tls::client_hello::Alert;
+use crate::tls::expected_peer::Answerer;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::{Method, Request, StatusCode};
@@ -21,7 +22,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 mod abuse;
-mod moving;
+mod migration;
 mod transparency;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -165,7 +166,7 @@ async fn a_cut_answer_is_never_taken_for_a_whole_one() {
     server.write_all(b"half an ans").await.unwrap();
     let mut start = [0u8; 11];
     client.read_exact(&mut start).await.unwrap();
-    crate::tcp::reset_on_drop(&server);
+    crate::io::linger::reset_on_drop(&server);
     drop(server);
     assert_eq!(client.read(&mut start).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
@@ -479,9 +480,9 @@ async fn former_gateway(to: SocketAddr) -> SocketAddr {
         loop {
             let (mut near, _) = listener.accept().await.unwrap();
             tokio::spawn(async move {
-                let hello = tls::read::hello(&mut near).await.unwrap();
+                let hello = tls::read_hello::hello(&mut near).await.unwrap();
                 if !hello.asks.server_name.as_ref().unwrap().starts_with('p') {
-                    return tls::read::refuse(near, Alert::UnrecognizedName).await;
+                    return tls::read_hello::refuse(near, Alert::UnrecognizedName).await;
                 }
                 let mut far = TcpStream::connect(to).await.unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();

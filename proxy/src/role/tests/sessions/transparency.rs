@@ -1,11 +1,11 @@
 //! The same scripts with and without proxies: both ends must see the same, and the proxies must free everything afterwards.
 
 use super::*;
-use crate::listen::orig_dst::pass_on;
+use crate::io::linger::reset_on_drop;
+use crate::io::relay::keepalive::MAX_PINGS;
+use crate::io::tcp_stream::PING_INTERVAL;
+use crate::listen::original_dst::pass_on;
 use crate::session::MAX_ABORTED_STREAMS;
-use crate::tcp::keepalive::MAX_PINGS;
-use crate::tcp::reset_on_drop;
-use crate::wire::PING_INTERVAL;
 use futures::future::join_all;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::sleep;
@@ -241,7 +241,9 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
         let (mut writer, mut reader) = network.connect().await;
         writer.write_all(&vec![7; SIZE]).await.unwrap();
         writer.shutdown().await.unwrap();
-        while crate::alive::send_queue(std::os::fd::AsFd::as_fd(&writer)) != crate::alive::SendQueue::Empty {
+        while crate::io::dead_peer::send_queue(std::os::fd::AsFd::as_fd(&writer))
+            != crate::io::dead_peer::SendQueue::Empty
+        {
             sleep(Duration::from_millis(10)).await;
         }
         // The kernel answers a keepalive probe like this once it has forgotten a closed socket.

@@ -1,0 +1,302 @@
+//! The admin listener: liveness, readiness, metrics, what is in use and who talks to whom. Loopback by default; plain
+//! HTTP; nothing secret in any answer. Where it listens on more than loopback, who comes from elsewhere gets what probes
+//! and scrapers need and nothing more.
+
+mod dump;
+
+use crate::context::Context;
+use crate::identity::turns_away;
+use crate::identity::wait_reason::Awaited;
+use crate::io::linger::reset_on_drop;
+use crate::listen::conn_limit::{Gate, Limits};
+use crate::listen::proxy_protocol;
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use sealane_core::text::visible;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+/// Connections at a time; more wait. With [`HEAD`] it bounds how long silent ones can keep a probe waiting.
+const CONNECTIONS: usize = 512;
+/// How long a request's head may take.
+const HEAD: Duration = Duration::from_secs(2);
+/// How long a connection may last: a scraper connects again.
+const CONNECTION: Duration = Duration::from_secs(300);
+
+/// What the listener shows; the context comes once there is an identity.
+#[derive(Debug)]
+pub(crate) struct Shown {
+    /// Set when the proxy has an identity and serves.
+    pub(crate) context: OnceLock<Arc<Context>>,
+    /// What it waits for until then.
+    pub(crate) awaited: Awaited,
+    /// The counters, from the start.
+    pub(crate) metrics: Arc<crate::telemetry::metrics::Metrics>,
+    /// The end.
+    pub(crate) drain: crate::io::drain::Drain,
+}
+
+impl Shown {
+    /// Ready, or why not.
+    fn ready(&self) -> Result<(), String> {
+        if self.drain.draining() {
+            return Err("draining".to_owned());
+        }
+        if self.drain.leaving() {
+            return Err("stopping: the proxy takes connections until the end of --linger".to_owned());
+        }
+        match self.context.get() {
+            None => Err(match self.awaited.told() {
+                Some(why) => format!("the proxy has no identity yet: {why}"),
+                None => "the proxy has no identity yet".to_owned(),
+            }),
+            Some(context) if !context.current.load().configured() => {
+                Err("the proxy has not received its configuration yet".to_owned())
+            }
+            Some(context) => match turns_away(&context.identity.current(), sealane_trust::clock::now()) {
+                Some(why) => Err(why),
+                None => {
+                    let doors = context.current.doors.borrow();
+                    match (doors.is_awaited, doors.trouble.as_str()) {
+                        (false, _) => Ok(()),
+                        (true, "") => {
+                            Err("the gateway is about to listen for pods without a proxy".to_owned())
+                        }
+                        (true, why) => {
+                            Err(format!("the gateway does not listen for all pods without a proxy: {why}"))
+                        }
+                    }
+                }
+            },
+        }
+    }
+}
+
+/// Whether a connection may begin with a PROXY protocol header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProxyHeader {
+    /// Plain HTTP only.
+    Rejected,
+    /// A load balancer sends it in health checks too. The kubelet does not.
+    Optional,
+}
+
+/// Serves for ever: also while the proxy drains.
+pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header: ProxyHeader) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    // Whoever reaches the pod could take all places else, and the kubelet would restart a proxy that is well.
+    let gate = Gate::new(Limits::of_probes());
+    loop {
+        let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                let shown = Arc::clone(&shown);
+                let from = From::of(peer.ip());
+                let pass = (from == From::Elsewhere).then(|| gate.enter(peer.ip())).transpose();
+                let Ok(pass) = pass else {
+                    reset_on_drop(&stream);
+                    continue;
+                };
+                tokio::spawn(async move {
+                    let evicted = async {
+                        match &pass {
+                            Some(pass) => pass.evicted().await,
+                            None => std::future::pending().await,
+                        }
+                    };
+                    // A client that dallies is cut off; it lost nothing that it can not ask for again.
+                    tokio::select! {
+                        _ = tokio::time::timeout(CONNECTION, connection(shown, stream, from, proxy_header)) => {}
+                        () = evicted => {}
+                    }
+                    drop(slot);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an admin connection");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// Where a client is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum From {
+    /// On this host, or in this pod.
+    Here,
+    Elsewhere,
+}
+
+impl From {
+    fn of(address: IpAddr) -> Self {
+        if address.to_canonical().is_loopback() { From::Here } else { From::Elsewhere }
+    }
+}
+
+async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, proxy_header: ProxyHeader) {
+    if proxy_header == ProxyHeader::Optional {
+        let skipped = tokio::time::timeout(HEAD, proxy_protocol::skip_header(&mut stream)).await;
+        match skipped.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            // A load balancer on this host forwards remote clients, and anybody can forge the address in a header.
+            Ok(true) => from = From::Elsewhere,
+            Ok(false) => {}
+            Err(error) => return tracing::debug!(%error, "admin connection ended before its request"),
+        }
+    }
+    let service = service_fn(move |request: Request<Incoming>| {
+        let response = if request.headers().contains_key(header::ORIGIN) {
+            // Only a browser says so, on behalf of some page.
+            text(StatusCode::FORBIDDEN, "web pages may not ask here\n")
+        } else {
+            answer(&shown, from, request.method(), request.uri().path())
+        };
+        async move { Ok::<_, Infallible>(response) }
+    });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD)
+        .max_buf_size(16 * 1024)
+        .serve_connection(TokioIo::new(stream), service);
+    if let Err(error) = served.await {
+        tracing::debug!(%error, "admin connection ended with an error");
+    }
+}
+
+fn answer(shown: &Shown, from: From, method: &Method, path: &str) -> Response<Full<Bytes>> {
+    match (method, path) {
+        (_, "/config" | "/connections" | "/drain") if from == From::Elsewhere => {
+            text(StatusCode::FORBIDDEN, "this answers only on this host, through a loopback address\n")
+        }
+        (&Method::GET, "/livez") => text(StatusCode::OK, "ok\n"),
+        (&Method::GET, "/readyz") => match shown.ready() {
+            Ok(()) => text(StatusCode::OK, "ok\n"),
+            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        },
+        (&Method::GET, "/metrics") => {
+            let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+            response(StatusCode::OK, kind, shown.metrics.text())
+        }
+        (&Method::GET, "/config") => match shown.context.get() {
+            Some(context) => json(&dump::Config::of(context)),
+            None => text(StatusCode::SERVICE_UNAVAILABLE, "the proxy has no identity yet\n"),
+        },
+        (&Method::GET, "/connections") => match shown.context.get() {
+            Some(context) => json(&context.connections.dump()),
+            None => json(&[(); 0]),
+        },
+        (&Method::POST, "/drain") => {
+            shown.drain.begin();
+            text(StatusCode::ACCEPTED, "draining\n")
+        }
+        (_, "/livez" | "/readyz" | "/metrics" | "/config" | "/connections" | "/drain") => {
+            text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n")
+        }
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "there is only /livez, /readyz, /metrics, /config, /connections and POST /drain here\n",
+        ),
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> Response<Full<Bytes>> {
+    match serde_json::to_string_pretty(value) {
+        Ok(body) => response(StatusCode::OK, "application/json", visible(body)),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+    }
+}
+
+fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    response(status, "text/plain; charset=utf-8", body)
+}
+
+fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::drain::Drain;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn what_is_in_use_and_the_drain_are_for_this_host_alone() {
+        let metrics = Arc::new(crate::telemetry::metrics::Metrics::new());
+        let awaited = Awaited::default();
+        let shown =
+            Shown { context: OnceLock::new(), awaited: awaited.clone(), metrics, drain: Drain::default() };
+        awaited.tell("the agent does not answer".to_owned());
+        let why = "the proxy has no identity yet: the agent does not answer";
+        assert_eq!(shown.ready(), Err(why.to_owned()));
+        let asked = |from, method: &Method, path| answer(&shown, from, method, path).status();
+        for path in ["/config", "/connections"] {
+            assert_eq!(asked(From::Elsewhere, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+            assert_ne!(asked(From::Here, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");
+        }
+        assert_eq!(asked(From::Elsewhere, &Method::GET, "/livez"), StatusCode::OK);
+        assert_eq!(asked(From::Elsewhere, &Method::POST, "/drain"), StatusCode::FORBIDDEN);
+        assert!(!shown.drain.draining());
+        assert_eq!(asked(From::Here, &Method::POST, "/drain"), StatusCode::ACCEPTED);
+        assert!(shown.drain.draining());
+    }
+
+    /// The status of a request that follows these bytes; `None` if there is no response.
+    async fn status(proxy_header: ProxyHeader, prefix: &[u8], request: &str) -> Option<u16> {
+        let metrics = Arc::new(crate::telemetry::metrics::Metrics::new());
+        let (awaited, drain) = (Awaited::default(), Drain::default());
+        let shown = Arc::new(Shown { context: OnceLock::new(), awaited, metrics, drain });
+        let (listener, address) = crate::role::tests::listener().await;
+        tokio::spawn(serve(shown, listener, proxy_header));
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = format!("{request} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+        stream.write_all(&[prefix, request.as_bytes()].concat()).await.unwrap();
+        let mut response = Vec::new();
+        // A rejected connection may be reset.
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8(response).unwrap().split(' ').nth(1)?.parse().ok()
+    }
+
+    #[tokio::test]
+    async fn a_proxy_protocol_header_is_optional_and_grants_nothing() {
+        use ProxyHeader::{Optional, Rejected};
+        let header = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
+        let local = header(&[0x20, 0, 0, 0]);
+        // For a client on loopback, with a TLV after the addresses.
+        let proxy = header(&[0x21, 0x11, 0, 16, 127, 0, 0, 1, 127, 0, 0, 1, 0, 80, 0, 80, 4, 0, 1, 0]);
+        for header in [&local, &proxy] {
+            assert_eq!(status(Optional, header, "GET /livez").await, Some(200));
+            assert_eq!(status(Optional, header, "GET /readyz").await, Some(503));
+            for request in ["GET /config", "GET /connections", "POST /drain"] {
+                assert_eq!(status(Optional, header, request).await, Some(403), "{request}");
+            }
+            assert_eq!(status(Rejected, header, "GET /livez").await, Some(400));
+        }
+        assert_eq!(status(Optional, &[], "GET /livez").await, Some(200));
+        assert_eq!(status(Optional, &[], "POST /drain").await, Some(202));
+        assert_eq!(status(Optional, &header(&[0x11, 0, 0, 0]), "GET /livez").await, None);
+    }
+
+    #[test]
+    fn this_host_is_loopback_by_any_name() {
+        let of = |address: &str| From::of(address.parse().unwrap());
+        for here in ["127.0.0.1", "127.21.0.1", "::1", "::ffff:127.0.0.1"] {
+            assert_eq!(of(here), From::Here, "{here}");
+        }
+        for elsewhere in ["10.0.0.1", "fd00::1", "::ffff:10.0.0.1", "0.0.0.0"] {
+            assert_eq!(of(elsewhere), From::Elsewhere, "{elsewhere}");
+        }
+    }
+}

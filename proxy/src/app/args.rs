@@ -1,0 +1,364 @@
+//! The command line.
+
+use crate::config::snapshot::ImportPort;
+use crate::identity::PodFiles;
+use crate::listen::app_health::probe::AppProbe;
+use crate::telemetry::capture_check::Trial;
+use clap::{Parser, ValueEnum};
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::{NameError, Namespace, ServiceKey};
+use sealane_core::net::cidr::Cidr;
+use sealane_core::time::parse_duration;
+use sealane_log::LogArgs;
+use std::io;
+use std::net::SocketAddr;
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// Runs a Sealane proxy. As a sidecar, it encrypts and admits the connections of one pod. As a gateway, it passes on
+/// connections from other networks to its cluster.
+#[derive(Debug, Clone, Parser)]
+#[command(name = "sealane-proxy", version, after_help = EXAMPLES)]
+pub struct Args {
+    /// Whether this proxy is a sidecar or a gateway.
+    #[arg(long, value_enum)]
+    pub(crate) role: Role,
+    /// The file with a token from `sealane agent workload-token`. The proxy uses it once to get its identity, and does
+    /// not need it again while --dir has that identity. A new token gets a new identity.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// If the proxy needs the token but --token-file does not exist yet, wait for the file instead of stopping with an
+    /// error.
+    #[arg(long, requires = "token_file")]
+    pub(crate) wait_for_token: bool,
+    /// The file with a ServiceAccount token of this proxy's pod, instead of --token-file: a projected token with the
+    /// audience sealane.dev/TRUST-DOMAIN. The proxy gets its identity with it, and renews it as long as the pod exists. It
+    /// needs no --dir then. A gateway gets its identity only under the ServiceAccount sealane-gateway in the agent's
+    /// namespace.
+    #[arg(long, value_name = "FILE", conflicts_with = "token_file", requires_all = ["agent", "agent_root_file"])]
+    pub(crate) service_account_token_file: Option<PathBuf>,
+    /// The file with the root certificate of this cluster in PEM, by which the proxy recognizes the agent.
+    #[arg(long, value_name = "FILE", requires = "service_account_token_file")]
+    pub(crate) agent_root_file: Option<PathBuf>,
+    /// The directory for the proxy's identity and its last configuration, so that it can restart while the agent is
+    /// away. It is created with mode 0700.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// The address of the agent, instead of the one in the token. Repeat the option for several addresses. Once the agent has
+    /// answered there, the proxy keeps them in --dir.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) agent: Vec<String>,
+    /// The pod that this sidecar belongs to.
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    pub(crate) pod: Option<Pod>,
+    /// The address to listen on for connections from other proxies. For a sidecar, the port must be the one in the
+    /// pod's annotation sealane.dev/inbound-port.
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    pub(crate) inbound: SocketAddr,
+    /// The address at which other proxies reach --inbound, if it is another one.
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    pub(crate) advertise: Option<SocketAddr>,
+    /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /config,
+    /// /connections and POST /drain.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
+    pub(crate) admin: SocketAddr,
+    /// Listen on the own address and ports of every import.
+    #[arg(long)]
+    pub(crate) listen_imports: bool,
+    /// Listen on ADDR, and connect from there to one port of one import. Repeat the option for several imports.
+    #[arg(long, value_name = "NAMESPACE/NAME:PORT=ADDR")]
+    pub(crate) outbound: Vec<Explicit>,
+    /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an
+    /// import pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy
+    /// runs as, or by the mark 0x5ea1, which the proxy sets if it has the right to (CAP_NET_ADMIN).
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    pub(crate) capture: Option<SocketAddr>,
+    /// Connect from PORT to this address of a Service, at the start and then every hour, and tell the agent if the
+    /// connection does not come to --capture. The firewall rule must redirect what the proxy sends from this port.
+    #[arg(long, value_name = "PORT=HOST:PORT", requires = "capture")]
+    pub(crate) test_capture: Option<Trial>,
+    /// Listen on ADDR for connections to the application's own ports that a firewall rule redirects to the proxy. They come
+    /// from callers without a proxy, and the pod's access policies decide whether they pass, are reported, or are refused.
+    /// The rule must exclude the ports of the proxy itself, and connections that come from the pod itself.
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
+    pub(crate) capture_inbound: Option<SocketAddr>,
+    /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer
+    /// them by a probe of the application (--app-probe). The kubelet asks there in a pod that refuses callers without a
+    /// proxy.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) probe_port: Option<u16>,
+    /// A probe that --probe-port answers, as in the pod's manifest, but with a number as its port. Repeat the option for
+    /// several probes.
+    #[arg(long, value_name = "CONTAINER/KIND=JSON", requires = "probe_port")]
+    pub(crate) app_probe: Vec<AppProbe>,
+    /// Probe the other clusters, and report the results to the agent. A gateway always does this.
+    #[arg(long)]
+    pub(crate) probe: bool,
+    /// How long the proxy accepts connections after SIGTERM, while /readyz already says that it stops. So load balancers
+    /// have time to choose another one. The --drain-timeout begins after it. A second SIGTERM ends this time early.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
+    pub(crate) linger: Duration,
+    /// How long open connections may continue after SIGTERM. Until they have ended, local applications can open new ones
+    /// to others. A second SIGTERM closes all at once.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    pub(crate) drain_timeout: Duration,
+    /// How long an open connection may continue after the called service is no longer exported, or the caller's cluster
+    /// may no longer import it.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    pub(crate) revoked_timeout: Duration,
+    /// The number of worker threads [default: the number of cores, at most 2].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(crate) workers: Option<u16>,
+    /// The most open connections at --inbound. The same limit applies to connections of local applications to imports,
+    /// and again to their other connections.
+    #[arg(long, value_name = "N", default_value = "20000")]
+    pub(crate) max_connections: NonZeroUsize,
+    /// The most open connections at --inbound from one source address. At the ports where a gateway takes the calls of pods
+    /// without a proxy, one pod has a tenth of --max-connections at most.
+    #[arg(long, value_name = "N", default_value = "10000")]
+    pub(crate) max_connections_per_source: NonZeroUsize,
+    /// The most new connections per second at --inbound from one source address.
+    #[arg(long, value_name = "N", default_value = "20000")]
+    pub(crate) max_rate_per_source: NonZeroU32,
+    /// Accept connections at --inbound only from this range of source addresses. Repeat the option for several ranges
+    /// [default: all addresses].
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) allow_from: Vec<Cidr>,
+    /// Load balancers in this range of addresses say for whom they open a connection: each of their connections to a
+    /// gateway's --inbound must begin with a PROXY protocol header of version 2. The address in it counts for all limits.
+    /// Repeat the option for several ranges.
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) proxy_protocol_from: Vec<Cidr>,
+    /// The most pipes that the proxy uses to pass on data inside the kernel (splicing); 0 turns splicing off.
+    #[arg(long, value_name = "N", default_value_t = 512)]
+    pub(crate) max_pipes: usize,
+    /// What it logs.
+    #[command(flatten)]
+    pub(crate) log: LogArgs,
+}
+
+const EXAMPLES: &str = "Examples:
+  A sidecar with one import on a local port:
+    sealane proxy --role sidecar --token-file token --dir state --pod shop/cart-0 \\
+      --inbound 10.0.0.7:15008 --outbound shop/stock:80=127.0.0.1:8081
+  A gateway:
+    sealane proxy --role gateway --token-file token --dir state --inbound 0.0.0.0:15443";
+
+/// What a proxy is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Role {
+    /// Serves one pod.
+    Sidecar,
+    /// Lets other networks into its cluster.
+    Gateway,
+}
+
+impl Role {
+    /// Refuses an identity that is another role's: the agent would serve it nothing.
+    ///
+    /// # Errors
+    /// With the way out.
+    fn takes(self, id: &SpiffeId, shown: Shown) -> anyhow::Result<()> {
+        let of_gateway = *id == SpiffeId::gateway(id.trust_domain());
+        let (role, token, account) = match self {
+            Role::Gateway if !of_gateway => {
+                ("gateway", "--gateway", "the ServiceAccount sealane-gateway in the agent's namespace")
+            }
+            Role::Sidecar if of_gateway => {
+                ("sidecar", "--namespace and --service-account", "another ServiceAccount than the gateways'")
+            }
+            Role::Gateway | Role::Sidecar => return Ok(()),
+        };
+        if shown == Shown::ServiceAccount {
+            anyhow::bail!("the identity {id} is not for a {role}: run its pod under {account}");
+        }
+        anyhow::bail!(
+            "the identity {id} is not for a {role}: use another --dir for this proxy, and a token from `sealane agent \
+             workload-token` with {token}"
+        )
+    }
+}
+
+/// What a proxy shows the agent to get its identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    /// A workload token.
+    Token,
+    /// The ServiceAccount token of its pod.
+    ServiceAccount,
+}
+
+impl Args {
+    /// What was given and is of no use to a proxy of this role, and why.
+    pub(crate) fn of_no_use(&self) -> Option<(&'static str, &'static str)> {
+        const OF_SIDECARS: &str = "a gateway takes no connections from local applications";
+        const OF_GATEWAYS: &str = "load balancers stand in front of gateways, not of sidecars";
+        let given = [
+            ("--pod", self.pod.is_some(), Role::Gateway, OF_SIDECARS),
+            ("--outbound", !self.outbound.is_empty(), Role::Gateway, OF_SIDECARS),
+            ("--listen-imports", self.listen_imports, Role::Gateway, OF_SIDECARS),
+            ("--capture", self.capture.is_some(), Role::Gateway, OF_SIDECARS),
+            ("--capture-inbound", self.capture_inbound.is_some(), Role::Gateway, OF_SIDECARS),
+            ("--probe-port", self.probe_port.is_some(), Role::Gateway, OF_SIDECARS),
+            ("--proxy-protocol-from", !self.proxy_protocol_from.is_empty(), Role::Sidecar, OF_GATEWAYS),
+        ];
+        let of_no_use = given.into_iter().find(|(_, given, role, _)| *given && self.role == *role);
+        of_no_use.map(|(flag, _, _, why)| (flag, why))
+    }
+
+    /// Refuses an identity that is another role's.
+    ///
+    /// # Errors
+    /// With the way out.
+    pub(crate) fn takes(&self, id: &SpiffeId) -> anyhow::Result<()> {
+        let shown = match self.service_account_token_file {
+            Some(_) => Shown::ServiceAccount,
+            None => Shown::Token,
+        };
+        self.role.takes(id, shown)
+    }
+
+    /// What the pod is given to get its identity with.
+    pub(crate) fn pod_files(&self) -> Option<PodFiles> {
+        let (token, roots) = (self.service_account_token_file.clone()?, self.agent_root_file.clone()?);
+        Some(PodFiles { token, roots })
+    }
+
+    /// Whether local applications can call others through the proxy.
+    pub(crate) fn lets_call(&self) -> bool {
+        !self.outbound.is_empty() || self.listen_imports || self.capture.is_some()
+    }
+
+    /// The runtime that the proxy should run on.
+    ///
+    /// # Errors
+    /// When the system has no threads or descriptors left for it.
+    pub(crate) fn runtime(&self) -> io::Result<Runtime> {
+        let cores = || std::thread::available_parallelism().map_or(1, usize::from).min(2);
+        let mut builder = match self.workers.map_or_else(cores, usize::from) {
+            // On the thread that starts it: what workers do to share their work would be done for every message.
+            1 => Builder::new_current_thread(),
+            workers => {
+                let mut several = Builder::new_multi_thread();
+                several.worker_threads(workers);
+                several
+            }
+        };
+        builder.enable_all().build()
+    }
+}
+
+/// A pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Pod {
+    /// Its namespace.
+    pub(crate) namespace: Namespace,
+    /// Its name.
+    pub(crate) name: String,
+}
+
+impl FromStr for Pod {
+    type Err = NameError;
+    fn from_str(s: &str) -> Result<Self, NameError> {
+        let bad = |rule| NameError { kind: "pod", input: s.chars().take(80).collect(), rule };
+        let (namespace, name) = s.split_once('/').ok_or_else(|| bad("must be written NAMESPACE/NAME"))?;
+        let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
+        if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
+            return Err(bad("its name must have 1 to 253 characters, only a-z, 0-9, '-' and '.'"));
+        }
+        Ok(Pod { namespace: Namespace::parse(namespace)?, name: name.to_owned() })
+    }
+}
+
+/// A listener for one port of one import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Explicit {
+    /// What for.
+    pub(crate) import: ImportPort,
+    /// Where.
+    pub(crate) listen: SocketAddr,
+}
+
+impl FromStr for Explicit {
+    type Err = String;
+    fn from_str(s: &str) -> Result<Self, String> {
+        let bad = || {
+            format!("{s:?} is not valid: write NAMESPACE/NAME:PORT=ADDR, as in shop/cart:80=127.0.0.1:8080")
+        };
+        let (import, listen) = s.split_once('=').ok_or_else(bad)?;
+        let (service, port) = import.split_once(':').ok_or_else(bad)?;
+        let service = ServiceKey::parse(service).map_err(|e| e.to_string())?;
+        let port: u16 = port.parse().ok().filter(|p| *p > 0).ok_or_else(bad)?;
+        Ok(Explicit { import: ImportPort { service, port }, listen: listen.parse().map_err(|_| bad())? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_is_sound() {
+        Args::command().debug_assert();
+    }
+
+    #[test]
+    fn what_a_gateway_has_no_use_for_is_named() {
+        let of_no_use = |role, more: &[&str]| {
+            let words = ["sealane-proxy", "--role", role, "--inbound", "127.0.0.1:0"];
+            Args::try_parse_from(words.iter().chain(more)).unwrap().of_no_use().map(|(flag, _)| flag)
+        };
+        for more in [["--pod", "shop/cart-0"], ["--outbound", "shop/cart:80=127.0.0.1:1"]] {
+            assert_eq!(of_no_use("gateway", &more), Some(more[0]));
+            assert_eq!(of_no_use("sidecar", &more), None);
+        }
+        assert_eq!(of_no_use("gateway", &["--probe"]), None);
+        let balancers = ["--proxy-protocol-from", "10.0.0.0/8"];
+        assert_eq!(of_no_use("gateway", &balancers), None);
+        assert_eq!(of_no_use("sidecar", &balancers), Some(balancers[0]));
+    }
+
+    #[test]
+    fn an_identity_is_of_one_role() {
+        let domain = "east.test".parse().unwrap();
+        let workload = SpiffeId::workload(&domain, &"shop".parse().unwrap(), &"cart".parse().unwrap());
+        let gateway = SpiffeId::gateway(&domain);
+        for shown in [Shown::Token, Shown::ServiceAccount] {
+            assert!(
+                Role::Gateway.takes(&gateway, shown).is_ok() && Role::Sidecar.takes(&workload, shown).is_ok()
+            );
+            assert!(Role::Sidecar.takes(&gateway, shown).is_err());
+        }
+        let refusal = |shown| Role::Gateway.takes(&workload, shown).unwrap_err().to_string();
+        let of_token = refusal(Shown::Token);
+        assert!(
+            of_token.contains("is not for a gateway") && of_token.ends_with("with --gateway"),
+            "{of_token}"
+        );
+        assert_eq!(
+            refusal(Shown::ServiceAccount),
+            "the identity spiffe://east.test/ns/shop/sa/cart is not for a gateway: run its pod under the ServiceAccount \
+             sealane-gateway in the agent's namespace"
+        );
+    }
+
+    #[test]
+    fn an_explicit_listener_is_read_or_refused() {
+        let read: Explicit = "shop/cart:80=[::1]:8080".parse().unwrap();
+        let import = ImportPort { service: ServiceKey::parse("shop/cart").unwrap(), port: 80 };
+        assert_eq!(read, Explicit { import, listen: "[::1]:8080".parse().unwrap() });
+        for bad in [
+            "shop/cart:80",
+            "shop/cart=127.0.0.1:1",
+            "cart:80=127.0.0.1:1",
+            "shop/cart:0=127.0.0.1:1",
+            "a/b:1=x",
+        ] {
+            assert!(bad.parse::<Explicit>().is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The health of each address of a gateway's DNS name, so that calls try failed addresses last.
+
+use super::{Health, Standing};
+use crate::io::clock::now_ms;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The addresses of the name's last answer.
+#[derive(Debug, Default)]
+pub(crate) struct AddressHealth(Mutex<BTreeMap<SocketAddr, Arc<Health>>>);
+
+impl AddressHealth {
+    /// Orders the addresses of an answer: as DNS did, but ejected ones last. Forgets all other addresses.
+    pub(crate) fn order(&self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, Arc<Health>)> {
+        // No update under this lock can be left half done.
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|address, _| addresses.contains(address));
+        let mut ordered: Vec<_> = addresses
+            .iter()
+            .map(|address| (*address, Arc::clone(known.entry(*address).or_default())))
+            .collect();
+        let now = now_ms();
+        ordered.sort_by_cached_key(|(_, health)| health.standing(now) == Standing::Ejected);
+        ordered
+    }
+}

@@ -1,0 +1,8 @@
+//! The configuration: items from the agent become an immutable snapshot, which is also saved to disk.
+
+pub(crate) mod app_protocol;
+pub(crate) mod builder;
+pub(crate) mod items;
+pub(crate) mod persist;
+pub(crate) mod snapshot;
+pub(crate) mod workload_index;

@@ -1,0 +1,176 @@
+//! Probes of other clusters: a handshake with their gateway identity, every second, all addresses of one in a round.
+//!
+//! A probe proves the whole way that traffic takes: the address, the port, the certificate and its roots. Results go to
+//! the agent, which debounces them. A probe that failed for want of something here has no result.
+
+use crate::authz::peer::Peer;
+use crate::balance::retry::is_ours;
+use crate::config::snapshot::{gateway_identity, tls_name};
+use crate::context::Context;
+use crate::io::tcp_stream::Wire;
+use crate::tls;
+use crate::tls::expected_peer::Answerer;
+use sealane_core::model::endpoint::GatewayAddress;
+use sealane_core::name::ClusterName;
+use sealane_core::net::sni::ServerName;
+use sealane_proto::agent::v1::ProbeResult;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+/// The time between two probes of an address, give or take a tenth.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a probe may take.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The most addresses of a cluster that are probed.
+const MAX_ADDRESSES: usize = 16;
+
+/// The results of one round over a cluster's addresses.
+pub(crate) type Round = Vec<ProbeResult>;
+
+struct Running {
+    peer: Arc<Peer>,
+    task: AbortHandle,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Probes every peer, following the configuration, until the proxy drains.
+pub(crate) async fn follow(context: Arc<Context>, results: mpsc::Sender<Round>) {
+    let mut changes = context.current.changes();
+    let mut running: BTreeMap<ClusterName, Running> = BTreeMap::new();
+    loop {
+        changes.mark_unchanged();
+        let snapshot = context.current.load();
+        let wanted = |peer: &&Arc<Peer>| !peer.own && !peer.probes.is_empty();
+        let wanted: BTreeMap<&ClusterName, &Arc<Peer>> =
+            snapshot.peers.iter().filter(|(_, peer)| wanted(peer)).collect();
+        running.retain(|cluster, task| {
+            let peer = wanted.get(cluster);
+            for gone in task.peer.probes.iter().filter(|a| !peer.is_some_and(|p| p.probes.contains(a))) {
+                context.metrics.forget_probe(cluster.as_str(), &gone.to_string());
+            }
+            peer.is_some_and(|peer| Arc::ptr_eq(peer, &task.peer))
+        });
+        for (cluster, peer) in wanted {
+            if !running.contains_key(cluster) {
+                let task = tokio::spawn(probing(Arc::clone(&context), Arc::clone(peer), results.clone()));
+                let task = Running { peer: Arc::clone(peer), task: task.abort_handle() };
+                running.insert(cluster.clone(), task);
+            }
+        }
+        tokio::select! {
+            () = context.drain.began() => return,
+            changed = changes.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn probing(context: Arc<Context>, peer: Arc<Peer>, results: mpsc::Sender<Round>) {
+    let config = peer.bundle.clone().map(|bundle| {
+        let accepted = BTreeSet::from([gateway_identity(&peer)]);
+        tls::client::config(&context.identity, bundle, accepted, Answerer::Anyone)
+    });
+    // Those who were told of a cluster together do not probe it together.
+    tokio::time::sleep(INTERVAL.mul_f64(rand::random())).await;
+    loop {
+        let began = Instant::now();
+        let round = peer.probes.iter().take(MAX_ADDRESSES).map(|a| one(&context, &peer, a, config.as_ref()));
+        let round: Round = futures::future::join_all(round).await.into_iter().flatten().collect();
+        if !round.is_empty() {
+            // While the agent is away rounds pile up to the channel's bound; the newest are of no use to it then.
+            let _ = results.try_send(round);
+        }
+        let pause = INTERVAL.mul_f64(rand::random_range(0.9..1.1));
+        tokio::time::sleep(pause.saturating_sub(began.elapsed())).await;
+    }
+}
+
+/// Why a probe failed.
+enum Failed {
+    /// It says something of the peer.
+    Theirs(String),
+    /// This side lacked what it takes to ask.
+    Ours(String),
+}
+
+impl Failed {
+    fn of(error: &io::Error) -> Self {
+        let why = tls::why(error);
+        if is_ours(error) { Failed::Ours(why) } else { Failed::Theirs(why) }
+    }
+}
+
+/// The result of one probe; `None` when it says nothing of the peer.
+async fn one(
+    context: &Context,
+    peer: &Peer,
+    address: &GatewayAddress,
+    config: Option<&Arc<rustls::ClientConfig>>,
+) -> Option<ProbeResult> {
+    let began = Instant::now();
+    let outcome = match config {
+        Some(config) => match timeout(TIMEOUT, probe(context, peer, address, config)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(Failed::Theirs(why))) => Err(why),
+            Ok(Err(Failed::Ours(why))) => {
+                tracing::debug!(cluster = %peer.name, %address, why, "cannot probe a cluster");
+                return None;
+            }
+            Err(_) => Err("no answer within 1 s".to_owned()),
+        },
+        None => Err("the root certificates of its cluster are not known yet".to_owned()),
+    };
+    let rtt_us = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
+    let address = address.to_string();
+    context.metrics.probed(peer.name.as_str(), &address, outcome.is_ok());
+    let (ok, error) = (outcome.is_ok(), outcome.err().unwrap_or_default());
+    Some(ProbeResult { cluster: peer.name.to_string(), address, ok, rtt_us, error })
+}
+
+async fn probe(
+    context: &Context,
+    peer: &Peer,
+    address: &GatewayAddress,
+    config: &Arc<rustls::ClientConfig>,
+) -> Result<(), Failed> {
+    let theirs = |why: &str| Failed::Theirs(why.to_owned());
+    let name = tls_name(&ServerName::Probe(peer.name.clone()));
+    let name = name.ok_or_else(|| theirs("its name is too long for a server name"))?;
+    let on_kubernetes = context.current.load().on_kubernetes;
+    let resolved = tls::client::resolve(address, on_kubernetes).await;
+    let addresses = resolved.map_err(|error| match error.is_ours() {
+        true => Failed::Ours(error.to_string()),
+        false => Failed::Theirs(error.to_string()),
+    })?;
+    if addresses.is_empty() {
+        return Err(theirs("DNS has no address for its name"));
+    }
+    // Traffic goes on to the next one where one does not answer: the cluster is reached when any does.
+    let shakes = addresses.into_iter().map(|to| Box::pin(shake(context, to, name.clone(), config)));
+    futures::future::select_ok(shakes).await.map(|((), _)| ())
+}
+
+async fn shake(
+    context: &Context,
+    to: SocketAddr,
+    name: rustls::pki_types::ServerName<'static>,
+    config: &Arc<rustls::ClientConfig>,
+) -> Result<(), Failed> {
+    let stream = tls::client::connect(to, context.mark).await.map_err(|e| Failed::of(&e))?;
+    let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
+    let mut stream = connector.connect(name, Wire::new(stream)).await.map_err(|e| Failed::of(&e))?;
+    // The answer was the handshake; a failure to say goodbye does not change it.
+    let _ = stream.shutdown().await;
+    Ok(())
+}

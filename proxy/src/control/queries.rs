@@ -1,0 +1,157 @@
+//! Questions that a person puts to this proxy, by way of its agent: the last lines of its log, and calls that show how far
+//! callers come.
+//!
+//! Law: a question costs little and changes nothing. Few are answered at a time, each ends in time, and what is called is an
+//! import, which the applications here may call as well.
+
+use crate::context::Context;
+use crate::identity::Behalves;
+use crate::outbound::test_call::{self, Trail, Wanted};
+use sealane_core::text::one_line;
+use sealane_proto::answer_chunks::{log, refused};
+use sealane_proto::convert::field;
+use sealane_proto::summary::v1::answer::Kind as Said;
+use sealane_proto::summary::v1::ask::Kind as Asked;
+use sealane_proto::summary::v1::{Answer, Ask, Call, Hops};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+/// Questions at a time.
+const AT_ONCE: usize = 4;
+/// How long a call may take in all: its agent waits a little longer.
+const LONGEST: Duration = Duration::from_secs(20);
+/// The longest path that is asked for.
+const PATH: usize = 1024;
+
+/// Answers them.
+#[derive(Clone)]
+pub(crate) struct Answers {
+    context: Arc<Context>,
+    /// In a gateway: the certificates to call under.
+    behalves: Option<Arc<Behalves>>,
+    turns: Arc<Semaphore>,
+}
+
+impl fmt::Debug for Answers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Answers").finish_non_exhaustive()
+    }
+}
+
+impl Answers {
+    /// Those of this proxy.
+    pub(crate) fn new(context: Arc<Context>, behalves: Option<Arc<Behalves>>) -> Self {
+        Answers { context, behalves, turns: Arc::new(Semaphore::new(AT_ONCE)) }
+    }
+
+    /// Takes a question. The answer comes in one part or several; nobody is told when its reader is gone.
+    pub(crate) fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
+        let number = ask.number;
+        let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
+            let busy = format!("the proxy answers {AT_ONCE} questions at a time: try again");
+            // Whoever asks that often, and reads nothing, is not told.
+            let _ = reply.try_send(refused(number, busy));
+            return;
+        };
+        let answers = self.clone();
+        tokio::spawn(async move {
+            let _turn = turn;
+            for part in answers.answer(ask).await {
+                if reply.send(part).await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+
+    async fn answer(&self, ask: Ask) -> Vec<Answer> {
+        let Ask { number, by, kind } = ask;
+        let by = one_line(by);
+        match kind {
+            Some(Asked::Logs(asked)) => {
+                tracing::info!(by, lines = asked.lines, "somebody reads the log of this proxy");
+                log(number, sealane_log::last(usize::try_from(asked.lines).unwrap_or(usize::MAX)))
+            }
+            Some(Asked::Call(call)) => match parse(call) {
+                Ok(wanted) => {
+                    tracing::info!(by, service = %wanted.service, http = wanted.http_path, "somebody tests a call");
+                    vec![self.call(number, &wanted).await]
+                }
+                Err(why) => vec![refused(number, why)],
+            },
+            None => vec![refused(number, "this version of the proxy does not know the question: upgrade it")],
+        }
+    }
+
+    async fn call(&self, number: u64, wanted: &Wanted) -> Answer {
+        let mut trail = Trail::new();
+        let calling = test_call::call(&self.context, self.behalves.as_ref(), wanted, &mut trail);
+        if timeout(LONGEST, calling).await.is_err() {
+            trail.failed("time", "", format!("the call came no further within {} s", LONGEST.as_secs()));
+        }
+        let proxy = self.context.identity.current().spiffe_id.to_string();
+        Answer { number, more: false, kind: Some(Said::Hops(Hops { proxy, hops: trail.hops() })) }
+    }
+}
+
+/// What is to be called.
+fn parse(call: Call) -> Result<Wanted, String> {
+    let Call { service, port, cluster, http_path, proxy: _ } = call;
+    let invalid = |error: sealane_proto::Invalid| format!("the question is not valid: {error}");
+    let service = field::present(service, "service").map_err(invalid)?;
+    let port = field::optional_port(port, "port").map_err(invalid)?;
+    let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
+    // It becomes a line of a request.
+    let is_path = |path: &String| {
+        path.starts_with('/') && path.len() <= PATH && path.bytes().all(|byte| byte.is_ascii_graphic())
+    };
+    if http_path.as_ref().is_some_and(|path| !is_path(path)) {
+        return Err(format!(
+            "the path of a request begins with `/`, has at most {PATH} characters, and no spaces: write others as %20"
+        ));
+    }
+    Ok(Wanted { service, port, cluster, http_path })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::role::tests::{Chain, echo_at_end, service};
+    use sealane_proto::Wire;
+
+    fn call(http_path: Option<&str>) -> Call {
+        let service = Some(service().to_wire());
+        Call { service, http_path: http_path.map(str::to_owned), ..Call::default() }
+    }
+
+    #[test]
+    fn what_is_no_path_becomes_no_request() {
+        assert_eq!(parse(call(Some("/a?b=%20"))).unwrap().http_path.as_deref(), Some("/a?b=%20"));
+        for path in ["", "a", "/a b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(PATH))] {
+            assert!(parse(call(Some(path))).unwrap_err().contains("begins with `/`"), "{path}");
+        }
+        assert!(parse(Call { port: Some(0), ..call(None) }).unwrap_err().contains("port"));
+        assert!(parse(Call::default()).unwrap_err().contains("service"));
+    }
+
+    #[tokio::test]
+    async fn each_question_is_answered_or_refused() {
+        let chain = Chain::to(echo_at_end().await).await;
+        let answers = Answers::new(Arc::clone(&chain.client.context), None);
+        let ask = async |kind: Option<Asked>| {
+            let (reply, mut said) = mpsc::channel(1);
+            answers.take(Ask { number: 7, by: "ann".to_owned(), kind }, reply);
+            let answer = said.recv().await.unwrap();
+            assert_eq!((answer.number, answer.more), (7, false));
+            answer.kind.unwrap()
+        };
+        let Said::Hops(hops) = ask(Some(Asked::Call(call(None)))).await else { panic!("no hops") };
+        assert_eq!(hops.proxy, "spiffe://east.test/ns/shop/sa/web");
+        assert_eq!(hops.hops.last().map(|hop| hop.name.as_str()), Some("application"));
+        assert!(matches!(ask(Some(Asked::Logs(Default::default()))).await, Said::Logs(_)));
+        assert!(matches!(ask(None).await, Said::Refused(why) if why.contains("upgrade")));
+    }
+}

@@ -1,0 +1,204 @@
+//! By what the agent tells who we are: a workload token, which is good for one certificate, or the ServiceAccount token of our
+//! pod, which the kubelet keeps fresh. What a pod is given is read anew each time. By the roots among it a proxy learns that its
+//! certificate ended before its time, because a stolen root was dropped.
+
+use super::expiry::stands;
+use super::token_file::Token;
+use super::{CALL, LOOK, beside};
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::file::{self, FileError};
+use sealane_trust::bundle::Bundle;
+use sealane_trust::csr::Csr;
+use sealane_trust::oidc::MAX_TOKEN;
+use sealane_trust::pem;
+use sealane_trust::tls::Identity;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+const MAX_ROOTS_FILE: u64 = 256 * 1024;
+
+/// What a pod is given to get its identity with.
+#[derive(Debug, Clone)]
+pub(crate) struct PodFiles {
+    /// Its ServiceAccount token.
+    pub(crate) token: PathBuf,
+    /// The root certificates of its cluster, in PEM.
+    pub(crate) roots: PathBuf,
+}
+
+/// One of them can not be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PodFileError {
+    /// It can not be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// It is something else.
+    #[error("{path} cannot be used: {why}", path = .path.display())]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+}
+
+impl PodFiles {
+    /// The token as it is now. Where the containers of a pod run as several users, the kubelet lets all of them read it; nobody
+    /// else sees the volume.
+    pub(crate) fn token(&self) -> Result<String, PodFileError> {
+        match file::read_text(&self.token, MAX_TOKEN as u64)?.trim() {
+            token if !token.is_empty() && token.is_ascii() => Ok(token.to_owned()),
+            _ => Err(unusable(&self.token, "there is no ServiceAccount token in it")),
+        }
+    }
+
+    /// The roots as they are now, and those that the agent told of.
+    pub(crate) fn roots(&self, told: Option<&Bundle>) -> Result<Bundle, PodFileError> {
+        let text = file::read(&self.roots, MAX_ROOTS_FILE)?;
+        let mut roots = pem::certificates(&text).map_err(|e| unusable(&self.roots, e))?;
+        for root in told.map(Bundle::roots).unwrap_or_default() {
+            if !roots.contains(root) {
+                roots.push(root.clone());
+            }
+        }
+        Bundle::of_roots(roots).map_err(|e| unusable(&self.roots, e))
+    }
+
+    /// The roots as they are now; `None` where they can not be used.
+    pub(super) async fn given(&self) -> Option<Bundle> {
+        let files = self.clone();
+        beside(move || files.roots(None).ok()).await.ok().flatten()
+    }
+
+    /// Waits until the roots are others than those of before, and none of them stands for our certificate.
+    pub(super) async fn disown(&self, ours: &Identity, before: &mut Option<Bundle>) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let Some(given) = self.given().await else { continue };
+            // A new certificate may be of a newer root than the kubelet has brought so far.
+            if before.as_ref().is_some_and(|before| *before != given) && !stands(ours, &given) {
+                return;
+            }
+            *before = Some(given);
+        }
+    }
+}
+
+fn unusable(path: &Path, why: impl fmt::Display) -> PodFileError {
+    PodFileError::Format { path: path.to_owned(), why: why.to_string() }
+}
+
+/// Why the agent issued nothing.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Unissued {
+    /// It will not.
+    Refused(String),
+    /// It can not now, or does not answer.
+    Later(String),
+}
+
+impl Unissued {
+    /// By what the agent answered, or by how the question was lost.
+    pub(super) fn of(status: &Status) -> Self {
+        match status.code() {
+            Code::InvalidArgument
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::NotFound
+            | Code::FailedPrecondition
+            | Code::AlreadyExists => Unissued::Refused(status.message().to_owned()),
+            // It knows workload tokens since the first release.
+            Code::Unimplemented => {
+                Unissued::Later("the agent is too old for ServiceAccount tokens: upgrade it".to_owned())
+            }
+            _ => Unissued::Later(sealane_runtime::error_text::causes(status)),
+        }
+    }
+}
+
+/// What we show.
+#[derive(Debug)]
+pub(super) enum Proof<'a> {
+    /// A workload token.
+    Token(&'a Token),
+    /// The ServiceAccount token of our pod.
+    Pod(&'a PodFiles),
+}
+
+impl Proof<'_> {
+    /// Asks once for a certificate.
+    pub(super) async fn show(&self, channel: Channel, csr: &Csr) -> Result<wire::IssueReply, Unissued> {
+        let (mut client, csr) = (IdentityClient::new(channel), csr.der().to_vec());
+        let answer = match self {
+            Proof::Token(token) => {
+                let request = wire::IssueRequest { token: token.secret().to_vec(), csr };
+                tokio::time::timeout(CALL, client.issue(request)).await
+            }
+            Proof::Pod(files) => {
+                let files = PodFiles::clone(files);
+                let token = beside(move || files.token().map_err(|e| e.to_string())).await;
+                let token = token.flatten().map_err(Unissued::Later)?;
+                let request = wire::IssueToPodRequest { token, csr };
+                tokio::time::timeout(CALL, client.issue_to_pod(request)).await
+            }
+        };
+        match answer {
+            Ok(Ok(reply)) => Ok(reply.into_inner()),
+            Ok(Err(status)) => Err(Unissued::of(&status)),
+            Err(_) => Err(Unissued::Later("the agent does not answer".to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::tests::Ca;
+
+    #[test]
+    fn what_a_pod_is_given_is_read_as_it_is_now() {
+        let directory = tempfile::tempdir().unwrap();
+        let (token, roots) = (directory.path().join("token"), directory.path().join("root.pem"));
+        let files = PodFiles { token: token.clone(), roots: roots.clone() };
+        assert!(matches!(files.token(), Err(PodFileError::File(error)) if error.is_missing()));
+        std::fs::write(&token, "first\n").unwrap();
+        assert_eq!(files.token().unwrap(), "first");
+        std::fs::write(&token, "second").unwrap();
+        assert_eq!(files.token().unwrap(), "second");
+        std::fs::write(&token, "\n").unwrap();
+        let said = files.token().unwrap_err().to_string();
+        assert!(said.ends_with("there is no ServiceAccount token in it"), "{said}");
+
+        let (former, latter) = (Ca::new("west.test").bundle(), Ca::new("west.test").bundle());
+        std::fs::write(&roots, pem::encode_certificates(latter.roots())).unwrap();
+        assert_eq!(files.roots(None).unwrap(), latter);
+        assert_eq!(files.roots(Some(&latter)).unwrap(), latter);
+        let both = [latter.roots(), former.roots()].concat();
+        assert_eq!(files.roots(Some(&former)).unwrap().roots(), both);
+        std::fs::write(&roots, "no certificate").unwrap();
+        assert!(files.roots(None).unwrap_err().to_string().contains("root.pem cannot be used"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_certificate_ends_with_its_root_and_not_while_that_is_being_exchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let [token, roots] = ["token", "root.pem"].map(|name| directory.path().join(name));
+        let files = PodFiles { token, roots: roots.clone() };
+        let give = |authorities: &[&Ca]| {
+            let text = authorities.iter().map(|ca| pem::encode_certificates(ca.bundle().roots()));
+            std::fs::write(&roots, text.collect::<String>()).unwrap();
+        };
+        let (former, latter) = (Ca::new("west.test"), Ca::new("west.test"));
+        let ours = former.identity("ns/shop/sa/cart");
+        give(&[&former]);
+        let mut before = files.given().await;
+        give(&[&latter, &former]);
+        let ended = tokio::time::timeout(LOOK * 5, files.disown(&ours, &mut before)).await;
+        assert!(ended.is_err(), "both are trusted");
+        give(&[&latter]);
+        files.disown(&ours, &mut before).await;
+    }
+}

@@ -1,0 +1,13 @@
+//! Sockets and byte streams: the relay, splicing, dead peer detection and draining.
+
+pub(crate) mod byte_count;
+pub(crate) mod clock;
+pub(crate) mod dead_peer;
+pub(crate) mod drain;
+pub(crate) mod linger;
+pub(crate) mod poll_on_wake;
+pub(crate) mod recv_lowat;
+pub(crate) mod relay;
+pub(crate) mod source_addr;
+pub(crate) mod splice;
+pub(crate) mod tcp_stream;

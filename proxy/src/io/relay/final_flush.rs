@@ -1,0 +1,116 @@
+//! The final flush: one side of a connection is dead, and what it sent before still goes to the live side.
+//!
+//! A reset discards all that waits in a send queue. So the live side is reset only when it has acknowledged everything, or has
+//! stopped reading. Meanwhile its own data is read and discarded: it may not read before it has written everything.
+
+use crate::io::dead_peer::{self, SendQueue};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, Sleep, sleep};
+
+/// How long the flush of an aborted connection may make no progress. The rest is lost then, as it is without a proxy.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The kernel has no event for an empty send queue. It is polled, at intervals that double between these two.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether the first error of a socket says that its peer had closed in order. Linux reports a reset that follows a FIN as `EPIPE`.
+///
+/// A read cannot tell: once a write has taken the error, a reset reads like the end of the stream.
+pub(crate) fn follows_fin(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::BrokenPipe
+}
+
+/// How the dead side ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Close {
+    /// It finished its data, and missed none. A late reader gets everything, so there is no timeout.
+    Graceful,
+    /// Data was lost in one direction.
+    Aborted,
+}
+
+/// Decides when the final flush is over.
+#[derive(Debug)]
+pub(crate) struct FinalFlush {
+    close: Close,
+    progress: ((u64, u64), SendQueue),
+    progress_at: Instant,
+    interval: Duration,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl FinalFlush {
+    /// Begins now.
+    pub(crate) fn new(close: Close) -> Self {
+        FinalFlush {
+            close,
+            progress: ((0, 0), SendQueue::Empty),
+            progress_at: Instant::now(),
+            interval: MIN_POLL_INTERVAL,
+            timer: Box::pin(sleep(MIN_POLL_INTERVAL)),
+        }
+    }
+
+    /// How the dead side ended, as far as is known now.
+    pub(crate) fn close(&self) -> Close {
+        self.close
+    }
+
+    /// Data was lost: the timeout applies from now on.
+    pub(crate) fn abort(&mut self) {
+        if std::mem::replace(&mut self.close, Close::Aborted) == Close::Graceful {
+            self.progress_at = Instant::now();
+        }
+    }
+
+    /// Ready when the live side may be closed. `written` is ready once all data is in its socket; `moved` counts the bytes so far.
+    pub(crate) fn poll_done(
+        &mut self,
+        written: Poll<()>,
+        moved: (u64, u64),
+        live: Option<BorrowedFd<'_>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        let queue = live.map_or(SendQueue::Empty, dead_peer::send_queue);
+        if queue == SendQueue::Dead || (queue == SendQueue::Empty && written.is_ready()) {
+            return Poll::Ready(());
+        }
+        let now = Instant::now();
+        if std::mem::replace(&mut self.progress, (moved, queue)) != (moved, queue) {
+            self.progress_at = now;
+        } else if self.close == Close::Aborted && now - self.progress_at >= FLUSH_TIMEOUT {
+            return Poll::Ready(());
+        }
+        ready!(self.timer.as_mut().poll(cx));
+        self.interval = (2 * self.interval).min(MAX_POLL_INTERVAL);
+        self.timer.as_mut().reset(now + self.interval);
+        // The next poll registers the timer.
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use tokio::time::timeout;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_aborted_flush_without_progress_times_out() {
+        let mut flush = FinalFlush::new(Close::Graceful);
+        let stalled = poll_fn(|cx| flush.poll_done(Poll::Pending, (0, 0), None, cx));
+        timeout(100 * FLUSH_TIMEOUT, stalled).await.expect_err("a late reader is waited for");
+        flush.abort();
+        for moved in 0..10 {
+            let slow = poll_fn(|cx| flush.poll_done(Poll::Pending, (moved, 0), None, cx));
+            timeout(FLUSH_TIMEOUT / 2, slow).await.expect_err("a slow reader is waited for");
+        }
+        let stalled = poll_fn(|cx| flush.poll_done(Poll::Pending, (9, 0), None, cx));
+        timeout(2 * FLUSH_TIMEOUT, stalled).await.expect("the flush times out");
+    }
+}

@@ -1,0 +1,130 @@
+//! Pings of a connection outside a session, so that a load balancer's idle timeout does not end it.
+//!
+//! TLS has no ping. The caller sends a KeyUpdate instead (RFC 8446, 4.6.3), which no application sees. The TLS library ends a
+//! connection after more than 32 of them without data in between, so the pings stop before that.
+
+use crate::io::dead_peer::{self, SendQueue};
+use crate::io::poll_on_wake::{OnCall, on_call};
+use crate::io::tcp_stream::{Far, PING_INTERVAL};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::time::{Sleep, sleep};
+
+/// The most pings since data was last sent. It leaves room for the library's own KeyUpdate messages.
+pub(crate) const MAX_PINGS: u8 = 30;
+/// The peer is gone after so many checks without an answer: about two minutes, as with TCP keepalive. An unacknowledged ping
+/// suspends that.
+const MAX_UNANSWERED_CHECKS: u8 = 10;
+
+/// What a check calls for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Wait,
+    Ping,
+    /// No more checks until data is sent.
+    Stop,
+    GiveUp,
+}
+
+/// What the earlier checks found.
+#[derive(Debug, Default)]
+struct IdleState {
+    moved: (u64, u64),
+    pings: u8,
+    has_just_pinged: bool,
+    unanswered: u8,
+}
+
+impl IdleState {
+    /// Called twice in each [`PING_INTERVAL`], so that no longer time passes without traffic.
+    fn check(&mut self, moved: (u64, u64), queue: SendQueue) -> Action {
+        if moved != self.moved {
+            let pings = if moved.0 == self.moved.0 { self.pings } else { 0 };
+            *self = IdleState { moved, pings, ..IdleState::default() };
+            return Action::Wait;
+        }
+        let has_just_pinged = std::mem::take(&mut self.has_just_pinged);
+        match queue {
+            SendQueue::Dead if self.unanswered >= MAX_UNANSWERED_CHECKS => return Action::GiveUp,
+            SendQueue::Dead => self.unanswered += 1,
+            SendQueue::Pending(_) => {}
+            SendQueue::Empty if has_just_pinged => {}
+            SendQueue::Empty if self.pings >= MAX_PINGS => return Action::Stop,
+            SendQueue::Empty => {
+                (self.pings, self.has_just_pinged, self.unanswered) = (self.pings + 1, true, 0);
+                return Action::Ping;
+            }
+        }
+        Action::Wait
+    }
+}
+
+/// The keepalive of one connection.
+pub(super) struct Keepalive {
+    state: IdleState,
+    timer: Pin<Box<OnCall<Sleep>>>,
+    is_stopped: bool,
+}
+
+impl Keepalive {
+    pub(super) fn new() -> Self {
+        let timer = Box::pin(on_call(sleep(PING_INTERVAL / 2)));
+        Keepalive { state: IdleState::default(), timer, is_stopped: false }
+    }
+
+    /// Ready when a ping was queued, which the caller must flush. `moved` counts the bytes so far.
+    ///
+    /// # Errors
+    /// When the peer has stopped acknowledging.
+    pub(super) fn poll_ping(
+        &mut self,
+        tls: &mut impl Far,
+        moved: (u64, u64),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.is_stopped && moved.0 == self.state.moved.0 {
+            return Poll::Pending;
+        }
+        self.is_stopped = false;
+        while !self.is_stopped {
+            ready!(self.timer.as_mut().poll(cx));
+            self.timer.as_mut().again(PING_INTERVAL / 2);
+            match self.state.check(moved, tls.descriptor().map_or(SendQueue::Empty, dead_peer::send_queue)) {
+                Action::Wait => {}
+                Action::Ping if tls.ping() => return Poll::Ready(Ok(())),
+                Action::Ping | Action::Stop => self.is_stopped = true,
+                Action::GiveUp => return Poll::Ready(Err(dead_peer::gone())),
+            }
+        }
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{GiveUp, Ping, Stop, Wait};
+    use super::*;
+
+    #[test]
+    fn pings_stop_at_their_limit_until_data_is_sent() {
+        let mut state = IdleState::default();
+        for sent in 1..3 {
+            let actions = [(); 62].map(|()| state.check((sent, 0), SendQueue::Empty));
+            assert_eq!(actions[..], [vec![Wait], [Ping, Wait].repeat(30), vec![Stop]].concat());
+            let after_receiving = [(); 2].map(|()| state.check((sent, 1), SendQueue::Empty));
+            assert_eq!(after_receiving, [Wait, Stop]);
+        }
+    }
+
+    #[test]
+    fn only_a_long_outage_ends_the_connection() {
+        let mut state = IdleState::default();
+        for _ in 0..2 {
+            assert_eq!(state.check((0, 0), SendQueue::Empty), Ping);
+            assert_eq!([(); 10].map(|()| state.check((0, 0), SendQueue::Dead)), [Wait; 10]);
+        }
+        assert_eq!(state.check((0, 0), SendQueue::Pending(1)), Wait);
+        assert_eq!(state.check((0, 0), SendQueue::Dead), GiveUp);
+    }
+}

@@ -1,0 +1,138 @@
+//! How the two directions of a passthrough end, each by itself. After one socket died, the [final flush](crate::io::relay::final_flush) follows.
+
+use super::sockets::Source;
+use crate::io::byte_count::Traffic;
+use crate::io::dead_peer::{self, Fault, Watch};
+use crate::io::linger::end_on_drop;
+use crate::io::relay::final_flush::{Close, FinalFlush, follows_fin};
+use std::future::poll_fn;
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::AsFd;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+/// Which socket of a direction failed.
+#[derive(Debug)]
+pub(super) enum CopyError {
+    /// Its source.
+    Read(io::Error),
+    /// Its sink.
+    Write(io::Error),
+}
+
+/// Copies one direction up to the end of its source. It does not shut its sink down.
+pub(super) type CopyFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<(), CopyError>> + Send)>;
+
+/// A socket, and the direction that reads from it.
+pub(super) struct Half<'a> {
+    socket: &'a TcpStream,
+    /// `None` once it has ended.
+    copy: Option<CopyFuture<'a>>,
+    has_fin: bool,
+}
+
+impl<'a> Half<'a> {
+    pub(super) fn new(socket: &'a TcpStream, copy: CopyFuture<'a>) -> Self {
+        Half { socket, copy: Some(copy), has_fin: false }
+    }
+
+    /// Ready once, when the direction ends.
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CopyError>> {
+        let Some(copy) = &mut self.copy else { return Poll::Pending };
+        let ended = ready!(copy.as_mut().poll(cx));
+        self.copy = None;
+        Poll::Ready(ended)
+    }
+
+    fn shut_down(&self) {
+        // It fails only for a dead socket, whose error the other direction or the watch finds.
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+}
+
+/// Runs both directions to their ends.
+///
+/// # Errors
+/// When a socket broke, and data was lost.
+pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Result<()> {
+    let mut watch = pin!(Watch::new());
+    let dead = poll_fn(|cx| {
+        for (from, to) in [(0, 1), (1, 0)] {
+            match halves[from].poll_end(cx) {
+                Poll::Pending => {}
+                Poll::Ready(Ok(())) => {
+                    halves[from].has_fin = true;
+                    halves[to].shut_down();
+                }
+                Poll::Ready(Err(CopyError::Read(error))) => return Poll::Ready(Ok(Some((from, error)))),
+                Poll::Ready(Err(CopyError::Write(error))) => return Poll::Ready(Ok(Some((to, error)))),
+            }
+        }
+        if halves.iter().all(|half| half.has_fin) {
+            return Poll::Ready(Ok(None));
+        }
+        let sockets = halves.each_ref().map(|half| Some(half.socket.as_fd()));
+        if halves.iter().any(|half| half.has_fin) {
+            watch.as_mut().keep_looking();
+        }
+        watch.as_mut().poll_fault(traffic.so_far(), sockets, cx).map(|fault| match fault {
+            (_, Fault::Gone) => Err(dead_peer::gone()),
+            (at, Fault::Closed(error)) => Ok(Some((at, error))),
+        })
+    })
+    .await?;
+    let [near, far] = &mut halves;
+    match dead {
+        None => [near.socket, far.socket].into_iter().for_each(end_on_drop),
+        // Boxed: few connections need the room for it.
+        Some((at, error)) => {
+            let (dead, live) = if at == 0 { (near, far) } else { (far, near) };
+            Box::pin(flush(dead, live, traffic, error)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Passes on what the dead socket had received.
+async fn flush(
+    dead: &mut Half<'_>,
+    live: &mut Half<'_>,
+    traffic: &Traffic,
+    error: io::Error,
+) -> io::Result<()> {
+    let has_fin = dead.has_fin || follows_fin(&error);
+    let mut is_discarding = live.copy.is_none() && !live.has_fin;
+    let mut flush = FinalFlush::new(if has_fin && !is_discarding { Close::Graceful } else { Close::Aborted });
+    let mut discarding = pin!(discard(live.socket));
+    poll_fn(|cx| {
+        match dead.poll_end(cx) {
+            Poll::Ready(Ok(())) if has_fin => live.shut_down(),
+            Poll::Ready(Err(CopyError::Write(_))) => {
+                flush.abort();
+                return Poll::Ready(());
+            }
+            Poll::Ready(_) => flush.abort(),
+            Poll::Pending => {}
+        }
+        if let Poll::Ready(Err(_)) = live.poll_end(cx) {
+            flush.abort();
+            is_discarding = true;
+        }
+        let written = if dead.copy.is_none() { Poll::Ready(()) } else { Poll::Pending };
+        let done = flush.poll_done(written, traffic.so_far(), Some(live.socket.as_fd()), cx);
+        // Last: it may use up the task's budget.
+        is_discarding = is_discarding && discarding.as_mut().poll(cx).is_pending();
+        done
+    })
+    .await;
+    if flush.close() == Close::Graceful { Ok(()) } else { Err(error) }
+}
+
+/// Reads until the end of the stream, or an error.
+async fn discard(socket: &TcpStream) {
+    let mut source = Source::of(socket);
+    while let Ok((_, 1..)) = source.read().await {
+        tokio::task::coop::consume_budget().await;
+    }
+}

@@ -1,0 +1,56 @@
+//! The original destination of a redirected connection (`SO_ORIGINAL_DST`), and the passthrough to it.
+
+use crate::context::Context;
+use crate::io::poll_on_wake::until;
+use crate::io::splice::pass;
+use crate::telemetry::connections::Connection;
+use crate::telemetry::metrics::{Route, Verdict};
+use crate::tls::client::connect;
+use socket2::SockRef;
+use std::net::SocketAddr;
+use tokio::net::TcpStream;
+
+/// Where the connection was going before the kernel redirected it; `None` when it was not redirected.
+pub(crate) fn original(stream: &TcpStream) -> Option<SocketAddr> {
+    let local = stream.local_addr().ok()?;
+    // A listener on [::] has IPv4's connections too, under mapped addresses; the kernel keeps where they went as IPv4's.
+    let local = SocketAddr::new(local.ip().to_canonical(), local.port());
+    let socket = SockRef::from(stream);
+    let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
+    let original = original.ok()?.as_socket()?;
+    (original != local).then_some(original)
+}
+
+/// Connects to where a connection was going, and passes on what both sides say.
+pub(crate) async fn pass_on(context: &Context, stream: TcpStream, to: SocketAddr, connection: Connection) {
+    connection.note(|facts| {
+        facts.upstream = Some(to.to_string());
+        facts.route = Some(Route::Direct);
+    });
+    let far = match until(connect(to, context.mark), crate::io::relay::abandoned(&stream)).await {
+        Ok(Ok(far)) => far,
+        Err(why) => return connection.end(Verdict::Failed, why),
+        Ok(Err(error)) => {
+            crate::io::linger::reset_on_drop(&stream);
+            return connection.end(Verdict::Failed, crate::tls::why(&error));
+        }
+    };
+    let (near, far) = match (stream.into_std(), far.into_std()) {
+        (Ok(near), Ok(far)) => (near, far),
+        (Err(error), _) | (_, Err(error)) => return connection.end(Verdict::Failed, crate::tls::why(&error)),
+    };
+    let passing = pass(&near, &far, connection.traffic(), &context.pipes, || ());
+    let ended = connection.or_revoked(std::future::pending());
+    match until(passing, ended).await.unwrap_or_else(Err) {
+        Ok(()) => {
+            // Both ends are applications: neither gets a reset after a graceful close.
+            [&near, &far].into_iter().for_each(crate::io::linger::end_on_drop);
+            connection.end(Verdict::Closed, "");
+        }
+        Err(error) => {
+            crate::io::linger::reset_on_drop(&near);
+            crate::io::linger::reset_on_drop(&far);
+            connection.end(Verdict::Failed, crate::tls::why(&error));
+        }
+    }
+}

@@ -1,0 +1,457 @@
+//! A call that a person asks for, to see how far callers come: the steps of an application's call, told one by one.
+//!
+//! It is [`Attempts`] that chooses and dials, as for any other. A proxy that is dialled dials its application before it finishes
+//! the handshake, so a call comes as far as the application though nothing is sent. It is recorded as a probe.
+
+use super::upstream::{Line, Opened};
+use super::{Attempts, Behalf, Call, Missed};
+use crate::balance::retry::{Broke, Taken, Then, judge};
+use crate::config::snapshot::{Choice, OutboundPort, Snapshot};
+use crate::context::Context;
+use crate::identity::{Behalves, expired};
+use crate::io::tcp_stream::Far;
+use crate::session::proxy_status::Ending;
+use crate::telemetry::connection_stats::Failure;
+use crate::telemetry::connections::Connection;
+use crate::telemetry::metrics::{Direction, Verdict};
+use crate::timeouts::HANDSHAKE;
+use crate::tls::client::DialError;
+use crate::tls::{self, alert_of, is_refusal};
+use rustls::AlertDescription;
+use sealane_core::diagnostics::summary::Reason;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::net::sni::CLUSTERSET_SUFFIX;
+use sealane_proto::summary::v1::Hop;
+use sealane_trust::clock;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// For how long a peer may still refuse a caller whose side of the handshake is finished.
+const SETTLED: Duration = Duration::from_secs(1);
+/// How long an application may take to answer a request.
+const ANSWER: Duration = Duration::from_secs(5);
+/// All attempts together. A person waits for the result, so a check gives up on a busy endpoint sooner than a call does.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the other side may take to close.
+const FAREWELL: Duration = Duration::from_millis(500);
+/// The longest status line that is read.
+const STATUS_LINE: usize = 512;
+
+/// What is called.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    /// The import.
+    pub(crate) service: ServiceKey,
+    /// Its port; the only one where none is named.
+    pub(crate) port: Option<u16>,
+    /// The exporter; as callers choose where none is named.
+    pub(crate) cluster: Option<ClusterName>,
+    /// What is asked for by HTTP; nothing is sent where there is none.
+    pub(crate) http_path: Option<String>,
+}
+
+/// The steps so far. The first that failed is the last.
+#[derive(Debug)]
+pub(crate) struct Trail {
+    hops: Vec<Hop>,
+    since: Instant,
+}
+
+/// The call came no further.
+#[derive(Debug)]
+pub(crate) struct Ended;
+
+impl Trail {
+    /// No step yet.
+    pub(crate) fn new() -> Self {
+        Trail { hops: Vec::new(), since: Instant::now() }
+    }
+
+    /// All of them.
+    pub(crate) fn hops(self) -> Vec<Hop> {
+        self.hops
+    }
+
+    fn passed(&mut self, name: &str, at: impl ToString) {
+        let took = self.since.elapsed();
+        self.note(name, at, took);
+    }
+
+    /// A step that failed.
+    pub(crate) fn failed(&mut self, name: &str, at: impl ToString, why: impl Into<String>) -> Ended {
+        let took = self.since.elapsed();
+        self.add(name, at, took, why.into());
+        Ended
+    }
+
+    fn note(&mut self, name: &str, at: impl ToString, took: Duration) {
+        self.add(name, at, took, String::new());
+    }
+
+    fn add(&mut self, name: &str, at: impl ToString, took: Duration, failed: String) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.hops.push(Hop { name: name.to_owned(), at: at.to_string(), took_us, failed });
+        self.since = Instant::now();
+    }
+}
+
+/// Calls, and notes each step. `behalves` is there in a gateway, which calls for workloads.
+///
+/// # Errors
+/// When the call ended early; the last step says why.
+pub(crate) async fn call(
+    context: &Context,
+    behalves: Option<&Arc<Behalves>>,
+    wanted: &Wanted,
+    trail: &mut Trail,
+) -> Result<(), Ended> {
+    let snapshot = context.current.load();
+    let at = format!("revision {}", snapshot.revision);
+    let (port, choices) =
+        found(&snapshot, wanted, behalves.is_some()).map_err(|why| trail.failed("view", &at, why))?;
+    drop(snapshot);
+    trail.passed("view", at);
+    let behalf = caller(context, behalves, &wanted.service).await;
+    let behalf = behalf.map_err(|why| trail.failed("identity", "", why))?;
+    let call = Call { choices: &choices, client: None, behalf };
+    let own = call.identity(context).current();
+    let caller = own.spiffe_id.to_string();
+    if let Some(why) = expired(&own, clock::now()) {
+        return Err(trail.failed("identity", caller, why));
+    }
+    trail.passed("identity", &caller);
+    let from = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let connection = context.connections.begin(Direction::Probe, Some(&wanted.service), from);
+    let reached = reach(context, &call, wanted, port, &connection, trail).await;
+    match &reached {
+        Ok(()) => connection.end(Verdict::Closed, ""),
+        Err(Ended) => {
+            let why = trail.hops.last().map(|hop| hop.failed.clone());
+            connection.end(Verdict::Failed, why.unwrap_or_default());
+        }
+    }
+    reached
+}
+
+/// The port of the import, and where its connections may go.
+fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16, Vec<Arc<Choice>>), String> {
+    let Wanted { service, port, cluster, .. } = wanted;
+    let absent = || match by_gateway {
+        true => format!(
+            "{service} has no port at this gateway, so pods without a proxy cannot call it: `sealane explain` says why"
+        ),
+        false => format!("the cluster does not import {service}: `sealane explain` says why"),
+    };
+    let outbound = snapshot.outbound.get(service).ok_or_else(absent)?;
+    let ports = || outbound.ports.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let (port, leads): (u16, &OutboundPort) = match (port, outbound.ports.len()) {
+        (Some(port), _) => {
+            let leads = outbound.ports.get(port);
+            (*port, leads.ok_or_else(|| format!("{service} has no port {port}, but {}", ports()))?)
+        }
+        (None, 0 | 1) => {
+            let only = outbound.ports.first_key_value();
+            only.map(|(port, leads)| (*port, leads)).ok_or_else(|| format!("{service} has no TCP port"))?
+        }
+        (None, _) => return Err(format!("{service} has the ports {}: say which one to call", ports())),
+    };
+    let all = leads.choices.iter();
+    let choices: Vec<_> =
+        all.filter(|choice| cluster.as_ref().is_none_or(|c| *c == choice.cluster)).cloned().collect();
+    match cluster {
+        Some(cluster) if choices.is_empty() => {
+            Err(format!("callers have no way to {service} in {cluster}: `sealane explain` says why"))
+        }
+        _ => Ok((port, choices)),
+    }
+}
+
+/// For whom a gateway calls: for a workload that has a pod here, as it does for pods without a proxy.
+async fn caller(
+    context: &Context,
+    behalves: Option<&Arc<Behalves>>,
+    service: &ServiceKey,
+) -> Result<Option<Behalf>, String> {
+    let Some(behalves) = behalves else { return Ok(None) };
+    let workload = context.current.origins.example(&service.namespace);
+    let workload = workload.ok_or("the gateway knows no pod of this cluster that could call")?;
+    let identity = behalves.of(&workload).await;
+    let identity = identity.map_err(|why| format!("no certificate to call for {workload}: {why}"))?;
+    Ok(Some(Behalf { identity, source: None, over: CancellationToken::new() }))
+}
+
+/// Goes from place to place as an application's call does.
+async fn reach(
+    context: &Context,
+    call: &Call<'_>,
+    wanted: &Wanted,
+    port: u16,
+    connection: &Connection,
+    trail: &mut Trail,
+) -> Result<(), Ended> {
+    let deadline = tokio::time::Instant::now() + CHECK_TIMEOUT;
+    let mut attempts = Attempts { deadline, candidate_timeout: HANDSHAKE, ..Attempts::new(call) };
+    // The first that let us in and then sent us away.
+    let mut refused: Option<(String, String)> = None;
+    loop {
+        let began = Instant::now();
+        let Some((Opened { mut line, reached, .. }, choice, _)) = attempts.next(context, connection).await
+        else {
+            return Err(match (refused, attempts.first.take()) {
+                (Some((at, why)), _) => trail.failed("application", at, why),
+                (None, Some(first)) => missed(trail, &first, &attempts.reasons),
+                (None, None) => trail.failed("place", "", attempts.reasons),
+            });
+        };
+        let took = began.elapsed();
+        let address = reached.address;
+        let accepted = timeout(HANDSHAKE, line.taken()).await.unwrap_or_else(|late| Err(late.into()));
+        let answered = match (accepted, &wanted.http_path) {
+            (Err(error), _) => Err(error),
+            (Ok(()), None) => settle(&mut line).await.map(|()| None),
+            (Ok(()), Some(path)) => get(&mut line, &wanted.service, port, path).await.map(Some),
+        };
+        let application = format!("{} in {}", wanted.service, choice.cluster);
+        let answer = match answered {
+            Ok(answer) => answer,
+            Err(error) => {
+                // Before it was taken nothing was asked for.
+                let taken = match &wanted.http_path {
+                    Some(_) if line.is_taken() => Taken::Kept,
+                    _ => Taken::Nothing,
+                };
+                let broke = match Ending::of(&error) {
+                    Some(ending) => ending.broke(taken),
+                    None if is_refusal(&error) => Broke::Refused,
+                    None => Broke::Peer,
+                };
+                let said = match broke {
+                    Broke::Refused => format!("{address} refuses this caller: {}", tls::why(&error)),
+                    _ => format!("{address} ended the connection after the handshake: {}", tls::why(&error)),
+                };
+                let then = judge(broke, taken);
+                if then == Then::Again {
+                    attempts.again(choice, &said);
+                    continue;
+                }
+                if then != Then::Over {
+                    let failure = Failure::new(Reason::FarEnd, said.as_str()).at(address);
+                    attempts.failed(context, choice, &said, failure);
+                }
+                if then == Then::Elsewhere {
+                    refused.get_or_insert((application, said));
+                    continue;
+                }
+                return Err(trail.failed("application", application, said));
+            }
+        };
+        let others = match attempts.reasons.as_str() {
+            "" => String::new(),
+            reasons => format!(" (passed over: {reasons})"),
+        };
+        let peer = reached.peer.map(|id| id.to_string()).unwrap_or_default();
+        trail.note("place", format!("{} by {}{others}", choice.cluster, choice.via), Duration::ZERO);
+        trail.note("connection", address, attempts.connected);
+        trail.note("encryption", peer, took.saturating_sub(attempts.connected));
+        trail.note("application", application, Duration::ZERO);
+        part(line).await;
+        return match answer {
+            Some((line, took)) => answered_by(trail, &line, took),
+            None => Ok(()),
+        };
+    }
+}
+
+/// The last step, where something was asked for.
+fn answered_by(trail: &mut Trail, line: &str, took: Duration) -> Result<(), Ended> {
+    if is_bad(line) {
+        trail.add("answer", "", took, format!("it answered: {line}"));
+        return Err(Ended);
+    }
+    trail.note("answer", line, took);
+    Ok(())
+}
+
+/// Says at which step nobody was reached. The other places that failed are in the reasons.
+fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
+    let Missed { choice, dial, error, took } = first;
+    trail.note("place", format!("{} by {}", choice.cluster, choice.via), Duration::ZERO);
+    let (step, at) = match error {
+        DialError::Resolve { address, .. } => ("connection", address.clone()),
+        DialError::Connect { address, .. } => ("connection", address.to_string()),
+        DialError::Handshake { address, source } => {
+            trail.note("connection", address, Duration::ZERO);
+            match alert_of(source) {
+                // It was reached, and knows why it leads no further.
+                Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
+                    ("application", format!("{} in {}", dial.target, choice.cluster))
+                }
+                _ => ("encryption", address.to_string()),
+            }
+        }
+    };
+    let hint = match error {
+        DialError::Handshake { source, .. } if alert_of(source) == Some(AlertDescription::InternalError) => {
+            ". The proxy at the other end cannot reach a ready application: see whether it and its sidecar run, and \
+             at which port"
+        }
+        DialError::Handshake { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
+            ". A proxy on the path is not responding, or the application's listen queue is full"
+        }
+        _ => "",
+    };
+    trail.add(step, at, *took, format!("{reasons}{hint}"));
+    Ended
+}
+
+/// Waits until a peer that would refuse us has done so. An application that speaks first, or closes, was reached as well.
+async fn settle(stream: &mut Line) -> io::Result<()> {
+    let mut first = [0u8; 1];
+    match timeout(SETTLED, stream.read(&mut first)).await {
+        Err(_) | Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error),
+    }
+}
+
+/// Asks for a path. Gives the status line, and how long it took to come.
+async fn get(
+    stream: &mut Line,
+    service: &ServiceKey,
+    port: u16,
+    path: &str,
+) -> io::Result<(String, Duration)> {
+    let began = Instant::now();
+    let request = request(service, port, path);
+    let asked = async {
+        stream.write_all(request.as_bytes()).await?;
+        stream.flush().await?;
+        let mut line = Vec::new();
+        let mut byte = [0u8; 1];
+        while line.len() < STATUS_LINE && stream.read(&mut byte).await? > 0 && byte != *b"\n" {
+            line.extend_from_slice(&byte);
+        }
+        io::Result::Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+    };
+    let silent = || io::Error::new(io::ErrorKind::TimedOut, "the application did not answer within 5 s");
+    let line = timeout(ANSWER, asked).await.map_err(|_| silent())??;
+    Ok((line, began.elapsed()))
+}
+
+fn request(service: &ServiceKey, port: u16, path: &str) -> String {
+    let port = if port == 80 { String::new() } else { format!(":{port}") };
+    let host = format!("{}.{}{CLUSTERSET_SUFFIX}{port}", service.name, service.namespace);
+    format!(
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: sealane-check\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+    )
+}
+
+/// Whether a status line is none, or says that the request failed.
+fn is_bad(line: &str) -> bool {
+    let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
+    status.is_none_or(|status| !(200..400).contains(&status))
+}
+
+/// Closes in order, so that the other end records no broken connection.
+async fn part(mut stream: Line) {
+    let closing = async {
+        stream.shutdown().await?;
+        let mut rest = [0u8; 512];
+        while stream.read(&mut rest).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // Whoever does not close in time is left.
+    let _ = timeout(FAREWELL, closing).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::role::tests::{Chain, Proxy, listener, nobody, service};
+
+    fn wanted(http_path: Option<&str>) -> Wanted {
+        Wanted { service: service(), port: None, cluster: None, http_path: http_path.map(str::to_owned) }
+    }
+
+    /// The names of the steps, and why the last one failed.
+    async fn steps(proxy: &Proxy, wanted: &Wanted) -> (Vec<String>, String) {
+        let mut trail = Trail::new();
+        let ended = call(&proxy.context, None, wanted, &mut trail).await;
+        let hops = trail.hops();
+        let failed = hops.last().unwrap().failed.clone();
+        assert_eq!(ended.is_err(), !failed.is_empty(), "{hops:?}");
+        (hops.into_iter().map(|hop| hop.name).collect(), failed)
+    }
+
+    #[tokio::test]
+    async fn a_call_comes_as_far_as_the_application_and_says_nothing() {
+        let (listener, app) = listener().await;
+        let chain = Chain::to(app).await;
+        let heard = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut said = Vec::new();
+            stream.read_to_end(&mut said).await.unwrap();
+            said
+        });
+        let (names, failed) = steps(&chain.client, &wanted(None)).await;
+        assert_eq!(names, ["view", "identity", "place", "connection", "encryption", "application"]);
+        assert_eq!((failed.as_str(), heard.await.unwrap()), ("", Vec::new()));
+        assert_eq!(chain.client.connections("probe", 1).await[0]["result"], "closed");
+    }
+
+    /// An application that answers one request with this line.
+    async fn answering(line: &'static str) -> SocketAddr {
+        let (listener, address) = listener().await;
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut asked = [0u8; 1024];
+            let n = stream.read(&mut asked).await.unwrap();
+            assert!(asked[..n].starts_with(b"GET / HTTP/1.1\r\n"));
+            stream.write_all(format!("{line}\r\n\r\n").as_bytes()).await.unwrap();
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_request_is_answered_by_its_status_line() {
+        let chain = Chain::to(answering("HTTP/1.1 200 OK").await).await;
+        let (names, failed) = steps(&chain.client, &wanted(Some("/"))).await;
+        assert_eq!((names.last().map(String::as_str), failed.as_str()), (Some("answer"), ""));
+        let chain = Chain::to(answering("HTTP/1.1 503 Busy").await).await;
+        let (_, failed) = steps(&chain.client, &wanted(Some("/"))).await;
+        assert_eq!(failed, "it answered: HTTP/1.1 503 Busy");
+    }
+
+    #[tokio::test]
+    async fn the_first_broken_step_is_the_last() {
+        let chain = Chain::to(nobody().await).await;
+        let (names, failed) = steps(&chain.client, &wanted(None)).await;
+        assert_eq!(names, ["view", "identity", "place", "connection", "application"]);
+        assert!(failed.contains("cannot reach a ready application"), "{failed}");
+
+        let unknown = Wanted { service: "shop/none".parse().unwrap(), ..wanted(None) };
+        let (names, failed) = steps(&chain.client, &unknown).await;
+        assert_eq!(names, ["view"]);
+        assert!(failed.contains("does not import shop/none"), "{failed}");
+        let elsewhere = Wanted { cluster: Some("north".parse().unwrap()), ..wanted(None) };
+        assert!(steps(&chain.client, &elsewhere).await.1.contains("no way to shop/cart in north"));
+        let port = Wanted { port: Some(81), ..wanted(None) };
+        assert_eq!(steps(&chain.client, &port).await.1, "shop/cart has no port 81, but 80");
+    }
+
+    #[test]
+    fn a_request_names_its_host_and_only_success_is_good() {
+        assert!(
+            request(&service(), 80, "/a")
+                .starts_with("GET /a HTTP/1.1\r\nHost: cart.shop.svc.clusterset.local\r\n")
+        );
+        assert!(request(&service(), 81, "/").contains("local:81\r\n"));
+        let good = ["HTTP/1.1 200 OK", "HTTP/1.0 204", "HTTP/1.1 301 Moved"];
+        let bad = ["", "SSH-2.0", "HTTP/1.1", "HTTP/1.1 404 Not Found", "HTTP/1.1 500 Oops"];
+        assert!(good.iter().all(|line| !is_bad(line)) && bad.iter().all(|line| is_bad(line)));
+    }
+}

@@ -1,0 +1,232 @@
+//! Pods of `east` without a proxy call by the doors of their own gateway.
+
+use super::*;
+use crate::config::snapshot::Door;
+use crate::config::workload_index::{Stranger, Told, Workload};
+use crate::identity::Behalves;
+use crate::role::gateway::gateway_port::Porter;
+use crate::role::gateway::port_listeners;
+use sealane_trust::tls::FederationPeers;
+use tokio::time::Instant;
+
+const WEB: &str = "spiffe://east.test/sealane/gateway/ns/shop/sa/web";
+
+fn workload(account: &str) -> Option<Workload> {
+    Some(Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
+}
+
+/// An import with a door.
+fn with_door(item: Item, listen: u16, endpoint: Option<&str>) -> Item {
+    let Item::Outbound(mut item) = item else { panic!("an import") };
+    let endpoint = endpoint.map(|endpoint| EndpointId::parse(endpoint).unwrap());
+    let door = Door { service: item.import.service.clone(), port: 80, endpoint };
+    item.doors.insert(listen, Arc::new(door));
+    Item::Outbound(item)
+}
+
+/// By the gateway of west, behind which one endpoint has a name.
+fn cart(chain: &Chain) -> Item {
+    let identities = [chain.west.id("ns/shop/sa/cart")];
+    let mut candidate = by_gateway("west", Tier::Remote, chain.gateway_address, &identities);
+    if let Path::Gateway { endpoints, .. } = &mut candidate.path {
+        endpoints.push((EndpointId::parse(ENDPOINT).unwrap(), None));
+    }
+    outbound(vec![candidate])
+}
+
+/// A gateway of east that knows the import and has these doors, by whose clients `web` calls.
+async fn gateway(chain: &Chain, imports: Vec<Item>) -> Proxy {
+    let mut gateway = Proxy::new(&chain.east, "sealane/gateway");
+    gateway.tell(vec![Item::Peer(chain.east.peer(true)), Item::Peer(chain.west.peer(false))]);
+    gateway.tell(imports);
+    belongs(&gateway, workload("web"));
+    let identity = chain.east.ca.identity("sealane/gateway/ns/shop/sa/web");
+    let own = gateway.context.identity.clone();
+    let agent = Arc::new(FederationPeers::matching(chain.east.ca.bundle(), |_| true));
+    let behalves = Behalves::new(own, agent, move |_| Box::pin(std::future::ready(Ok(identity.clone()))));
+    let porter = Porter::new(Arc::clone(&gateway.context), Gate::new(Limits::default()), behalves);
+    tokio::spawn(port_listeners::serve(porter, LOCALHOST));
+    port_listeners::tried(&gateway.context.current).await;
+    assert_eq!(gateway.context.current.doors.borrow().trouble, "");
+    gateway
+}
+
+/// Says whose the address is that all clients of these tests have.
+fn belongs(gateway: &Proxy, to: Option<Workload>) {
+    let told = Told { watched: true, upserts: vec![(LOCALHOST, to)], deletes: Vec::new() };
+    gateway.context.current.origins.apply(told, false);
+}
+
+#[tokio::test]
+async fn a_pod_without_a_proxy_is_heard_under_its_own_name() {
+    let chain = Chain::to(echo_at_end().await).await;
+    let at = nobody().await;
+    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    there_and_back(at).await;
+    let out = &gateway.connections("outbound", 1).await[0];
+    let arrived = &chain.server.connections("inbound", 1).await[0];
+    assert_eq!((&out["local_identity"], &arrived["peer_identity"]), (&WEB.into(), &WEB.into()));
+    assert_eq!(
+        (&out["sni"], &out["result"]),
+        (&"p80.cart.shop.svc.clusterset.local".into(), &"closed".into())
+    );
+}
+
+#[tokio::test]
+async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
+    const PODS: u8 = 20;
+    let app = says("hello").await;
+    let mut chain = Chain::to(app).await;
+    chain.server.tell(vec![with_sessions(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
+    let at = nobody().await;
+    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let pods: Vec<IpAddr> = (10..10 + PODS).map(|last| Ipv4Addr::new(127, 0, 0, last).into()).collect();
+    let upserts = pods.iter().map(|pod| (*pod, workload("web"))).collect();
+    gateway.context.current.origins.apply(Told { watched: true, upserts, deletes: Vec::new() }, false);
+    for pod in pods.iter().chain(&pods) {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((*pod, 0).into()).unwrap();
+        let mut heard = String::new();
+        socket.connect(at).await.unwrap().read_to_string(&mut heard).await.unwrap();
+        assert_eq!(heard, "hello");
+    }
+    let metrics = gateway.context.metrics.text();
+    assert!(metrics.contains(&format!("sessions_total{{direction=\"outbound\"}} {PODS}\n")), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_door_of_one_endpoint_leads_to_no_other() {
+    let chain = Chain::to(says("hello").await).await;
+    let (there, gone) = (nobody().await, nobody().await);
+    let import = with_door(cart(&chain), there.port(), Some(ENDPOINT));
+    let gateway = gateway(&chain, vec![with_door(import, gone.port(), Some(OTHER_ENDPOINT))]).await;
+    assert_eq!(hear(there).await.as_deref(), Ok("hello"));
+    assert!(hear(gone).await.is_err());
+    let ended = gateway.connections("outbound", 2).await;
+    assert_eq!(ended[0]["sni"], format!("{ENDPOINT}.p80.cart.shop.svc.clusterset.local"));
+    assert_eq!(ended[1]["reason"], "this cluster has no way to any endpoint of it");
+}
+
+#[tokio::test]
+async fn who_is_not_known_calls_nobody_and_an_agent_only_asks() {
+    let chain = Chain::to(says("hello").await).await;
+    let at = nobody().await;
+    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    belongs(&gateway, None);
+    assert_eq!(hear(at).await.as_deref(), Ok(""));
+    let nobodys = Told { watched: true, upserts: Vec::new(), deletes: vec![LOCALHOST] };
+    gateway.context.current.origins.apply(nobodys, false);
+    // An agent that has just started, of whose address nobody has told the gateway yet.
+    crate::io::linger::reset_on_drop(&tokio::net::TcpStream::connect(at).await.unwrap());
+    assert_eq!(hear(at).await, Err(std::io::ErrorKind::ConnectionReset));
+    let metrics = gateway.context.metrics.text();
+    assert!(metrics.contains("turned_away_total{reason=\"unknown_origin\"} 1"), "{metrics}");
+    assert!(gateway.context.connections.dump().is_empty());
+    let report = gateway.context.metrics.judged.report();
+    let told = report.iter().map(|call| (call.caller.as_str(), call.reason.clone()));
+    assert_eq!(told.collect::<Vec<_>>(), [("127.0.0.1", Stranger::Former.to_string())]);
+}
+
+#[tokio::test]
+async fn a_new_pod_is_heard_once_its_address_is_known() {
+    let chain = Chain::to(says("hello").await).await;
+    let at = nobody().await;
+    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    gateway.context.current.origins.apply(Told { watched: true, ..Told::default() }, true);
+    let (heard, ()) = tokio::join!(hear(at), async {
+        // The connection comes first.
+        for _ in 0..1000 {
+            tokio::task::yield_now().await;
+        }
+        belongs(&gateway, workload("web"));
+    });
+    assert_eq!(heard.as_deref(), Ok("hello"));
+}
+
+#[tokio::test]
+async fn a_connection_ends_when_its_address_belongs_to_another_workload() {
+    let (listener, app) = listener().await;
+    let chain = Chain::to(app).await;
+    let at = nobody().await;
+    let gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let mut open = TcpStream::connect(at).await.unwrap();
+    let (mut server, _) = listener.accept().await.unwrap();
+    server.write_all(b"hello").await.unwrap();
+    let mut hello = [0u8; 5];
+    open.read_exact(&mut hello).await.unwrap();
+    belongs(&gateway, workload("web"));
+    assert_eq!(gateway.context.connections.open().len(), 1, "the same one once more changes nothing");
+    belongs(&gateway, workload("other"));
+    assert_eq!(open.read(&mut hello).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    let why = "the caller's address belongs to another workload, or to nobody";
+    assert_eq!(gateway.connections("outbound", 1).await[0]["reason"], why);
+}
+
+#[tokio::test]
+async fn a_door_that_is_given_to_another_import_leads_there_and_open_connections_stay() {
+    let (listener, app) = listener().await;
+    let chain = Chain::to(app).await;
+    let at = nobody().await;
+    let mut gateway = gateway(&chain, vec![with_door(cart(&chain), at.port(), None)]).await;
+    let mut open = TcpStream::connect(at).await.unwrap();
+    let (mut server, _) = listener.accept().await.unwrap();
+    let Item::Outbound(mut other) = outbound(Vec::new()) else { panic!("an import") };
+    other.import.service = ServiceKey::parse("shop/other").unwrap();
+    gateway.tell(vec![with_door(Item::Outbound(other), at.port(), None), cart(&chain)]);
+
+    let deadline = Instant::now() + Duration::from_secs(20);
+    let reached = || -> Vec<serde_json::Value> {
+        let dump = serde_json::to_value(gateway.context.connections.dump()).unwrap();
+        dump.as_array().unwrap().iter().map(|connection| connection["service"].clone()).collect()
+    };
+    while reached().len() < 2 {
+        assert!(Instant::now() < deadline, "the door does not open again");
+        // The port may be closed for a moment.
+        if let Ok(mut stream) = TcpStream::connect(at).await {
+            assert!(stream.read_to_end(&mut Vec::new()).await.is_err());
+        }
+    }
+    assert_eq!(reached(), ["shop/cart", "shop/other"]);
+    server.write_all(b"still").await.unwrap();
+    drop(server);
+    let mut heard = String::new();
+    open.read_to_string(&mut heard).await.unwrap();
+    assert_eq!(heard, "still");
+}
+
+/// A PROXY protocol header for a client at an address.
+fn header(client: [u8; 4]) -> Vec<u8> {
+    let head: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\x00\x0c";
+    [head, &client, &[127, 0, 0, 1], &[0x1f, 0x90], &[0x3c, 0x53]].concat()
+}
+
+#[tokio::test]
+async fn a_load_balancer_says_for_whom_it_calls_and_its_health_checks_are_no_broken_clients() {
+    let chain = Chain::to(says("x").await).await;
+    let balancers = vec!["127.0.0.0/8".parse().unwrap()];
+    let limits = Limits { allow: vec!["192.0.2.0/24".parse().unwrap()], balancers, ..Limits::default() };
+    let at = chain.gateway.gateway(limits).await;
+    let said = async |bytes: &[u8]| {
+        let mut stream = TcpStream::connect(at).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        let mut answer = Vec::new();
+        // What is turned away is reset, perhaps already.
+        let _ = stream.shutdown().await;
+        let _ = stream.read_to_end(&mut answer).await;
+        answer
+    };
+    let local = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00";
+    assert_eq!((said(&[]).await, said(&local[..]).await), (vec![], vec![]));
+    let metrics = || chain.gateway.context.metrics.text();
+    assert!(!metrics().contains("turned_away_total{"), "{}", metrics());
+
+    let greeting = b"GET / HTTP/1.1\r\n\r\n";
+    let decode_error = vec![21, 3, 3, 0, 2, 2, 50];
+    assert_eq!(said(&[&header([192, 0, 2, 7])[..], greeting].concat()).await, decode_error);
+    assert!(said(&[&header([198, 51, 100, 7])[..], greeting].concat()).await.is_empty());
+    assert!(said(&greeting[..]).await.is_empty());
+    for reason in ["not_a_client_hello", "source_not_allowed", "no_proxy_header"] {
+        let line = format!("turned_away_total{{reason=\"{reason}\"}} 1");
+        assert!(metrics().contains(&line), "{line} in {}", metrics());
+    }
+}

@@ -1,0 +1,315 @@
+//! A client connection that begins as a stream of a session, and goes on by a connection of its own when it is a bulk transfer: else a
+//! packet that it loses would delay all other streams.
+//!
+//! The answer that took the stream has a [`Ticket`]. By it the caller opens a connection to the same endpoint, under the protocol
+//! [`ALPN_CONTINUE`](crate::tls::ALPN_CONTINUE), and says the token. The called proxy answers [`READY`], and until then nothing has
+//! changed. The caller says [`GO`]. From then on each end goes its [`way`]: it ends its direction of the stream with a trailer that
+//! says so, and goes on by the connection. If that breaks, the client's connection is broken.
+
+pub(crate) mod pending;
+mod state;
+pub(crate) mod ticket;
+
+use super::pool::Reached;
+use super::tunnel::Tunnel;
+use crate::io::tcp_stream::{Far, ServerStream, poll_read_filled};
+use crate::telemetry::session_metrics::Open;
+use http::Response;
+use pending::{Expected, Token};
+use sealane_core::name::EndpointId;
+use state::Way;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use ticket::Ticket;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
+use tokio_util::sync::DropGuard;
+
+/// The called proxy knows the token, and waits for the word.
+pub(crate) const READY: u8 = b'+';
+/// It does not know it.
+pub(crate) const UNKNOWN: u8 = b'-';
+/// The caller's word. What follows is the stream's.
+pub(crate) const GO: u8 = b'!';
+
+/// The trailer that ends a direction of a stream that goes on elsewhere.
+pub(super) const CONTINUED: &str = "sealane-continued";
+
+/// A connection of a stream's own.
+#[derive(Debug)]
+pub(crate) struct Own<S> {
+    stream: Box<S>,
+    /// Dropped with it: somebody may wait for that.
+    _until: Option<DropGuard>,
+}
+
+impl<S> Own<S> {
+    /// One that both ends know.
+    pub(crate) fn new(stream: S, until: Option<DropGuard>) -> Self {
+        Own { stream: Box::new(stream), _until: until }
+    }
+}
+
+/// The connection that a stream may get.
+pub(crate) struct Awaited<S> {
+    own: oneshot::Receiver<Own<S>>,
+    _token: Option<Token>,
+}
+
+/// A bulk transfer asks for a connection of its own.
+#[derive(Debug)]
+pub(crate) struct Wish<S> {
+    /// What its called proxy knows it by.
+    pub(crate) ticket: Ticket,
+    /// Where its session leads.
+    pub(crate) reached: Reached,
+    /// Where the connection goes when both ends know it. The stream stays where it is when this is dropped.
+    pub(crate) gives: oneshot::Sender<Own<S>>,
+}
+
+/// What may yet become of a stream.
+enum Next<S> {
+    /// It stays where it is.
+    Stays,
+    /// It will ask for a connection of its own if it is a bulk transfer.
+    Asks(oneshot::Sender<Box<Wish<S>>>),
+    /// It may get one.
+    Awaits(Awaited<S>),
+}
+
+/// A client connection that is a stream of a session, or was one.
+pub(crate) struct Movable<S> {
+    /// Until both of its directions have left it.
+    stream: Option<Tunnel>,
+    /// So long it counts as one.
+    open: Option<Open>,
+    own: Option<Own<S>>,
+    says: Way,
+    hears: Way,
+    next: Next<S>,
+}
+
+/// Adds to the answer that takes a caller's stream how it can move, and gives what the stream may get then.
+pub(crate) fn offer(
+    mut answer: Response<()>,
+    expected: &Arc<Expected>,
+    caller: &Arc<str>,
+    endpoint: &EndpointId,
+) -> (Response<()>, Option<Awaited<ServerStream>>) {
+    let awaited = expected.add(caller, endpoint).map(|(ticket, awaited)| {
+        ticket.write(answer.headers_mut());
+        awaited
+    });
+    (answer, awaited)
+}
+
+fn lost() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the connection broke by which it was to go on")
+}
+
+impl<S: Far> Movable<S> {
+    /// One that stays a stream.
+    pub(crate) fn new(stream: Tunnel) -> Self {
+        let (says, hears) = (Way::Stream, Way::Stream);
+        Movable { stream: Some(stream), open: None, own: None, says, hears, next: Next::Stays }
+    }
+
+    /// One that a caller opened, and may continue.
+    pub(crate) fn called(stream: Tunnel, open: Open, awaited: Option<Awaited<S>>) -> Self {
+        let next = awaited.map_or(Next::Stays, Next::Awaits);
+        Movable { open: Some(open), next, ..Movable::new(stream) }
+    }
+
+    /// From now on it may ask for a connection of its own.
+    pub(crate) fn asks(&mut self, open: Open) -> oneshot::Receiver<Box<Wish<S>>> {
+        let (asks, wish) = oneshot::channel();
+        (self.open, self.next) = (Some(open), Next::Asks(asks));
+        wish
+    }
+
+    /// Waits until the far end took it.
+    ///
+    /// # Errors
+    /// When it did not.
+    pub(crate) fn poll_taken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_taken(cx))
+    }
+
+    /// It moved something. A bulk transfer asks for a connection of its own, once.
+    fn moved(&mut self) {
+        if !matches!(self.next, Next::Asks(_)) {
+            return;
+        }
+        let Some(stream) = self.stream.as_mut().filter(|stream| stream.is_bulk()) else { return };
+        let Next::Asks(asks) = std::mem::replace(&mut self.next, Next::Stays) else { return };
+        let Some((ticket, reached)) = stream.ticket() else { return stream.stays() };
+        let (gives, own) = oneshot::channel();
+        if asks.send(Box::new(Wish { ticket, reached, gives })).is_ok() {
+            self.next = Next::Awaits(Awaited { own, _token: None });
+        }
+    }
+
+    /// Goes on by the connection of its own, where it has come.
+    fn meet(&mut self, cx: &mut Context<'_>) {
+        let Next::Awaits(awaited) = &mut self.next else { return };
+        // Most streams are never continued, and need not look each time.
+        if self.hears != Way::Own && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
+            return;
+        }
+        let Poll::Ready(came) = Pin::new(&mut awaited.own).poll(cx) else { return };
+        self.next = Next::Stays;
+        let Ok(own) = came else { return self.stream.iter().for_each(Tunnel::stays) };
+        self.own = Some(own);
+        if self.says.moves()
+            && let Some(stream) = &mut self.stream
+        {
+            stream.goes_on_elsewhere();
+        }
+        self.part();
+    }
+
+    /// Leaves the session when nothing goes by it any more.
+    fn part(&mut self) {
+        if self.own.is_some() && self.says != Way::Stream && self.hears != Way::Stream {
+            (self.stream, self.open) = (None, None);
+        }
+    }
+
+    /// Whoever takes what is said now.
+    fn listener(&mut self) -> io::Result<&mut dyn Far> {
+        let listener = match self.says {
+            Way::Stream => self.stream.as_mut().map(|stream| stream as &mut dyn Far),
+            Way::Own => self.own.as_mut().map(|own| &mut *own.stream as &mut dyn Far),
+            Way::Over => None,
+        };
+        listener.ok_or_else(lost)
+    }
+
+    /// Reads the stream, and notes its end.
+    fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(stream) = &mut self.stream else { return Poll::Ready(Err(lost())) };
+        if ready!(Pin::new(&mut *stream).poll_fill_buf(cx))?.is_empty() {
+            self.hears.ends(stream.is_continued());
+            self.meet(cx);
+            self.part();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: Far> Far for Movable<S> {
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        // The session looks after its own.
+        self.own.as_ref().and_then(|own| own.stream.descriptor())
+    }
+
+    fn is_taken(&self) -> bool {
+        self.stream.as_ref().is_none_or(Tunnel::is_taken)
+    }
+
+    fn is_heard(&self) -> bool {
+        self.stream.as_ref().is_none_or(Tunnel::is_heard)
+    }
+
+    fn wait(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
+        self.meet(cx);
+        match &mut self.stream {
+            Some(stream) if self.hears != Way::Own => {
+                if is_blocked && self.own.is_some() {
+                    stream.rests();
+                }
+                stream.wait(is_blocked, cx)
+            }
+            _ => Poll::Pending,
+        }
+    }
+
+    fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.stream {
+            // A reset now would discard what waits in the stream. Reading goes on until both directions have left it.
+            Some(_) if self.own.is_some() => Poll::Pending,
+            Some(stream) => stream.poll_said(cx),
+            None => Poll::Ready(()),
+        }
+    }
+
+    fn ping(&mut self) -> bool {
+        self.says == Way::Own && self.own.as_mut().is_some_and(|own| own.stream.ping())
+    }
+
+    fn cut(&mut self) {
+        if let Some(stream) = &mut self.stream {
+            stream.cut();
+        }
+        if let Some(own) = &mut self.own {
+            own.stream.cut();
+        }
+    }
+}
+
+impl<S: Far> AsyncRead for Movable<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        poll_read_filled(self, cx, into)
+    }
+}
+
+impl<S: Far> AsyncBufRead for Movable<S> {
+    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        let this = self.get_mut();
+        this.meet(cx);
+        if this.hears == Way::Stream {
+            ready!(this.poll_stream(cx))?;
+        }
+        match (this.hears, &mut this.stream, &mut this.own) {
+            // What was found there is still there.
+            (Way::Stream, Some(stream), _) => Pin::new(stream).poll_fill_buf(cx),
+            (Way::Own, _, Some(own)) => Pin::new(&mut *own.stream).poll_fill_buf(cx),
+            // The other end was faster than the word of the connection.
+            (Way::Own, _, None) if matches!(this.next, Next::Awaits(_)) => Poll::Pending,
+            (Way::Over, ..) => Poll::Ready(Ok(&[])),
+            _ => Poll::Ready(Err(lost())),
+        }
+    }
+
+    fn consume(self: Pin<&mut Self>, n: usize) {
+        let this = self.get_mut();
+        match (this.hears, &mut this.stream, &mut this.own) {
+            (Way::Stream, Some(stream), _) => Pin::new(stream).consume(n),
+            (Way::Own, _, Some(own)) => Pin::new(&mut *own.stream).consume(n),
+            _ => {}
+        }
+        this.moved();
+    }
+}
+
+impl<S: Far> AsyncWrite for Movable<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        this.meet(cx);
+        let n = ready!(Pin::new(this.listener()?).poll_write(cx, bytes))?;
+        this.moved();
+        Poll::Ready(Ok(n))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        this.meet(cx);
+        match this.says {
+            Way::Over => Poll::Ready(Ok(())),
+            Way::Stream | Way::Own => Pin::new(this.listener()?).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.says != Way::Over {
+            ready!(Pin::new(this.listener()?).poll_shutdown(cx))?;
+            this.says.ends(false);
+            this.part();
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,221 @@
+//! Tunnels of a real HTTP/2 session over a link that delays, in simulated time.
+
+use super::rounds::{FIRST, Rounds};
+use super::{PATIENCE, Pace, Spent};
+use crate::session::memory_budget::Holder;
+use crate::session::recv_buffer::Stock;
+use crate::session::transport::Told;
+use crate::session::tunnel::Tunnel;
+use crate::session::{self, STREAMS, WINDOW};
+use bytes::Bytes;
+use h2::{Reason, RecvStream, SendStream};
+use http::{Request, Response};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+const TRIP: Duration = Duration::from_millis(50);
+
+/// One direction of a link that carries a kilobyte in a millisecond. Like a gateway, it takes whatever it is given.
+fn carry(
+    mut from: impl AsyncRead + Unpin + Send + 'static,
+    mut to: impl AsyncWrite + Unpin + Send + 'static,
+    delay: Duration,
+) {
+    let (give, mut queue) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let (mut packet, mut free) = ([0u8; 1_000], Instant::now());
+        while let Ok(length @ 1..) = from.read(&mut packet).await {
+            free = free.max(Instant::now()) + Duration::from_micros(length as u64);
+            let _ = give.send((free + delay, packet[..length].to_vec()));
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((due, packet)) = queue.recv().await {
+            sleep_until(due).await;
+            let _ = to.write_all(&packet).await;
+        }
+    });
+}
+
+fn link(trip: Duration) -> (DuplexStream, DuplexStream) {
+    let ((near, one), (far, other)) = (duplex(1 << 20), duplex(1 << 20));
+    let ((from_near, to_near), (from_far, to_far)) = (split(one), split(other));
+    carry(from_near, to_far, trip / 2);
+    carry(from_far, to_near, trip / 2);
+    (near, far)
+}
+
+/// The called side of a stream, and the two halves of its caller.
+type Stream = (Tunnel, RecvStream, SendStream<Bytes>);
+
+/// A new session: so many streams, and the task of its called side.
+async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
+    let (near, far) = link(trip);
+    let (mut requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
+    tokio::spawn(connection);
+    let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
+    let (told, pings) = (Arc::<Told>::default(), called.ping_pong());
+    let (give, mut tunnels) = mpsc::unbounded_channel();
+    let driving = tokio::spawn(async move {
+        let accepting = async {
+            while let Some(Ok((request, mut respond))) = called.accept().await {
+                let send = respond.send_response(Response::new(()), false).unwrap();
+                let (held, end) = (Arc::default(), Arc::default());
+                let holder = Holder { held, peer: "caller".into(), is_ours: false, end };
+                let came = (request.into_body(), Stock::default());
+                let _ = give.send(Tunnel::taken(came, send, Arc::clone(&told), holder));
+            }
+        };
+        tokio::select! {
+            () = accepting => {}
+            () = told.pace.keep(pings) => {}
+        }
+    });
+    let mut streams = Vec::new();
+    for _ in 0..count {
+        let request = Request::post("https://sealane/").body(()).unwrap();
+        let (answer, send) = requests.send_request(request, false).unwrap();
+        let receive = answer.await.unwrap().into_body();
+        streams.push((tunnels.recv().await.unwrap(), receive, send));
+    }
+    (streams, driving)
+}
+
+async fn hear(receive: &mut RecvStream, mut bytes: usize) {
+    while bytes > 0 {
+        let piece = receive.data().await.unwrap().unwrap();
+        receive.flow_control().release_capacity(piece.len()).unwrap();
+        bytes -= piece.len();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_delays_small_messages_by_little_more_than_a_round_trip() {
+    const MUCH: usize = 1024 * 1024;
+    let (mut streams, _driving) = opened(TRIP, 2).await;
+    let (mut small, mut hears_small, _open) = streams.remove(0);
+    let (mut large, mut hears_large, _open) = streams.remove(0);
+    let download = tokio::spawn(async move {
+        let (began, bytes) = (Instant::now(), vec![7u8; MUCH]);
+        tokio::join!(large.write_all(&bytes), hear(&mut hears_large, MUCH)).0.unwrap();
+        began.elapsed()
+    });
+    let mut longest = Duration::ZERO;
+    while !download.is_finished() {
+        let began = Instant::now();
+        small.write_all(&[7; 1_000]).await.unwrap();
+        hear(&mut hears_small, 1_000).await;
+        longest = longest.max(began.elapsed() - TRIP / 2);
+    }
+    // A whole window would take ten round trips.
+    assert!(longest < TRIP * 3 / 2, "{longest:?}");
+    let took = download.await.unwrap();
+    assert!(took < 3 * 21 * TRIP, "the link alone needs 21 round trips, and this took {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_waits_on_a_quick_link_or_with_less_than_a_share_in_a_round_trip() {
+    for (trip, bytes) in [(Duration::from_millis(2), 3 * FIRST), (TRIP, FIRST)] {
+        let (mut streams, _driving) = opened(trip, 1).await;
+        let (mut tunnel, mut receive, _open) = streams.remove(0);
+        sleep(2 * trip).await;
+        for _ in 0..5 {
+            let began = Instant::now();
+            tunnel.write_all(&vec![7; bytes]).await.unwrap();
+            assert_eq!(began.elapsed(), Duration::ZERO, "{trip:?}");
+            hear(&mut receive, bytes).await;
+            sleep(trip).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_steady_flow_stops_waiting_once_its_share_is_large_enough() {
+    let (mut streams, _driving) = opened(TRIP, 1).await;
+    let (mut tunnel, mut receive, _open) = streams.remove(0);
+    tokio::spawn(async move { hear(&mut receive, 1_000_000).await });
+    for message in 0..1_000 {
+        let began = Instant::now();
+        tunnel.write_all(&[7; 1_000]).await.unwrap();
+        assert!(message < 100 || began.elapsed().is_zero(), "message {message} waited");
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn before_the_first_answer_a_stream_sends_one_share() {
+    let (pace, mut spent) = (Pace::default(), Spent::default());
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, FIRST);
+    spent.sent(FIRST);
+    sleep(PATIENCE).await;
+    assert!(timeout(PATIENCE, poll_fn(|cx| spent.poll_room(&pace, cx))).await.is_err());
+    pace.end(Rounds::new(Duration::ZERO));
+    assert_eq!(poll_fn(|cx| spent.poll_room(&pace, cx)).await, usize::MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_that_gets_no_answer_ends_the_session() {
+    let (near, far) = link(TRIP);
+    let (_requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
+    let mut called = session::server().handshake::<_, Bytes>(far).await.unwrap();
+    let (pace, pings) = (Pace::default(), called.ping_pong());
+    tokio::spawn(async move { called.accept().await.map(drop) });
+    let caller = async {
+        let mut connection = pin!(connection);
+        timeout(4 * TRIP, &mut connection).await.unwrap_err();
+        // From here on it reads nothing.
+        pace.wanted.notify_one();
+        sleep(2 * PATIENCE).await;
+    };
+    let began = Instant::now();
+    tokio::select! {
+        () = caller => panic!("the session goes on"),
+        () = pace.keep(pings) => assert!(began.elapsed() > PATIENCE),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_answer_is_overdue_only_when_a_stream_waits_for_it() {
+    let (near, _silent) = duplex(1024);
+    let (_requests, mut connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
+    let pace = Pace::default();
+    let mut keeping = pin!(pace.keep(connection.ping_pong()));
+    timeout(2 * PATIENCE, &mut keeping).await.unwrap_err();
+    pace.wanted.notify_one();
+    timeout(2 * PATIENCE, keeping).await.expect("the session ends");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_waits_for_a_round_hears_of_its_end() {
+    for whole_session in [false, true] {
+        let (mut streams, driving) = opened(TRIP, 1).await;
+        let (mut tunnel, _receive, mut send) = streams.remove(0);
+        sleep(2 * TRIP).await;
+        let writing = tokio::spawn(async move { tunnel.write_all(&[7; FIRST + 1]).await });
+        sleep(Duration::from_millis(1)).await;
+        assert!(!writing.is_finished());
+        if whole_session {
+            driving.abort()
+        } else {
+            send.send_reset(Reason::CANCEL)
+        }
+        timeout(PATIENCE, writing).await.expect("it is woken").unwrap().unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_with_full_windows_leave_the_last_one_its_own() {
+    let (mut streams, _driving) = opened(Duration::ZERO, STREAMS).await;
+    let window = vec![7u8; WINDOW as usize];
+    for (tunnel, ..) in &mut streams {
+        timeout(PATIENCE, tunnel.write_all(&window)).await.expect("the session has room").unwrap();
+    }
+    let (_, last, _) = streams.last_mut().unwrap();
+    timeout(PATIENCE, hear(last, window.len())).await.expect("it arrives");
+}

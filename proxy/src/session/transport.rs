@@ -1,0 +1,468 @@
+//! The TLS stream of a session, as the HTTP/2 library reads and writes it.
+//!
+//! It keeps what that library forgets: by which alert the far end refused us, and whether anybody is still there. Its end is
+//! orderly: who closes first waits a moment for the other, so that nothing between them sees a broken connection.
+//!
+//! A blocked write never stops reading. The library reads nothing while a control frame waits behind a data frame, so two ends with
+//! full sockets would deadlock. Such a write goes to a bounded overflow buffer instead.
+
+use super::frames::Frames;
+use super::pacing::Pace;
+use super::write_batch::Batch;
+use crate::io::clock::now_ms;
+use crate::io::dead_peer::Watch;
+use crate::io::poll_on_wake::on_call;
+use crate::io::recv_lowat::make_room;
+use crate::io::tcp_stream::{Far, PLAIN};
+use crate::tls::alert_of;
+use bytes::{Buf, BytesMut};
+use rustls::AlertDescription;
+use socket2::SockRef;
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::yield_now;
+use tokio::time::{Sleep, sleep};
+
+/// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment, which holds a frame of ours.
+/// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
+const UNSENT: u32 = 16 * 1024;
+/// The least receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
+const UNREAD: i32 = 512 * 1024;
+/// The most bytes in the overflow buffer. Each control frame adds one data frame at most, and a peer that keeps to the protocol has few
+/// outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Any other peer is not read until it reads.
+const MAX_OVERFLOW: usize = 8 * PLAIN;
+/// The length of a PING frame, and its type (RFC 9113, 6.7).
+const PING_LENGTH: usize = 17;
+const PING_TYPE: u8 = 6;
+/// So much is read at a time, and then the streams' tasks have their turn.
+const TURN: usize = PLAIN;
+/// The same in frames: until the tasks take them, the HTTP/2 library keeps each by itself. After a lost packet, many come at once.
+pub(super) const FRAMES: usize = 128;
+/// How long the far end may take to close. It does so when it has heard everything, which a slow network may delay. If the socket
+/// were gone by then, the far end's next word would break the connection, with all that is still on its way.
+const FAREWELL: Duration = Duration::from_secs(10);
+/// After so long without a word of it the far end may be gone.
+pub(crate) const SILENCE: Duration = Duration::from_secs(1);
+
+/// What became known of a session's connection.
+#[derive(Debug, Default)]
+pub(crate) struct Told {
+    alert: OnceLock<AlertDescription>,
+    /// When something came last, in milliseconds.
+    heard: AtomicU64,
+    aborted_streams: AtomicUsize,
+    /// How quickly it carries.
+    pub(crate) pace: Pace,
+}
+
+impl Told {
+    /// Whether nothing has come for a while.
+    pub(crate) fn is_silent(&self) -> bool {
+        let since = now_ms().saturating_sub(self.heard.load(Ordering::Relaxed));
+        Duration::from_millis(since) >= SILENCE
+    }
+
+    /// Counts a stream that ended by a reset, and says how many did.
+    pub(super) fn count_aborted_stream(&self) -> usize {
+        self.aborted_streams.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    fn came(&self) {
+        self.heard.store(now_ms(), Ordering::Relaxed);
+    }
+
+    /// The alert by which the far end ended it, as the TLS library says it.
+    pub(crate) fn refusal(&self) -> Option<io::Error> {
+        let alert = rustls::Error::AlertReceived(*self.alert.get()?);
+        Some(io::Error::new(io::ErrorKind::InvalidData, alert))
+    }
+
+    fn hear(&self, error: &io::Error) {
+        if let Some(alert) = alert_of(error) {
+            // The first says why.
+            let _ = self.alert.set(alert);
+        }
+    }
+}
+
+/// A TLS stream under HTTP/2.
+pub(crate) struct Carrier<S> {
+    stream: S,
+    batch: Batch,
+    /// Written after the batch, while the stream was blocked. An empty one holds no buffer.
+    overflow: BytesMut,
+    /// Whether the library's last call that could not complete was a read, with no data since. Only then does it go on reading behind
+    /// a blocked write.
+    is_reading: bool,
+    told: Arc<Told>,
+    watch: Pin<Box<Watch>>,
+    /// Bytes written so far, without pings: a short outage must not end a session at rest.
+    written: u64,
+    /// Read since others had their turn.
+    in_turn: usize,
+    frames: Frames,
+    /// How many more may begin in this turn.
+    allowed: usize,
+    /// Others have their turn now.
+    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    parting: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S: Far> Carrier<S> {
+    /// Of a connection whose handshake is done, and whose far end begins with these frames.
+    pub(crate) fn new(stream: S, frames: Frames, told: Arc<Told>) -> Self {
+        if let Some(socket) = stream.descriptor() {
+            // Without it streams wait longer for each other, and that is all.
+            let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT);
+            // Without it the kernel grows the buffer by itself.
+            let _ = make_room(&socket, UNREAD);
+        }
+        told.came();
+        let watch = Box::pin(Watch::new());
+        Carrier {
+            stream,
+            batch: Batch::default(),
+            overflow: BytesMut::new(),
+            is_reading: false,
+            told,
+            watch,
+            written: 0,
+            in_turn: 0,
+            frames,
+            allowed: FRAMES,
+            pause: None,
+            parting: None,
+        }
+    }
+
+    /// Ends a turn, and waits until the tasks that it woke had theirs. The library may ask again before this task has paused.
+    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.pause.get_or_insert_with(|| Box::pin(on_call(yield_now()))).as_mut().poll(cx));
+        (self.pause, self.in_turn, self.allowed) = (None, 0, FRAMES);
+        Poll::Ready(())
+    }
+
+    /// Nothing moves just now: is anybody there?
+    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let sockets: [Option<BorrowedFd<'_>>; 2] = [self.stream.descriptor(), None];
+        self.watch.as_mut().poll_fault((self.written, 0), sockets, cx).map(|(_, fault)| fault.into())
+    }
+
+    /// Passes the overflow buffer on.
+    fn poll_overflow(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.overflow.is_empty() {
+            match ready!(self.batch.poll_write(&mut self.stream, &[IoSlice::new(&self.overflow)], cx))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written if written == self.overflow.len() => self.overflow = BytesMut::new(),
+                written => self.overflow.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// The stream is blocked. Says whether the library would stop reading if it had to wait, and the overflow buffer has room.
+    fn must_overflow(&mut self) -> bool {
+        !std::mem::take(&mut self.is_reading) && self.overflow.len() < MAX_OVERFLOW
+    }
+
+    /// Takes bytes into the overflow buffer, and says how many.
+    fn overflow(&mut self, parts: &[IoSlice<'_>]) -> usize {
+        let before = self.overflow.len();
+        for part in parts {
+            self.overflow.extend_from_slice(&part[..part.len().min(MAX_OVERFLOW - self.overflow.len())]);
+        }
+        self.overflow.len() - before
+    }
+
+    /// What became of a write. Where it failed, the far end may have said why.
+    fn wrote<T>(&mut self, wrote: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
+        match wrote {
+            Poll::Pending => self.poll_gone(cx).map(Err),
+            Poll::Ready(Ok(done)) => Poll::Ready(Ok(done)),
+            Poll::Ready(Err(error)) => {
+                let mut rest = [0u8; 512];
+                let read = Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut rest));
+                if let Poll::Ready(Err(why)) = read {
+                    self.told.hear(&why);
+                }
+                Poll::Ready(Err(error))
+            }
+        }
+    }
+}
+
+impl<S: Far> AsyncRead for Carrier<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        // If this fails, what has come is read first. The next flush fails again.
+        let _ = this.poll_overflow(cx);
+        let _ = this.batch.poll_pass(&mut this.stream, cx);
+        this.is_reading = true;
+        if this.in_turn >= TURN || this.allowed == 0 {
+            ready!(this.poll_pause(cx));
+        }
+        match Pin::new(&mut this.stream).poll_fill_buf(cx) {
+            Poll::Pending => {
+                this.in_turn = 0;
+                this.poll_gone(cx).map(Err)
+            }
+            Poll::Ready(Ok(bytes)) => {
+                let read = this.frames.pass(&bytes[..bytes.len().min(into.remaining())], &mut this.allowed);
+                into.put_slice(&bytes[..read]);
+                Pin::new(&mut this.stream).consume(read);
+                this.in_turn += read;
+                this.is_reading = false;
+                this.told.came();
+                Poll::Ready(Ok(()))
+            }
+            Poll::Ready(Err(error)) => {
+                this.told.hear(&error);
+                Poll::Ready(Err(error))
+            }
+        }
+    }
+}
+
+impl<S: Far> AsyncWrite for Carrier<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let mut wrote = match this.poll_overflow(cx) {
+            Poll::Ready(Ok(())) => this.batch.poll_write(&mut this.stream, bytes, cx),
+            blocked => blocked.map_ok(|()| 0),
+        };
+        if wrote.is_pending() && this.must_overflow() {
+            wrote = Poll::Ready(Ok(this.overflow(bytes)));
+        }
+        let length = ready!(this.wrote(wrote, cx))?;
+        if length != PING_LENGTH || bytes[0].get(3) != Some(&PING_TYPE) {
+            this.written += length as u64;
+        }
+        Poll::Ready(Ok(length))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let flushed = match this.poll_overflow(cx) {
+            Poll::Ready(Ok(())) => this.batch.poll_flush(&mut this.stream, cx),
+            blocked => blocked,
+        };
+        if flushed.is_pending() && this.must_overflow() {
+            // The stream wakes the task when it has room, and the library flushes after each read that finds nothing.
+            return Poll::Ready(Ok(()));
+        }
+        this.wrote(flushed, cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.parting.is_none() {
+            let passed = this.poll_overflow(cx);
+            ready!(this.wrote(passed, cx))?;
+            let passed = this.batch.poll_pass(&mut this.stream, cx);
+            ready!(this.wrote(passed, cx))?;
+            ready!(Pin::new(&mut this.stream).poll_shutdown(cx))?;
+        }
+        let parting = this.parting.get_or_insert_with(|| Box::pin(sleep(FAREWELL)));
+        let mut rest = [0u8; 512];
+        loop {
+            let mut space = ReadBuf::new(&mut rest);
+            match Pin::new(&mut this.stream).poll_read(cx, &mut space) {
+                Poll::Ready(Ok(())) if !space.filled().is_empty() => {}
+                // Whoever does not close in time is left.
+                Poll::Pending => return parting.as_mut().poll(cx).map(Ok),
+                // However it ended: all was said.
+                Poll::Ready(_) => return Poll::Ready(Ok(())),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session;
+    use bytes::Bytes;
+    use std::future::poll_fn;
+    use std::os::fd::AsFd;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::time::timeout;
+
+    impl Far for BufReader<DuplexStream> {
+        fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+            None
+        }
+
+        fn cut(&mut self) {}
+    }
+
+    impl Far for BufReader<TcpStream> {
+        fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+            Some(self.get_ref().as_fd())
+        }
+
+        fn cut(&mut self) {}
+    }
+
+    #[tokio::test]
+    async fn several_frames_can_be_written_to_a_far_end_that_reads_nothing() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let far = listener.accept().await.unwrap().0;
+        let [mut near, _far] =
+            [near, far].map(|end| Carrier::new(BufReader::new(end), Frames::default(), Arc::default()));
+        timeout(Duration::from_secs(20), near.write_all(&vec![7; 6 * PLAIN]))
+            .await
+            .expect("there is room")
+            .unwrap();
+    }
+
+    /// Sends a stream's data and receives as much.
+    async fn exchange(mut send: h2::SendStream<Bytes>, mut receive: h2::RecvStream) {
+        const SIZE: usize = 2 * 1024 * 1024;
+        send.send_data(vec![7; SIZE].into(), true).unwrap();
+        let mut received = 0;
+        while let Some(data) = receive.data().await {
+            let length = data.unwrap().len();
+            receive.flow_control().release_capacity(length).unwrap();
+            received += length;
+        }
+        assert_eq!(received, SIZE);
+    }
+
+    async fn ping_often(mut pings: h2::PingPong) {
+        for _ in 0..100 {
+            pings.ping(h2::Ping::opaque()).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_between_data_in_both_directions_never_deadlock_a_session() {
+        for socket_buffer in [100, 4096, 100_000] {
+            let (near, far) = duplex(socket_buffer);
+            let near = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+            let far = Carrier::new(BufReader::new(far), Frames::of_caller(), Arc::default());
+            let caller = async {
+                let (mut requests, mut connection) = session::client().handshake(near).await.unwrap();
+                let pings = connection.ping_pong().unwrap();
+                tokio::spawn(connection);
+                let request = http::Request::post("https://sealane/").body(()).unwrap();
+                let (response, send) = requests.send_request(request, false).unwrap();
+                tokio::join!(exchange(send, response.await.unwrap().into_body()), ping_often(pings));
+                requests
+            };
+            let called = async {
+                let mut connection = session::server().handshake(far).await.unwrap();
+                let pings = connection.ping_pong().unwrap();
+                let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+                tokio::spawn(async move { connection.accept().await.map(drop) });
+                let send = respond.send_response(http::Response::new(()), false).unwrap();
+                tokio::join!(exchange(send, request.into_body()), ping_often(pings));
+            };
+            let both = timeout(Duration::from_secs(60), async { tokio::join!(caller, called) }).await;
+            assert!(both.is_ok(), "deadlock with buffers of {socket_buffer} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_overflow_buffer_is_bounded_and_keeps_the_order() {
+        let (near, mut far) = duplex(64);
+        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let sent: Vec<u8> = (0..2 * MAX_OVERFLOW).map(|at| (at % 251) as u8).collect();
+        let mut rest = &sent[..];
+        timeout(Duration::from_secs(1), carrier.write_all_buf(&mut rest)).await.unwrap_err();
+        assert_eq!(carrier.overflow.len(), MAX_OVERFLOW);
+        let sending = async {
+            carrier.write_all(rest).await.unwrap();
+            carrier.shutdown().await.unwrap();
+        };
+        let mut received = Vec::new();
+        tokio::join!(sending, far.read_to_end(&mut received)).1.unwrap();
+        assert!(received == sent);
+        assert_eq!(carrier.overflow.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn whoever_sends_much_at_once_leaves_the_streams_their_turn() {
+        let (near, mut far) = duplex(8 * TURN);
+        far.write_all(&vec![7u8; 7 * TURN]).await.unwrap();
+        let mut piece = vec![0u8; TURN / 4];
+        let near = BufReader::with_capacity(piece.len(), near);
+        let mut carrier = Carrier::new(near, Frames::default(), Arc::default());
+        for _ in 0..3 {
+            let turn = poll_fn(|cx| {
+                let mut read = 0;
+                loop {
+                    let mut into = ReadBuf::new(&mut piece);
+                    match Pin::new(&mut carrier).poll_read(cx, &mut into) {
+                        Poll::Ready(result) => result.unwrap(),
+                        Poll::Pending => return Poll::Ready(read),
+                    }
+                    read += into.filled().len();
+                }
+            });
+            assert_eq!(turn.await, TURN);
+            // Its pause ends when other tasks had their turn.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let rest = async {
+            for _ in 0..16 {
+                carrier.read_exact(&mut piece).await.unwrap();
+                assert!(piece.iter().all(|byte| *byte == 7));
+            }
+        };
+        timeout(Duration::from_secs(20), rest).await.expect("it goes on by itself");
+    }
+
+    #[tokio::test]
+    async fn small_frames_come_in_turns_however_often_the_library_asks() {
+        const FRAME: [u8; 10] = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'!'];
+        let (near, mut far) = duplex(TURN);
+        far.write_all(&FRAME.repeat(3 * FRAMES)).await.unwrap();
+        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let mut piece = [0u8; 7];
+        let (mut read, mut turns) = (0, Vec::new());
+        poll_fn(|cx| {
+            for _ in 0..3 * FRAME.len() * FRAMES {
+                let mut into = ReadBuf::new(&mut piece);
+                let _ = Pin::new(&mut carrier).poll_read(cx, &mut into);
+                read += into.filled().len();
+            }
+            turns.push(read.div_ceil(FRAME.len()));
+            if turns.len() == 2 { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        assert_eq!(turns, [FRAMES, 2 * FRAMES]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_far_end_hears_everything_before_the_connection_is_gone() {
+        let (near, mut far) = duplex(64);
+        let mut carrier = Carrier::new(BufReader::new(near), Frames::default(), Arc::default());
+        let closing = tokio::spawn(async move { carrier.shutdown().await });
+        for _ in 0..5 {
+            sleep(Duration::from_secs(1)).await;
+            far.write_all(b"more room").await.expect("somebody is there");
+        }
+        drop(far);
+        closing.await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,172 @@
+//! Small frames of a session that are written together: one TLS record and one system call for many streams.
+//!
+//! The HTTP/2 library writes and flushes each frame of 256 bytes or more by itself. So a flush here only wakes the session's task
+//! once more, and the bytes go out when that task reads again. They wait for no timer and for no further frame.
+
+use crate::io::tcp_stream::Lent;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncWrite;
+
+/// The most that is collected: what one TLS record carries. Larger writes are not copied.
+const MOST: usize = 16 * 1024;
+
+/// What was written, and not yet passed on. An empty one holds no buffer.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    buffer: Option<Lent>,
+    at: usize,
+    end: usize,
+    /// The stream did not take it all, and wakes the task when it has room.
+    is_blocked: bool,
+}
+
+impl Batch {
+    /// Takes bytes for a stream, and says how many.
+    pub(super) fn poll_write(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        parts: &[IoSlice<'_>],
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if self.is_blocked || self.end + length > MOST {
+            ready!(self.poll_pass(stream, cx))?;
+        }
+        if length > MOST {
+            return Pin::new(stream).poll_write_vectored(cx, parts);
+        }
+        let buffer = self.buffer.get_or_insert_with(Lent::take);
+        for part in parts {
+            buffer[self.end..][..part.len()].copy_from_slice(part);
+            self.end += part.len();
+        }
+        Poll::Ready(Ok(length))
+    }
+
+    /// Makes sure that everything goes out: now, or by [`Batch::poll_pass`] when the task runs next.
+    pub(super) fn poll_flush(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.buffer.is_some() && !self.is_blocked {
+            cx.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.poll_pass(stream, cx))?;
+        Pin::new(stream).poll_flush(cx)
+    }
+
+    /// Passes on what was collected.
+    pub(super) fn poll_pass(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Some(buffer) = &self.buffer else { return Poll::Ready(Ok(())) };
+        self.is_blocked = true;
+        while self.at < self.end {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, &buffer[self.at..self.end]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.at += written,
+            }
+        }
+        *self = Batch::default();
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
+
+    /// A stream that takes so many more bytes, and keeps each write by itself.
+    #[derive(Default)]
+    struct Narrow {
+        room: usize,
+        writes: Vec<Vec<u8>>,
+    }
+
+    impl AsyncWrite for Narrow {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            let taken = bytes.len().min(self.room);
+            if taken == 0 {
+                return Poll::Pending;
+            }
+            self.room -= taken;
+            self.writes.push(bytes[..taken].to_vec());
+            Poll::Ready(Ok(taken))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    #[derive(Default)]
+    struct Wakes(AtomicUsize);
+
+    impl Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn flushed_frames_go_out_together_and_a_full_stream_wakes_nobody() {
+        let wakes = Arc::<Wakes>::default();
+        let waker = Waker::from(Arc::clone(&wakes));
+        let (cx, mut batch, mut stream) =
+            (&mut Context::from_waker(&waker), Batch::default(), Narrow::default());
+        for frame in [b"one", b"two"] {
+            assert!(batch.poll_write(&mut stream, &[IoSlice::new(frame)], cx).is_ready());
+            assert!(batch.poll_flush(&mut stream, cx).is_ready());
+        }
+        assert!(wakes.0.swap(0, Ordering::Relaxed) > 0);
+        assert!(batch.poll_pass(&mut stream, cx).is_pending());
+        assert!(batch.poll_flush(&mut stream, cx).is_pending());
+        assert!(batch.poll_write(&mut stream, &[IoSlice::new(b"three")], cx).is_pending());
+        stream.room = 100;
+        assert!(batch.poll_flush(&mut stream, cx).is_ready());
+        assert_eq!(stream.writes, [b"onetwo"]);
+        assert!(batch.buffer.is_none() && wakes.0.load(Ordering::Relaxed) == 0);
+    }
+
+    proptest! {
+        #[test]
+        fn what_was_taken_arrives_in_its_order(
+            steps in proptest::collection::vec((prop_oneof![1usize..2_000, MOST - 2..MOST + 3], 0..2 * MOST, any::<bool>()), 0..30),
+        ) {
+            let cx = &mut Context::from_waker(Waker::noop());
+            let (mut batch, mut stream, mut taken) = (Batch::default(), Narrow::default(), Vec::new());
+            for (number, (length, room, passes)) in steps.into_iter().enumerate() {
+                let bytes: Vec<u8> = (0..length).map(|at| (number * 31 + at) as u8).collect();
+                let (head, rest) = bytes.split_at(length.min(9));
+                stream.room = room;
+                if let Poll::Ready(wrote) = batch.poll_write(&mut stream, &[IoSlice::new(head), IoSlice::new(rest)], cx) {
+                    taken.extend_from_slice(&bytes[..wrote.unwrap()]);
+                }
+                if passes {
+                    let _ = batch.poll_pass(&mut stream, cx);
+                }
+            }
+            stream.room = usize::MAX;
+            prop_assert!(batch.poll_pass(&mut stream, cx).is_ready());
+            prop_assert_eq!(stream.writes.concat(), taken);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! What connections to services experience, counted for the agent: how many were made and how long callers waited for them, what
+//! they moved, and what failed, where and why.
+//!
+//! Law: a connection is counted by the proxies at its two ends. A gateway that leads it on counts only what fails there, because
+//! nobody else knows that. Probes, and connections that name no service of the configuration, do not count.
+
+mod failure;
+mod hang_detection;
+mod report;
+
+pub(crate) use failure::{End, Failure};
+pub(crate) use hang_detection::{Answers, PATIENCE};
+pub(crate) use report::Teller;
+
+use crate::telemetry::metrics::Direction;
+use sealane_core::diagnostics::summary::{self, Failures, Side, Tally, Totals, Traffic};
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Who is connected with whom.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pair<'a> {
+    /// What the connection is to this proxy.
+    pub(crate) direction: Direction,
+    /// The service.
+    pub(crate) service: &'a ServiceKey,
+    /// The cluster at the other end, where that is known.
+    pub(crate) cluster: Option<&'a ClusterName>,
+}
+
+impl Pair<'_> {
+    /// At which end this proxy is; `None` where it is at none that counts.
+    fn end(self) -> Option<Side> {
+        match self.direction {
+            Direction::Outbound => Some(Side::Calling),
+            Direction::Inbound => Some(Side::Called),
+            Direction::Gateway | Direction::Passthrough | Direction::Plain | Direction::Probe => None,
+        }
+    }
+
+    /// Who tells of a failure.
+    fn witness(self) -> Option<Side> {
+        // A gateway is of the called cluster.
+        self.end().or((self.direction == Direction::Gateway).then_some(Side::Called))
+    }
+
+    /// Nothing of it yet.
+    fn traffic(self) -> Option<Traffic> {
+        Some(Traffic::none(Some(self.service.clone()), self.end()?, self.cluster.cloned()))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    traffic: Tally,
+    failures: Failures,
+}
+
+/// The counts since the agent was told last, and those since the proxy began, which are metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Experience {
+    counts: Mutex<Counts>,
+    totals: Arc<Mutex<Totals>>,
+}
+
+/// After a panic at most one count is missing.
+fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
+    counts.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Experience {
+    /// None yet; the totals go where they are read, too.
+    pub(crate) fn new(totals: Arc<Mutex<Totals>>) -> Self {
+        Experience { counts: Mutex::default(), totals }
+    }
+
+    fn count(&self, traffic: &Traffic) {
+        lock(&self.counts).traffic.add(traffic);
+        lock(&self.totals).add(traffic);
+    }
+
+    /// A connection was made. Whoever called has waited for so long.
+    pub(crate) fn made(&self, pair: Pair<'_>, waited: Duration) {
+        let Some(mut traffic) = pair.traffic() else { return };
+        traffic.connections = 1;
+        if traffic.side == Side::Calling {
+            traffic.waited(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX));
+        }
+        self.count(&traffic);
+    }
+
+    /// A connection moved bytes: so many into TLS, and so many out of it.
+    pub(crate) fn moved(&self, pair: Pair<'_>, (sent, received): (u64, u64)) {
+        // This is asked of every open connection, and most are idle.
+        if (sent, received) == (0, 0) {
+            return;
+        }
+        let Some(traffic) = pair.traffic() else { return };
+        let (sent, received) = match traffic.side {
+            Side::Calling => (sent, received),
+            // What comes out of TLS goes to the application.
+            Side::Called => (received, sent),
+        };
+        self.count(&Traffic { sent, received, ..traffic });
+    }
+
+    /// A connection failed, at each of these places. Time is any number of milliseconds that only grows.
+    pub(crate) fn failed(&self, pair: Pair<'_>, failures: &[Failure], now: u64) {
+        let Some(side) = pair.witness().filter(|_| !failures.is_empty()) else { return };
+        if let Some(traffic) = pair.traffic() {
+            self.count(&Traffic { failures: 1, ..traffic });
+        }
+        for failure in failures {
+            let told = summary::Failure {
+                service: pair.service.clone(),
+                side,
+                cluster: failure.cluster.as_ref().or(pair.cluster).cloned(),
+                reason: failure.reason,
+                place: failure.place.clone(),
+                said: failure.said.clone(),
+                count: 1,
+                last_ms: 0,
+                first_ms: 0,
+            };
+            lock(&self.counts).failures.add(&told, now);
+            lock(&self.totals).failed(&told);
+        }
+    }
+
+    /// What was counted since this was asked last.
+    pub(crate) fn take(&self, now: u64) -> (Vec<summary::Failure>, Vec<Traffic>) {
+        let Counts { traffic, mut failures } = std::mem::take(&mut *lock(&self.counts));
+        (failures.told(now), traffic.iter().cloned().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_core::diagnostics::summary::Reason;
+
+    #[test]
+    fn what_a_gateway_leads_on_counts_only_when_it_fails_there() {
+        let (experience, service) = (Experience::default(), ServiceKey::parse("shop/cart").unwrap());
+        let west = ClusterName::parse("west").unwrap();
+        let pair = |direction| Pair { direction, service: &service, cluster: Some(&west) };
+        let failure = [Failure::new(Reason::PlaceUnreachable, "no answer").at("10.0.0.1:15008")];
+        for direction in [Direction::Gateway, Direction::Probe, Direction::Outbound, Direction::Inbound] {
+            experience.made(pair(direction), Duration::from_millis(1));
+            experience.moved(pair(direction), (5, 14));
+            experience.failed(pair(direction), &failure, 7);
+        }
+        let (failures, traffic) = experience.take(9);
+        let of = |f: &summary::Failure| (f.side, f.place.clone(), f.count, f.last_ms);
+        let place = "10.0.0.1:15008".to_owned();
+        let expected = [(Side::Calling, place.clone(), 1, 2), (Side::Called, place, 2, 2)];
+        assert_eq!(failures.iter().map(of).collect::<Vec<_>>(), expected);
+        let of = |t: &Traffic| (t.side, t.connections, t.failures, t.sent, t.received);
+        let expected = [(Side::Calling, 1, 1, 5, 14), (Side::Called, 1, 1, 14, 5)];
+        assert_eq!(traffic.iter().map(of).collect::<Vec<_>>(), expected);
+        assert_eq!(traffic[0].waited[2], 1);
+        assert_eq!(traffic[1].waited.iter().sum::<u64>(), 0, "only callers wait");
+        assert_eq!(experience.take(9), (vec![], vec![]));
+    }
+}
