@@ -45,7 +45,7 @@ pub async fn follow_outside(client: Client, key: ServiceKey, mut outlook: Outloo
     let api: Api<Service> = Api::namespaced(client, key.namespace.as_str());
     let seconds = u32::try_from(WATCH.as_secs()).unwrap_or(u32::MAX);
     let config = watcher::Config::default().fields(&format!("metadata.name={}", key.name)).timeout(seconds);
-    let mut events = watcher(api, config).boxed();
+    let mut events = watcher::watcher(api, config).boxed();
     let (mut service, mut listing, mut is_read) = (None, None, false);
     let (mut backoff, mut has_failed) = (Backoff::new(WAITS.0, WAITS.1), false);
     loop {
