@@ -4,7 +4,6 @@
 //! The API server has objects for that since Kubernetes 1.33. An older one names the range when it refuses a Service with an
 //! address outside it.
 
-use crate::backoff::Backoff;
 use crate::doors::DOORS;
 use crate::kubernetes::{REQUEST, why};
 use crate::news;
@@ -14,6 +13,7 @@ use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use sealane_core::labels::MANAGER;
 use sealane_core::net::cidr::Cidr;
+use sealane_runtime::backoff::Backoff;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;

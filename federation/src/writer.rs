@@ -19,6 +19,7 @@ use sealane_core::identity::{Principal, ServerId};
 use sealane_core::reply::Reply;
 use sealane_core::time::{Millis, Revision};
 use sealane_proto::Wire;
+use sealane_runtime::backoff::{Backoff, Jitter};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -182,13 +183,14 @@ impl Writer {
     /// As [`Writer::write`].
     pub async fn retry(&self, command: Bytes) -> Result<Written, WriteError> {
         let end = Instant::now() + PATIENCE;
-        let (mut pause, mut may_be_done) = (PAUSE, false);
+        let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE).with_jitter(Jitter::None);
+        let mut may_be_done = false;
         loop {
+            let pause = backoff.pause();
             match self.attempt(command.clone()).await {
                 Err(error) if error.may_pass() && Instant::now() + pause < end => {
                     may_be_done |= error == WriteError::Unknown;
                     self.leader_or(Instant::now() + pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
                 }
                 // A leader sends a command to the others before it finds that its disk is full.
                 Err(WriteError::Full) if may_be_done => return Err(WriteError::Unknown),

@@ -25,6 +25,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::backoff::{self, Jitter};
 use sealane_runtime::file::{self, Access, FileError};
 use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
 use sealane_runtime::key_file::{self, KeyFileError};
@@ -562,7 +563,7 @@ async fn ask(
 }
 
 fn pause(failures: u32, longest: Duration) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.min(12)).min(longest).mul_f64(rand::random_range(0.5..1.0))
+    backoff::delay(FIRST_PAUSE, longest, failures, Jitter::Equal)
 }
 
 /// Waits for half-life, less up to a tenth of it so that proxies started together do not renew together.

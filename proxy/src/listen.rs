@@ -8,11 +8,11 @@ pub(crate) mod proxy_protocol;
 use crate::context::Context;
 use crate::io::linger::reset_on_drop;
 use crate::io::{source_addr, tcp_stream};
+use sealane_runtime::acceptor::accept_backoff;
 use sealane_runtime::error_text::system;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 /// Whether a connection for an import comes from an application here. Any other is turned away: whoever calls through this proxy
@@ -58,7 +58,7 @@ pub(crate) async fn accept(
     // Where this fails, each connection is tuned by itself.
     let _ = tcp_stream::tune(&listener);
     let mut end = pin!(end);
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = accept_backoff();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -67,7 +67,7 @@ pub(crate) async fn accept(
         };
         match accepted {
             Ok((stream, from)) => {
-                pause = Duration::from_millis(5);
+                backoff.reset();
                 if tcp_stream::inherit(&stream).is_ok() {
                     serve(stream, from);
                 }
@@ -76,8 +76,7 @@ pub(crate) async fn accept(
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(error = system(&error), "cannot accept a connection");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(1));
+                tokio::time::sleep(backoff.pause()).await;
             }
         }
     }
@@ -86,6 +85,7 @@ pub(crate) async fn accept(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[tokio::test]
     async fn connections_are_tuned_whether_they_came_before_the_first_accept_or_after_it() {

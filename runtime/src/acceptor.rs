@@ -19,6 +19,7 @@ pub(crate) use connection::{tune, wall_clock_reaches};
 pub use limits::Limits;
 pub(crate) use preface_timeout::{HTTP2_PREFACE, Opening};
 
+use crate::backoff::{Backoff, Jitter};
 use crate::error_text::system;
 use conn_limit::Registry;
 use connection::Context;
@@ -145,9 +146,15 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
+/// The backoff after `accept` fails, as it does when the process has no file descriptors left.
+#[must_use]
+pub fn accept_backoff() -> Backoff {
+    Backoff::new(Duration::from_millis(5), Duration::from_secs(1)).with_jitter(Jitter::None)
+}
+
 /// The next connection, whatever happens in between.
 async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = accept_backoff();
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
@@ -156,8 +163,7 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             // Out of descriptors or memory: open connections must end first, so there is nothing to hurry for.
             Err(error) => {
                 tracing::warn!(error = system(&error), "cannot accept a connection");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(1));
+                tokio::time::sleep(backoff.pause()).await;
             }
         }
     }

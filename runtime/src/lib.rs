@@ -4,6 +4,7 @@
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
 pub mod acceptor;
+pub mod backoff;
 pub mod egress;
 pub mod env;
 pub mod error_text;

@@ -2,7 +2,6 @@
 
 use super::place::Place;
 use crate::args::RunArgs;
-use crate::backoff::Backoff;
 use crate::ca::Ca;
 use crate::enroll::{self, EnrollError, GivenToken, Projected, Ticket, is_input};
 use crate::state::StateDir;
@@ -10,6 +9,7 @@ use crate::vault::{Credentials, Vault, VaultError};
 use crate::waiting::Waiting;
 use anyhow::{Context, bail};
 use sealane_core::name::ClusterUid;
+use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use std::time::Duration;
 

@@ -2,7 +2,6 @@
 
 use super::tasks::Tasks;
 use crate::args::{Kubernetes, Source};
-use crate::backoff::Backoff;
 use crate::config::Proxies;
 use crate::enroll::Ticket;
 use crate::gateways::{Home, Outlook, Witness, follow_outside};
@@ -19,6 +18,7 @@ use crate::waiting::Waiting;
 use anyhow::{Context, ensure};
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, ClusterUid};
+use sealane_runtime::backoff::Backoff;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;

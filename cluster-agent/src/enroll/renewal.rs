@@ -2,7 +2,6 @@
 
 use super::readmission::Readmission;
 use super::{EnrollError, GivenToken, Projected, Ticket, admit, ask, load};
-use crate::backoff::Backoff;
 use crate::certificate::{Standing, WayBack};
 use crate::instant::rfc3339;
 use crate::lease::Leadership;
@@ -12,6 +11,7 @@ use crate::store::Store;
 use crate::uplink::{Removal, heed, is_removal};
 use crate::vault::{Credentials, Vault};
 use crate::view::Held;
+use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use sealane_trust::key::PrivateKey;
 use std::sync::Arc;

@@ -3,7 +3,6 @@
 //! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
 
 use crate::args::parse_gateway;
-use crate::backoff::Backoff;
 use crate::kubernetes::{WATCH, why_unwatched};
 use crate::news;
 use futures::StreamExt;
@@ -13,6 +12,7 @@ use kube::{Api, Client};
 use sealane_core::labels::ADDRESS;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
+use sealane_runtime::backoff::Backoff;
 use sealane_runtime::egress::without_brackets;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -41,7 +41,6 @@ mod writer;
 pub(crate) use ground::unclaimed;
 pub use metrics::SinkMetrics;
 
-use crate::backoff::Backoff;
 use crate::config::{Common, Given};
 use crate::desired::{Acknowledged, Confirmed, Edition, Sources};
 use crate::doors::{Doors, Listening};
@@ -67,6 +66,7 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::time::Revision;
+use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use seen::Kind;
 use std::collections::BTreeMap;

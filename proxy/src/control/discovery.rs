@@ -22,6 +22,7 @@ use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
+use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,20 +163,19 @@ impl Discovery {
 
     /// Follows the agent for ever; probe results go up with it.
     pub(crate) async fn run(mut self, mut probes: mpsc::Receiver<Round>) {
-        let mut failures = 0u32;
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).with_jitter(Jitter::Full);
         loop {
             let began = Instant::now();
             let Err(error) = self.stream(&mut probes).await;
             self.current.origins.lost();
             self.metrics.agent_connected.set(0);
             if began.elapsed() > GOOD_STREAM {
-                failures = 0;
+                backoff.reset();
             }
+            let failures = backoff.failures();
             tracing::warn!(%error, failures, "the agent sends no configuration; the last one stays in use");
-            let longest = FIRST_PAUSE.saturating_mul(1 << failures.min(10)).min(LONGEST_PAUSE);
-            failures = failures.saturating_add(1);
             self.save().await;
-            tokio::time::sleep(longest.mul_f64(rand::random())).await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     }
 

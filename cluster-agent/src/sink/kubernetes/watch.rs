@@ -3,7 +3,6 @@
 use super::api::{Resources, ask};
 use super::misnamed::Misnamed;
 use super::seen::{Kind, ObjectKey, Seen, service_of};
-use crate::backoff::Backoff;
 use crate::kubernetes::why_unwatched;
 use crate::news;
 use crate::object::Object;
@@ -12,6 +11,7 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 use sealane_core::name::{Namespace, ServiceKey};
+use sealane_runtime::backoff::Backoff;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch as channel};

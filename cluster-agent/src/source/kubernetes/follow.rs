@@ -6,7 +6,6 @@
 
 use super::kind::{Kind, ObjectName};
 use super::thin::Thin;
-use crate::backoff::Backoff;
 use crate::index::{Flaws, Part};
 use crate::kubernetes::{REQUEST, WATCH, why};
 use crate::news;
@@ -16,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::{Request, Status};
+use sealane_runtime::backoff::Backoff;
 use sealane_runtime::error_text::causes;
 use serde::Deserialize;
 use std::time::Duration;

@@ -6,8 +6,8 @@
 
 use super::super::effect::Target;
 use super::super::seen::Digest;
-use crate::backoff::Backoff;
 use sealane_core::name::ServiceKey;
+use sealane_runtime::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
