@@ -15,6 +15,7 @@ mod happy_eyeballs;
 pub mod https;
 pub mod key_file;
 pub mod native_roots;
+pub mod rate_limit;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

@@ -6,6 +6,7 @@
 //! whole cluster comes back at once, from one address, its handshakes are not dropped just before they end.
 
 use sealane_core::net::cidr::Cidr;
+use sealane_runtime::rate_limit::WindowCounter;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::net::IpAddr;
@@ -106,8 +107,7 @@ impl Closed {
 #[derive(Debug)]
 struct Source {
     open: usize,
-    window: Instant,
-    in_window: u32,
+    window: WindowCounter<Instant>,
     dallying: BTreeMap<u64, (Instant, CancellationToken)>,
 }
 
@@ -164,27 +164,23 @@ impl Gate {
             return Err(Closed::Full);
         }
         if sources.len() >= MAX_SOURCES && !sources.contains_key(&source) {
-            sources.retain(|_, s| s.open > 0 || now.duration_since(s.window) < WINDOW);
+            sources.retain(|_, s| s.open > 0 || !s.window.is_expired(now));
             if sources.len() >= MAX_SOURCES {
                 return Err(Closed::Full);
             }
         }
         let entry = sources.entry(source).or_insert_with(|| Source {
             open: 0,
-            window: now,
-            in_window: 0,
+            window: WindowCounter::new(WINDOW, now),
             dallying: BTreeMap::new(),
         });
-        if now.duration_since(entry.window) >= WINDOW {
-            (entry.window, entry.in_window) = (now, 0);
-        }
-        if entry.in_window >= limits.rate {
+        if entry.window.count(now) >= limits.rate {
             return Err(Closed::TooFast);
         }
         if entry.open >= limits.per_source {
             return Err(Closed::SourceFull);
         }
-        entry.in_window += 1;
+        entry.window.increment(now);
         entry.open += 1;
         *open += 1;
         *dallying += 1;
@@ -248,7 +244,7 @@ impl Drop for Pass {
         inside.open -= 1;
         if let Some(source) = inside.sources.get_mut(&self.source) {
             source.open -= 1;
-            if source.open == 0 && source.window.elapsed() >= WINDOW {
+            if source.open == 0 && source.window.is_expired(Instant::now()) {
                 inside.sources.remove(&self.source);
             }
         }

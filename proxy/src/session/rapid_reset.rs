@@ -3,6 +3,9 @@
 //!
 //! Of headers without end, of small frames without end and of broken windows the HTTP/2 library ends the session.
 
+use sealane_runtime::rate_limit::WindowCounter;
+use std::time::Duration;
+
 /// The time in which such streams are counted, in milliseconds.
 const WINDOW_MS: u64 = 10_000;
 /// The most of them in that time. A caller whose applications go away at once has some, too.
@@ -20,20 +23,21 @@ pub(crate) enum Consequence {
 }
 
 /// What is remembered of a peer's streams.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Conduct {
-    since: u64,
-    taken_back: u32,
+    taken_back: WindowCounter<u64>,
+}
+
+impl Default for Conduct {
+    fn default() -> Self {
+        Conduct { taken_back: WindowCounter::new(Duration::from_millis(WINDOW_MS), 0) }
+    }
 }
 
 impl Conduct {
     /// The peer took a stream back that was not answered yet, or was refused one. Says what follows, once each time.
     pub(crate) fn takes_back(&mut self, now: u64) -> Option<Consequence> {
-        if now.saturating_sub(self.since) >= WINDOW_MS {
-            *self = Conduct { since: now, taken_back: 0 };
-        }
-        self.taken_back += 1;
-        match self.taken_back {
+        match self.taken_back.increment(now) {
             count if count == MOST + 1 => Some(Consequence::Leaves),
             count if count == 2 * MOST + 1 => Some(Consequence::Ends),
             _ => None,

@@ -13,6 +13,7 @@ use k8s_openapi::api::events::v1::{Event, EventSeries};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use sealane_core::labels::MANAGER;
+use sealane_runtime::rate_limit::TokenBucket;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,13 +45,12 @@ fn said(note: &Note) -> Said {
 #[derive(Debug)]
 pub(super) struct Limiter {
     told: BTreeMap<Said, Instant>,
-    tokens: f64,
-    at: Instant,
+    bucket: TokenBucket,
 }
 
 impl Limiter {
     pub(super) fn new(now: Instant) -> Self {
-        Limiter { told: BTreeMap::new(), tokens: BURST, at: now }
+        Limiter { told: BTreeMap::new(), bucket: TokenBucket::new(BURST, RATE, now.into_std()) }
     }
 
     /// Whether a note is news, and not what was told a while ago.
@@ -63,12 +63,9 @@ impl Limiter {
         if !self.is_news(note, now) {
             return false;
         }
-        self.tokens = (self.tokens + (now - self.at).as_secs_f64() * RATE).min(BURST);
-        self.at = now;
-        if self.tokens < 1.0 {
+        if !self.bucket.try_acquire(now.into_std()) {
             return false;
         }
-        self.tokens -= 1.0;
         remember(&mut self.told, said(note), now, |at| now - *at < AGAIN);
         true
     }

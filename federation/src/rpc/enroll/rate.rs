@@ -1,5 +1,6 @@
 //! How often strangers may try to join: each source by itself, so that one who tries all day starves nobody else.
 
+use sealane_runtime::rate_limit::TokenBucket;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Instant;
@@ -10,22 +11,9 @@ const RATE: f64 = 20.0;
 /// The sources that are kept apart. One that is quiet for some seconds needs no place.
 const SOURCES: usize = 4_096;
 
-#[derive(Debug, Clone, Copy)]
-struct Bucket {
-    left: f64,
-    at: Instant,
-}
-
-impl Bucket {
-    fn at(self, now: Instant) -> Bucket {
-        let filled = self.left + now.saturating_duration_since(self.at).as_secs_f64() * RATE;
-        Bucket { left: filled.min(BURST), at: now }
-    }
-}
-
 /// What each source has left.
 #[derive(Debug, Default)]
-pub(super) struct Rates(BTreeMap<IpAddr, Bucket>);
+pub(super) struct Rates(BTreeMap<IpAddr, TokenBucket>);
 
 impl Rates {
     /// Whether a source may try now, which then counts.
@@ -33,13 +21,7 @@ impl Rates {
         if !self.0.contains_key(&source) {
             self.make_room(now);
         }
-        let bucket = self.0.entry(source).or_insert(Bucket { left: BURST, at: now });
-        *bucket = bucket.at(now);
-        let admitted = bucket.left >= 1.0;
-        if admitted {
-            bucket.left -= 1.0;
-        }
-        admitted
+        self.0.entry(source).or_insert(TokenBucket::new(BURST, RATE, now)).try_acquire(now)
     }
 
     /// Forgets who is no different from a newcomer; among more sources than that, who is the least so.
@@ -47,9 +29,9 @@ impl Rates {
         if self.0.len() < SOURCES {
             return;
         }
-        self.0.retain(|_, bucket| bucket.at(now).left < BURST);
+        self.0.retain(|_, bucket| bucket.available(now) < BURST);
         while self.0.len() >= SOURCES {
-            let left = |bucket: &Bucket| bucket.at(now).left;
+            let left = |bucket: &TokenBucket| bucket.available(now);
             let fullest = self.0.iter().max_by(|(_, a), (_, b)| left(a).total_cmp(&left(b)));
             let Some(fullest) = fullest.map(|(source, _)| *source) else { return };
             self.0.remove(&fullest);
