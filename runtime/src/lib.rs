@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod egress;
 pub mod env;
 pub mod error_text;
+pub mod eviction;
 pub mod file;
 pub mod grpc;
 mod guarded_stream;

@@ -6,8 +6,9 @@
 //! whole cluster comes back at once, from one address, its handshakes are not dropped just before they end.
 
 use sealane_core::net::cidr::Cidr;
+use sealane_runtime::eviction::EvictionQueue;
 use sealane_runtime::rate_limit::WindowCounter;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,13 +109,12 @@ impl Closed {
 struct Source {
     open: usize,
     window: WindowCounter<Instant>,
-    dallying: BTreeMap<u64, (Instant, CancellationToken)>,
 }
 
 #[derive(Debug, Default)]
 struct Inside {
     open: usize,
-    dallying: usize,
+    dallying: EvictionQueue<(Instant, CancellationToken)>,
     next: u64,
     sources: HashMap<IpAddr, Source>,
 }
@@ -169,11 +169,9 @@ impl Gate {
                 return Err(Closed::Full);
             }
         }
-        let entry = sources.entry(source).or_insert_with(|| Source {
-            open: 0,
-            window: WindowCounter::new(WINDOW, now),
-            dallying: BTreeMap::new(),
-        });
+        let entry = sources
+            .entry(source)
+            .or_insert_with(|| Source { open: 0, window: WindowCounter::new(WINDOW, now) });
         if entry.window.count(now) >= limits.rate {
             return Err(Closed::TooFast);
         }
@@ -183,12 +181,12 @@ impl Gate {
         entry.window.increment(now);
         entry.open += 1;
         *open += 1;
-        *dallying += 1;
         *next += 1;
         let (number, evicted) = (*next, CancellationToken::new());
-        entry.dallying.insert(number, (now, evicted.clone()));
-        if *dallying > limits.dallying {
-            let spared = if *dallying > CROWD * limits.dallying { Duration::ZERO } else { limits.spared };
+        dallying.insert(source, number, (now, evicted.clone()));
+        if dallying.len() > limits.dallying {
+            let spared =
+                if dallying.len() > CROWD * limits.dallying { Duration::ZERO } else { limits.spared };
             evict(&mut inside, now, spared);
         }
         Ok(Pass { gate: Arc::clone(self), source, number, evicted })
@@ -197,13 +195,8 @@ impl Gate {
 
 /// Drops the oldest of the heaviest source, of those that are not to be spared.
 fn evict(inside: &mut Inside, now: Instant, spared: Duration) {
-    let old = |s: &&mut Source| {
-        let oldest = s.dallying.first_key_value();
-        oldest.is_some_and(|(_, (since, _))| now.saturating_duration_since(*since) >= spared)
-    };
-    let heaviest = inside.sources.values_mut().filter(old).max_by_key(|s| s.dallying.len());
-    if let Some((_, (_, oldest))) = heaviest.and_then(|s| s.dallying.pop_first()) {
-        inside.dallying -= 1;
+    let victim = inside.dallying.victim(|(since, _)| now.saturating_duration_since(*since) >= spared);
+    if let Some((_, oldest)) = victim.and_then(|(source, number)| inside.dallying.remove(source, number)) {
         oldest.cancel();
     }
 }
@@ -229,11 +222,7 @@ impl Pass {
 
     /// It is served: it is not evicted any more.
     pub(crate) fn settle(&self) {
-        let mut inside = self.gate.inside();
-        let source = inside.sources.get_mut(&self.source);
-        if source.and_then(|s| s.dallying.remove(&self.number)).is_some() {
-            inside.dallying -= 1;
-        }
+        self.gate.inside().dallying.remove(self.source, self.number);
     }
 }
 

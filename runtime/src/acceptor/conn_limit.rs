@@ -1,7 +1,8 @@
 //! Who holds a connection, and who must give one up.
 
 use super::Limits;
-use std::collections::{BTreeSet, HashMap};
+use crate::eviction::EvictionQueue;
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
@@ -56,11 +57,7 @@ struct Entry {
 
 /// The connections of one phase, by source and then by age: under a flood the next to go is found without a search
 /// through all of them.
-#[derive(Debug, Default)]
-struct Group {
-    by_source: HashMap<IpAddr, BTreeSet<u64>>,
-    len: usize,
-}
+type Group = EvictionQueue<()>;
 
 /// A connection's place; leaving it is dropping this.
 #[derive(Debug)]
@@ -90,7 +87,7 @@ impl Registry {
     pub(super) fn enter(&self, address: IpAddr) -> Slot {
         let source = source(address);
         let mut entries = self.lock();
-        if entries.handshake.len >= self.0.bounds.handshakes {
+        if entries.handshake.len() >= self.0.bounds.handshakes {
             entries.evict(Phase::Handshake, None);
         }
         let evicted = CancellationToken::new();
@@ -115,15 +112,15 @@ impl Slot {
         }
         let full = match phase {
             // The newer one matters more: the older had its chance.
-            Phase::Anonymous => entries.anonymous.len >= bounds.anonymous && !entries.evict(phase, None),
-            Phase::Verified => entries.verified.len >= bounds.connections,
+            Phase::Anonymous => entries.anonymous.len() >= bounds.anonymous && !entries.evict(phase, None),
+            Phase::Verified => entries.verified.len() >= bounds.connections,
             Phase::Handshake => false,
         };
         if full {
             return Err(Full::Connections);
         }
         entries.handshake.remove(source, self.id);
-        entries.group(phase).insert(source, self.id);
+        entries.group(phase).insert(source, self.id, ());
         if let Some(entry) = entries.by_id.get_mut(&self.id) {
             entry.phase = phase;
         }
@@ -152,14 +149,14 @@ impl Entries {
     }
 
     fn open_of(&self, source: IpAddr) -> usize {
-        self.anonymous.of(source) + self.verified.of(source)
+        self.anonymous.count_of(source) + self.verified.count_of(source)
     }
 
     fn insert(&mut self, source: IpAddr, evicted: CancellationToken) -> u64 {
         let id = self.next;
         self.next += 1;
         self.by_id.insert(id, Entry { source, phase: Phase::Handshake, evicted });
-        self.handshake.insert(source, id);
+        self.handshake.insert(source, id, ());
         id
     }
 
@@ -171,40 +168,14 @@ impl Entries {
 
     /// Drops the oldest connection in this phase of the given source, or of the one that holds the most.
     fn evict(&mut self, phase: Phase, source: Option<IpAddr>) -> bool {
-        let oldest = self.group(phase).oldest(source);
+        let group = self.group(phase);
+        let oldest = match source {
+            Some(source) => group.oldest_of(source),
+            None => group.victim(|()| true).map(|(_, id)| id),
+        };
         let Some(entry) = oldest.and_then(|id| self.remove(id)) else { return false };
         entry.evicted.cancel();
         true
-    }
-}
-
-impl Group {
-    fn of(&self, source: IpAddr) -> usize {
-        self.by_source.get(&source).map_or(0, BTreeSet::len)
-    }
-
-    fn insert(&mut self, source: IpAddr, id: u64) {
-        self.by_source.entry(source).or_default().insert(id);
-        self.len += 1;
-    }
-
-    fn remove(&mut self, source: IpAddr, id: u64) {
-        if let Some(ids) = self.by_source.get_mut(&source)
-            && ids.remove(&id)
-        {
-            self.len -= 1;
-            if ids.is_empty() {
-                self.by_source.remove(&source);
-            }
-        }
-    }
-
-    fn oldest(&self, source: Option<IpAddr>) -> Option<u64> {
-        let ids = match source {
-            Some(source) => self.by_source.get(&source),
-            None => self.by_source.values().max_by_key(|ids| ids.len()),
-        };
-        ids?.first().copied()
     }
 }
 
@@ -278,6 +249,6 @@ mod tests {
         slot.promote(Phase::Verified).unwrap();
         drop(slot);
         let entries = registry.lock();
-        assert_eq!((entries.by_id.len(), entries.verified.len, entries.verified.by_source.len()), (0, 0, 0));
+        assert_eq!((entries.by_id.len(), entries.verified.len(), entries.verified.is_empty()), (0, 0, true));
     }
 }
