@@ -1,7 +1,6 @@
-//! Load balancing: the endpoint picker, endpoint health, retries and hedged connection attempts.
+//! Load balancing: the endpoint picker, endpoint health and retries.
 
 pub(crate) mod address_health;
-pub(crate) mod hedge;
 mod outlier;
 pub(crate) mod picker;
 mod preauth_limit;

@@ -1,7 +1,6 @@
 //! Sockets and byte streams: the relay, splicing, dead peer detection and draining.
 
 pub(crate) mod byte_count;
-pub(crate) mod clock;
 pub(crate) mod dead_peer;
 pub(crate) mod drain;
 pub(crate) mod linger;

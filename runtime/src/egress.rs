@@ -15,6 +15,7 @@ pub use proxy_env::VARIABLES;
 pub use stream::Stream;
 
 use crate::error_text::system;
+use crate::hedge::{HedgeEvent, HedgedAttempts};
 use hyper_util::rt::TokioIo;
 use proxy_env::Rules;
 use rustls::ClientConfig;
@@ -29,7 +30,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::OnceCell;
-use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Uri;
@@ -207,23 +207,17 @@ pub(crate) async fn first<T: Send + 'static>(
     mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>> + Send + 'static>,
     head_start: Duration,
 ) -> Result<T, Vec<io::Error>> {
-    let mut running = JoinSet::new();
+    let mut running = HedgedAttempts::new();
     let mut failed = Vec::new();
     loop {
-        let next = attempts.next();
-        let more = next.is_some();
-        if let Some(attempt) = next {
-            running.spawn(attempt);
+        if let Some(attempt) = attempts.next() {
+            running.start((), head_start, attempt);
         }
-        let ended = tokio::select! {
-            ended = running.join_next() => ended,
-            () = tokio::time::sleep(head_start), if more => continue,
-        };
-        match ended {
-            Some(Ok(Ok(made))) => return Ok(made),
-            Some(Ok(Err(error))) => failed.push(error),
-            Some(Err(panicked)) => failed.push(io::Error::other(panicked)),
-            None => return Err(failed),
+        match running.next().await {
+            HedgeEvent::Finished(_, Ok(made)) => return Ok(made),
+            HedgeEvent::Finished(_, Err(error)) => failed.push(error),
+            HedgeEvent::Slow => {}
+            HedgeEvent::Exhausted => return Err(failed),
         }
     }
 }

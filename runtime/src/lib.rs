@@ -13,8 +13,10 @@ pub mod file;
 pub mod grpc;
 mod guarded_stream;
 mod happy_eyeballs;
+pub mod hedge;
 pub mod https;
 pub mod key_file;
+pub mod monotonic_clock;
 pub mod native_roots;
 pub mod rate_limit;
 

@@ -1,7 +1,7 @@
 //! The health of each address of a gateway's DNS name, so that calls try failed addresses last.
 
 use super::{Health, Standing};
-use crate::io::clock::now_ms;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

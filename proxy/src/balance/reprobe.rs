@@ -4,7 +4,7 @@
 //! its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it at little cost.
 
 use super::{Health, Standing};
-use crate::io::clock::now_ms;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -4,12 +4,10 @@
 //! may have a dead application.
 
 use crate::balance::Standing;
-use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
 use crate::balance::picker::{self, pick_place};
 use crate::balance::retry::is_ours;
 use crate::config::snapshot::Place;
 use crate::context::Context;
-use crate::io::clock::now_ms;
 use crate::telemetry::connection_stats::{End, Failure};
 use crate::timeouts::{
     APP_CONNECT_TIMEOUT, APP_HEDGE_DELAY, FALLBACK_TIMEOUT, PROXY_CONNECT_TIMEOUT, SIDECAR_HEDGE_DELAY,
@@ -17,6 +15,8 @@ use crate::timeouts::{
 };
 use crate::tls;
 use sealane_core::diagnostics::summary::Reason;
+use sealane_runtime::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use sealane_runtime::monotonic_clock::now_ms;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

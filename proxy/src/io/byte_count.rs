@@ -1,7 +1,7 @@
 //! Counts the bytes of one connection.
 
-use crate::io::clock::now_ms;
 use prometheus_client::metrics::counter::Counter;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -17,7 +17,6 @@ mod half_close;
 mod sockets;
 
 use crate::io::byte_count::Traffic;
-use crate::io::clock::now_ms;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::on_call;
 use crate::io::recv_lowat::LowWater;
@@ -26,6 +25,7 @@ use half_close::{CopyError, Half};
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::net::sockopt::set_socket_oobinline;
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with, splice};
+use sealane_runtime::monotonic_clock::now_ms;
 use sockets::{Sink, Source};
 use std::io;
 use std::net::TcpStream;

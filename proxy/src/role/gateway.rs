@@ -23,7 +23,6 @@ use crate::inbound::connect_retry::{
 };
 use crate::inbound::route::{Lost, Probes, Routed, route};
 use crate::inbound::{self, Arrived};
-use crate::io::clock::now_ms;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::splice;
@@ -40,6 +39,7 @@ use crate::tls::client_hello::Alert;
 use crate::tls::expected_peer::Answerer;
 use crate::tls::read_hello::refuse;
 use sealane_core::net::sni::Slot;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

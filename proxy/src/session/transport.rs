@@ -9,7 +9,6 @@
 use super::frames::Frames;
 use super::pacing::Pace;
 use super::write_batch::Batch;
-use crate::io::clock::now_ms;
 use crate::io::dead_peer::Watch;
 use crate::io::poll_on_wake::on_call;
 use crate::io::recv_lowat::make_room;
@@ -17,6 +16,7 @@ use crate::io::tcp_stream::{Far, PLAIN};
 use crate::tls::alert_of;
 use bytes::{Buf, BytesMut};
 use rustls::AlertDescription;
+use sealane_runtime::monotonic_clock::now_ms;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;

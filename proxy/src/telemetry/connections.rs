@@ -6,7 +6,6 @@
 mod dump;
 
 use crate::io::byte_count::Traffic;
-use crate::io::clock::now_ms;
 use crate::telemetry::connection_stats::{Answers, Experience, Failure, PATIENCE, Pair};
 use crate::telemetry::metrics::{Direction, Metrics, Route, Verdict};
 use dump::Shown;
@@ -15,6 +14,7 @@ use sealane_core::diagnostics::summary;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;

@@ -1,9 +1,7 @@
 //! The side that dials: connected means that the handshake finished with one of exactly the identities expected.
 
 use crate::balance::address_health::AddressHealth;
-use crate::balance::hedge::{Attempt, HedgeEvent, HedgedAttempts};
 use crate::balance::{Health, reprobe, retry};
-use crate::io::clock::now_ms;
 use crate::io::source_addr;
 use crate::io::tcp_stream::{ClientStream, Wire};
 use crate::timeouts::{
@@ -17,6 +15,8 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, is_of_machine};
 use sealane_core::time::Millis;
 use sealane_runtime::egress::DnsCache;
+use sealane_runtime::hedge::{Attempt, HedgeEvent, HedgedAttempts};
+use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::{FederationPeers, Identity};
 use std::collections::BTreeSet;

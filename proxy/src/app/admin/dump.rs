@@ -4,10 +4,10 @@ use crate::authz::peer::Peer;
 use crate::balance::Standing;
 use crate::config::snapshot::{Choice, Door, Inbound, Outbound, Place};
 use crate::context::Context;
-use crate::io::clock::now_ms;
 use crate::session::pool;
 use crate::telemetry::metrics::Direction;
 use sealane_core::model::service::{Tier, Turn};
+use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
 
 /// The whole dump.

@@ -2,15 +2,17 @@
 //!
 //! Invariant: an attempt sends no application data, so running several never duplicates a request.
 
-use crate::io::clock::now_ms;
-use futures::future::BoxFuture;
+use crate::monotonic_clock::now_ms;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// The running attempts of one connection. Dropping it cancels them.
-pub(crate) struct HedgedAttempts<'a, K, T> {
+pub struct HedgedAttempts<'a, K, T> {
     /// Oldest first.
     running: Vec<(Attempt<K>, BoxFuture<'a, T>)>,
     hedge_at: Option<Instant>,
@@ -18,18 +20,18 @@ pub(crate) struct HedgedAttempts<'a, K, T> {
 
 /// One attempt, running or finished.
 #[derive(Debug)]
-pub(crate) struct Attempt<K> {
+pub struct Attempt<K> {
     /// What it connects to.
-    pub(crate) key: K,
+    pub key: K,
     /// Its start on the clock of [`now_ms`].
-    pub(crate) started_ms: u64,
+    pub started_ms: u64,
     started: Instant,
     hedge_delay: Duration,
 }
 
 /// What happened next.
 #[derive(Debug)]
-pub(crate) enum HedgeEvent<K, T> {
+pub enum HedgeEvent<K, T> {
     /// An attempt finished.
     Finished(Attempt<K>, T),
     /// The newest attempt is slow: start another one.
@@ -40,41 +42,42 @@ pub(crate) enum HedgeEvent<K, T> {
 
 impl<K> Attempt<K> {
     /// The time since its start.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Whether it took longer than its hedge delay.
-    pub(crate) fn is_slow(&self) -> bool {
+    pub fn is_slow(&self) -> bool {
         self.elapsed() >= self.hedge_delay
     }
 
     /// Whether it is slow, and lost to an attempt that started later.
-    pub(crate) fn is_overtaken_by(&self, winner: &Self) -> bool {
+    pub fn is_overtaken_by(&self, winner: &Self) -> bool {
         self.started < winner.started && self.is_slow()
+    }
+}
+
+impl<K, T> Default for HedgedAttempts<'_, K, T> {
+    fn default() -> Self {
+        Self::new()
     }
 }
 
 impl<'a, K, T> HedgedAttempts<'a, K, T> {
     /// No attempts yet.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         HedgedAttempts { running: Vec::new(), hedge_at: None }
     }
 
     /// Adds an attempt.
-    pub(crate) fn start(
-        &mut self,
-        key: K,
-        hedge_delay: Duration,
-        future: impl Future<Output = T> + Send + 'a,
-    ) {
+    pub fn start(&mut self, key: K, hedge_delay: Duration, future: impl Future<Output = T> + Send + 'a) {
         let started = Instant::now();
         self.hedge_at = Some(started + hedge_delay);
         self.running.push((Attempt { key, started_ms: now_ms(), started, hedge_delay }, Box::pin(future)));
     }
 
     /// Waits for the next event. Of several finished attempts, the oldest comes first.
-    pub(crate) async fn next(&mut self) -> HedgeEvent<K, T> {
+    pub async fn next(&mut self) -> HedgeEvent<K, T> {
         let HedgedAttempts { running, hedge_at } = self;
         let finished = poll_fn(|cx| {
             for at in 0..running.len() {
@@ -92,7 +95,7 @@ impl<'a, K, T> HedgedAttempts<'a, K, T> {
     }
 
     /// Cancels the running attempts, and returns them.
-    pub(crate) fn cancel(self) -> impl Iterator<Item = Attempt<K>> {
+    pub fn cancel(self) -> impl Iterator<Item = Attempt<K>> {
         self.running.into_iter().map(|(attempt, _)| attempt)
     }
 }
