@@ -33,7 +33,6 @@ use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Uri;
-use zeroize::Zeroizing;
 
 /// How long one address may be dialled before the next one is dialled beside it.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -146,15 +145,6 @@ impl Egress {
     ) -> io::Result<Stream> {
         let connected = tokio::time::timeout(limit, self.connect(target, mark)).await;
         connected.unwrap_or_else(|_| Err(self.silent(target, limit)))
-    }
-
-    /// The address of the proxy for a URL, with user and password, for an HTTP library that opens the tunnel itself.
-    ///
-    /// # Errors
-    /// When there is one and its address can not be used.
-    pub fn address_of_proxy(&self, url: &str) -> Result<Option<Zeroizing<String>>, ProxyError> {
-        let target = url.parse().ok().and_then(|uri| Target::of(&uri));
-        Ok(target.map(|target| self.proxy(&target)).transpose()?.flatten().map(Proxy::address))
     }
 
     /// ` through the HTTP proxy …`, or nothing: how a target is reached, for messages.

@@ -2,9 +2,11 @@
 
 use super::Source;
 use sealane_core::state::IssuerKey;
-use sealane_runtime::egress::{Egress, ProxyError};
+use sealane_runtime::egress::{Egress, Proxy, ProxyError, Target};
+use sealane_runtime::https::{self, GetError};
 use sealane_trust::oidc::{self, DiscoveryError, JwksError, MAX_DOCUMENT};
 use sealane_trust::{CertificateDer, rustls, tls};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long connecting may take.
@@ -20,9 +22,6 @@ pub(super) enum FetchError {
     /// There is nothing to verify the issuer by.
     #[error("the issuer's certificate cannot be verified (add the cluster again with --oidc-ca): {0}")]
     Roots(String),
-    /// The client can not be made.
-    #[error("cannot create an HTTPS client: {0}")]
-    Client(#[from] reqwest::Error),
     /// The forward proxy can not be used.
     #[error(transparent)]
     Proxy(ProxyError),
@@ -59,54 +58,31 @@ pub(super) async fn keys(source: &Source) -> Result<Vec<IssuerKey>, FetchError> 
     Ok(oidc::keys(&get(&client, keys).await?)?)
 }
 
-/// Refuses a proxy that can not be used. The client verifies a proxy that speaks TLS by the same authorities as the issuer, and
-/// those of a single cluster have no say about proxies.
+/// Rejects an unusable proxy, and an `https://` proxy for an issuer that has its own CA.
 fn usable(egress: &Egress, source: &Source, url: &str) -> Result<(), FetchError> {
-    let proxy = egress.address_of_proxy(url).map_err(FetchError::Proxy)?;
-    if !source.authorities.is_empty() && proxy.is_some_and(|address| address.starts_with("https:")) {
+    let Some(target) = url.parse().ok().and_then(|uri| Target::of(&uri)) else { return Ok(()) };
+    let proxy = egress.proxy(&target).map_err(FetchError::Proxy)?;
+    if !source.authorities.is_empty() && proxy.is_some_and(Proxy::is_secured) {
         return Err(FetchError::SecuredProxy(url.to_owned()));
     }
     Ok(())
 }
 
-async fn client(source: &Source, egress: Egress) -> Result<reqwest::Client, FetchError> {
+async fn client(source: &Source, egress: Egress) -> Result<https::Client, FetchError> {
     let given: Vec<_> = source.authorities.iter().map(|a| CertificateDer::from(a.clone())).collect();
     let roots =
         if given.is_empty() { sealane_runtime::native_roots::roots_of_this_machine().await } else { given };
     let tls = tls::web_client(&roots).map_err(|e: rustls::Error| FetchError::Roots(e.to_string()))?;
-    let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .https_only(true)
-        .redirect(reqwest::redirect::Policy::none())
-        .proxy(reqwest::Proxy::custom(move |url| {
-            egress.address_of_proxy(url.as_str()).ok().flatten().map(|address| address.to_string())
-        }))
-        .connect_timeout(CONNECT)
-        .timeout(DOCUMENT);
-    Ok(client.build()?)
+    Ok(https::Client { tls: Arc::new(tls), egress, connect: CONNECT, answer: DOCUMENT, most: MAX_DOCUMENT })
 }
 
-async fn get(client: &reqwest::Client, url: String) -> Result<Vec<u8>, FetchError> {
-    let failed = |why: String| FetchError::Get { url: url.clone(), why };
-    let mut answer = client.get(&url).send().await.map_err(|e| failed(cause(e)))?;
-    if !answer.status().is_success() {
-        return Err(failed(format!("the answer was {}", answer.status())));
-    }
-    let mut document = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(|e| failed(cause(e)))? {
-        if document.len() + piece.len() > MAX_DOCUMENT {
-            return Err(failed(format!("the answer is larger than {MAX_DOCUMENT} bytes")));
-        }
-        document.extend_from_slice(&piece);
-    }
-    Ok(document)
-}
-
-/// Why a request failed: the outer errors say only that it did, and where.
-fn cause(error: reqwest::Error) -> String {
-    match (error.is_timeout(), error.is_connect()) {
-        (true, true) => format!("no connection within {} s", CONNECT.as_secs()),
-        (true, false) => format!("no answer within {} s", DOCUMENT.as_secs()),
-        (false, _) => sealane_runtime::error_text::root_cause(&error.without_url()),
-    }
+/// Fetches one document. The timeout includes the connect, and redirects are not followed.
+async fn get(client: &https::Client, url: String) -> Result<Vec<u8>, FetchError> {
+    let result = tokio::time::timeout(DOCUMENT, client.get(&url)).await;
+    let why = match result.unwrap_or(Err(GetError::Silent(DOCUMENT))) {
+        Ok((status, document)) if status.is_success() => return Ok(document.into()),
+        Ok((status, _)) => format!("the answer was {status}"),
+        Err(error) => error.to_string(),
+    };
+    Err(FetchError::Get { url, why })
 }

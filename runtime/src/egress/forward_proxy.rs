@@ -82,26 +82,9 @@ impl Proxy {
     }
 
     /// Whether TLS is spoken to the proxy itself.
-    pub(super) fn is_secured(&self) -> bool {
+    #[must_use]
+    pub fn is_secured(&self) -> bool {
         self.protocol == Protocol::Https
-    }
-
-    /// Its whole address, for an HTTP library that opens the tunnel itself.
-    pub(super) fn address(&self) -> Zeroizing<String> {
-        let scheme = match self.protocol {
-            Protocol::Http => "http",
-            Protocol::Https => "https",
-            // The proxy resolves names.
-            Protocol::Socks => "socks5h",
-        };
-        let mut text = Zeroizing::new(format!("{scheme}://"));
-        if let Some(Credentials { user, password }) = &self.credentials {
-            let escaped = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02X}")).collect::<String>();
-            text.push_str(&Zeroizing::new(format!("{}:{}@", escaped(user), escaped(password))));
-        }
-        let (open, close) = if self.host.contains(':') { ("[", "]") } else { ("", "") };
-        text.push_str(&format!("{open}{}{close}:{}", self.host, self.port));
-        text
     }
 
     pub(super) fn protocol(&self) -> Protocol {
