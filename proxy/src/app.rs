@@ -1,7 +1,7 @@
 //! Wiring: from the command line to a running proxy, and its end.
 
 pub(crate) mod admin;
-pub mod args;
+pub(crate) mod args;
 
 use crate::config::builder::Builder;
 use crate::config::persist::Store;
