@@ -4,6 +4,8 @@
 pub mod call;
 pub mod overhear;
 
+pub use crate::local::http::Greeting;
+
 use crate::local::http::MARKER;
 use anyhow::{Context, Result};
 use http_body_util::Full;
@@ -11,7 +13,6 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,17 +22,6 @@ use tokio::sync::Semaphore;
 
 /// Connections at a time; more wait in the listener's queue.
 const CONNECTIONS: usize = 256;
-
-/// What the application answers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Greeting {
-    /// Its name: cluster and pod.
-    pub name: String,
-    /// Its cluster.
-    pub cluster: String,
-    /// The request's marker, if it had one.
-    pub marker: Option<String>,
-}
 
 /// Arguments of `sealane app`.
 #[derive(Debug, clap::Args)]

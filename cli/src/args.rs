@@ -27,7 +27,7 @@ use crate::dns::DnsCommand;
 use crate::exit;
 use crate::install::{self, InstallArgs};
 use crate::kubernetes::KubernetesCommand;
-use crate::output::Format;
+use crate::options::{GlobalArgs, ServiceFrom};
 use crate::uninstall::UninstallArgs;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -93,25 +93,6 @@ fn pointed(mut error: clap::Error) -> clap::Error {
 
 fn after_help() -> String {
     format!("{}\n\n{}", examples::ALL, exit::HELP)
-}
-
-/// What every operator command takes.
-#[derive(Debug, Clone, ClapArgs)]
-pub struct GlobalArgs {
-    /// The administrator's context: a directory with a certificate, its key and the addresses of the servers [default:
-    /// ~/.sealane].
-    #[arg(long, global = true, env = "SEALANE_CONTEXT", value_name = "DIR")]
-    pub context: Option<PathBuf>,
-    /// Ask the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
-    /// server's pod, so it needs `kubectl`, and no administrator's context.
-    #[arg(long, global = true, value_name = "CONTEXT")]
-    pub federation_context: Option<String>,
-    /// The format of the output.
-    #[arg(short, long, global = true, value_enum, default_value_t)]
-    pub output: Format,
-    /// Wait until the server has everything that was acknowledged before this command, so that the answer is not old.
-    #[arg(long, global = true)]
-    pub consistent: bool,
 }
 
 /// What to do.
@@ -347,17 +328,6 @@ pub enum FederationCommand {
     Server(sealane_federation::args::Command),
 }
 
-/// A service, as one cluster sees it.
-#[derive(Debug, Clone, ClapArgs)]
-pub struct ServiceFrom {
-    /// The service that is called.
-    #[arg(value_name = "NAMESPACE/NAME")]
-    pub service: ServiceKey,
-    /// The cluster where the caller is.
-    #[arg(long, value_name = "CLUSTER")]
-    pub from: ClusterName,
-}
-
 /// `sealane cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -406,6 +376,7 @@ fn server_id(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::Format;
 
     #[test]
     fn the_command_line_is_consistent() {

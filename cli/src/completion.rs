@@ -6,7 +6,6 @@
 
 mod next;
 
-use crate::args;
 use crate::client::StatusClient;
 use crate::context::{Context as AdminContext, default_directory};
 use crate::output;
@@ -61,8 +60,8 @@ pub fn script(shell: Shell) -> Result<()> {
 ///
 /// # Errors
 /// When standard output can not be written.
-pub async fn complete(words: &[String]) -> Result<()> {
-    let Next { before, typed, what } = next(&args::described(), words);
+pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
+    let Next { before, typed, what } = next(root, words);
     let names = match what {
         What::Path => return output::write(":path\n").map(drop),
         What::Words(words) => words,

@@ -1,17 +1,19 @@
 //! From the command line to whoever does it, each on the runtime that suits it.
 
-use crate::args::{
-    Args, ClusterCommand, Command, FederationArgs, FederationCommand, GlobalArgs, ServerCommand,
-};
+mod remote;
+
+use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
 use crate::client::StatusClient;
 use crate::commands::reader::ReaderCommand;
+use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::context::{Context as AdminContext, default_directory};
 use crate::exit::Failure;
 use crate::hub::{Hub, Servers};
 use crate::kubernetes::KubernetesCommand;
+use crate::options::GlobalArgs;
 use crate::output::Format;
 use crate::{app, backup, capture, commands, completion, demo, dns, install, kubernetes, local, uninstall};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::future::Future;
 use std::path::Path;
 use std::process::ExitCode;
@@ -56,7 +58,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Capture(args) => capture::write(&args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
-        Command::Complete { words } => operator(completion::complete(&words))?,
+        Command::Complete { words } => operator(completion::complete(&args::described(), &words))?,
         Command::Guard { directory } => local::guard::stand(&directory)?,
         Command::Kubernetes(KubernetesCommand::Enter(args)) => {
             several_logged("info", kubernetes::enter(args))?
@@ -173,13 +175,45 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         Command::Diagnose(args) => commands::diagnose::run(&client, &args, format).await,
         Command::Server(ServerCommand::RaiseVersion) => commands::confirm::version(&context, format).await,
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
-        command => return commands::show(client.consistent(global.consistent), command, format).await,
+        command => return show(client.consistent(global.consistent), command, format).await,
     };
     // Afterwards, because the command may have changed the members.
     if !matches!(result.as_ref().map_err(anyhow::Error::downcast_ref), Err(Some(Failure::Unreachable(_)))) {
         client.refresh_members().await;
     }
     result
+}
+
+/// A command that only reads.
+///
+/// # Errors
+/// When nobody answers or what was asked about does not exist.
+async fn show(mut client: StatusClient, command: Command, format: Format) -> Result<()> {
+    let watch = command.watch();
+    let show = async || {
+        let result = once(client.clone(), &command, format).await;
+        // `status` saves the members itself, but only in its own copy of the client.
+        if client.answered().is_some() && (watch.watch || !matches!(command, Command::Status(_))) {
+            client.refresh_members().await;
+        }
+        result
+    };
+    watch.show(show).await
+}
+
+async fn once(client: StatusClient, command: &Command, format: Format) -> Result<()> {
+    match command {
+        Command::Status(args) => status::run(client, *args, format).await,
+        Command::Clusters { name: None, .. } => clusters::all(&client, format).await,
+        Command::Clusters { name: Some(name), .. } => clusters::one(&client, name, format).await,
+        Command::Services { service: None, .. } => services::all(&client, format).await,
+        Command::Services { service: Some(service), .. } => services::one(&client, service, format).await,
+        Command::Endpoints { asked, .. } => services::endpoints(&client, asked, format).await,
+        Command::Explain { asked, .. } => explain::run(&client, asked, format).await,
+        Command::History(asked) => history::run(&client, asked, format).await,
+        Command::WhatIf(asked) => what_if::run(&client, asked, format).await,
+        _ => bail!("this command is not one that reads"),
+    }
 }
 
 fn several() -> Result<Runtime> {

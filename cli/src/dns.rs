@@ -14,7 +14,7 @@ pub use cluster::Cluster;
 pub use found::Distribution;
 pub use plan::{Change, Method, Plan, Setting, Write};
 
-use crate::kubernetes::Access;
+use crate::k8s::Access;
 use crate::output::{self, Format};
 use anyhow::Result;
 use clap::{Args, Subcommand};

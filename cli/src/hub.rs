@@ -1,29 +1,21 @@
 //! The servers of a federation that run on Kubernetes, asked from outside: the command runs in one of their pods, where an
 //! administrator's context is. So no key leaves that cluster, and whoever may `kubectl exec` there is an administrator.
 
-use crate::args::Command;
-use crate::backup::{Checked, Place, spare_terminal};
 use crate::client::StatusClient;
-use crate::commands::token::TokenCommand;
 use crate::context::Context as AdminContext;
 use crate::exit::Failure;
-use crate::install::{PATIENCE, say, selector};
-use crate::programs::{Cluster, NAMESPACE, Refused};
-use anyhow::{Context, Result, anyhow, ensure};
+use crate::output::say;
+use crate::programs::{Cluster, NAMESPACE, PATIENCE, Refused, selector};
+use anyhow::{Context, Result, anyhow};
 use sealane_federation::rest::types::{Cluster as Member, Clusters, Problem, Status};
 use serde::Deserialize;
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
-use std::process::ExitCode;
 use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-/// The option that names the cluster with the servers.
-const OPTION: &str = "--federation-context";
 /// Any server's pod; kubectl takes a ready one first.
-const EXEC: [&str; 3] = ["exec", "statefulset/sealane-federation", "--container=server"];
-const PROGRAM: [&str; 2] = ["--", "/sealane"];
+pub(crate) const EXEC: [&str; 3] = ["exec", "statefulset/sealane-federation", "--container=server"];
+pub(crate) const PROGRAM: [&str; 2] = ["--", "/sealane"];
 /// The pause between two attempts while the servers start.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Why an answer may be none.
@@ -161,65 +153,13 @@ impl Hub {
         Ok(versions)
     }
 
-    /// Runs the command of this process in a server's pod, and ends as it does there.
-    ///
-    /// # Errors
-    /// When kubectl is missing, the command would write a file there, or only a part of a backup arrives.
-    pub fn relay(&self, command: &Command, arguments: impl Iterator<Item = OsString>) -> Result<ExitCode> {
-        let writes = matches!(command, Command::Token(TokenCommand::Create(args)) if args.out.is_some());
-        ensure!(
-            !writes,
-            "with {OPTION} the token is made in a server's pod, which cannot write the file of --out here: leave --out \
-             out, and redirect standard output into a file that only you can read"
-        );
-        let backs_up = matches!(command, Command::Backup(args) if args.to != Place::Standard);
-        ensure!(
-            !backs_up,
-            "with {OPTION} the backup is made in a server's pod, which can neither write a file here nor has your \
-             credentials for a bucket: give `-`, and redirect standard output into a file"
-        );
-        let diagnoses = matches!(command, Command::Diagnose(args) if !args.to_standard_output());
-        ensure!(
-            !diagnoses,
-            "with {OPTION} the file would be written in a server's pod: give `-`, and redirect standard output into a file"
-        );
-        let mut backup = None;
-        if matches!(command, Command::Backup(_)) {
-            // The command in the pod sees neither where its output goes nor whether it arrives.
-            spare_terminal()?;
-            backup = Some(Checked::new(io::stdout().lock()));
-        }
-        let words = EXEC.iter().chain(&PROGRAM).map(OsString::from).chain(own(arguments));
-        let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
-        let ended = self.0.hand_over(words, |said| self.instead(said), through)?;
-        if let Some(backup) = backup.filter(|_| ended.success()) {
-            backup.finish()?;
-        }
-        let code = ended.code().and_then(|code| u8::try_from(code).ok());
-        Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
-    }
-
     /// What people are told instead of a line of kubectl's own; nothing where the command in the pod has said why it ended.
-    fn instead(&self, said: &str) -> Option<String> {
+    pub(crate) fn instead(&self, said: &str) -> Option<String> {
         let is_ending = said.starts_with("command terminated with exit code");
         let absent = self.0.unknown(said).or_else(|| unserved(said, self.0.name()));
         let absent = absent.map(|absent| format!("sealane: {absent}"));
         absent.or_else(|| (!is_ending).then(|| said.to_owned()))
     }
-}
-
-/// The arguments of a command line, without the program's name and without the option that leads to the pod.
-fn own(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let _program = arguments.next();
-    let mut words = Vec::new();
-    while let Some(word) = arguments.next() {
-        if word == OsStr::new(OPTION) {
-            let _context = arguments.next();
-        } else if !word.as_encoded_bytes().starts_with(format!("{OPTION}=").as_bytes()) {
-            words.push(word);
-        }
-    }
-    words
 }
 
 /// The failure that the command in the pod ended with, as if it had run here.
@@ -268,17 +208,6 @@ fn unserved(said: &str, context: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Args;
-    use clap::Parser;
-
-    #[test]
-    fn the_pod_is_told_all_but_the_way_to_it() {
-        let words = |line: &str| {
-            own(line.split(' ').map(OsString::from)).join(OsStr::new(" ")).to_string_lossy().into_owned()
-        };
-        assert_eq!(words("sealane clusters --federation-context hub east"), "clusters east");
-        assert_eq!(words("sealane --federation-context=hub -o json status"), "-o json status");
-    }
 
     #[test]
     fn a_context_without_servers_is_called_that() {
@@ -301,21 +230,5 @@ mod tests {
         assert!(unknown.starts_with("sealane: the kubeconfig has no context nowhere: "), "{unknown}");
         assert_eq!(told("error: context canceled").as_deref(), Some("error: context canceled"));
         assert_eq!(told("command terminated with exit code 3"), None);
-    }
-
-    #[test]
-    fn a_token_is_not_written_into_a_file_of_the_pod() {
-        let line = ["sealane", "token", "create", "--cluster", "east", "--out", "east.token"];
-        let command = Args::try_parse_from(line).unwrap().command;
-        let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
-        assert!(refused.contains("redirect standard output"), "{refused}");
-        for place in ["federation.backup", "s3://safe"] {
-            let command = Args::try_parse_from(["sealane", "backup", place]).unwrap().command;
-            let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
-            assert!(refused.contains("give `-`"), "{refused}");
-        }
-        let command = Args::try_parse_from(["sealane", "diagnose"]).unwrap().command;
-        let refused = Hub::new("hub").relay(&command, std::iter::empty()).unwrap_err().to_string();
-        assert!(refused.contains("give `-`"), "{refused}");
     }
 }

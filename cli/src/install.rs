@@ -24,24 +24,17 @@ pub(crate) use admission::forget;
 pub use cluster::run as cluster;
 pub(crate) use platform::Platform;
 pub use reach::Expose;
-pub(crate) use rollout::selector;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 
-use crate::output::{self, Format};
+use crate::output::{self, Format, say};
 use crate::programs::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, ensure};
 use aws::Metadata;
 use clap::Args;
 use release::Release;
-use sealane_core::text::visible;
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// How long a workload may take until it is ready.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// How something is installed.
 #[derive(Debug, Default, Args)]
@@ -102,12 +95,6 @@ fn readable(path: &Path) -> Result<()> {
 async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     say(what);
     work.await.with_context(|| format!("cannot {what}"))
-}
-
-/// Tells how far it is.
-pub(crate) fn say(text: &str) {
-    // Whoever closed standard error does not want to know.
-    let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
 }
 
 /// Makes the namespace where there is none.

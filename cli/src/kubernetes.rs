@@ -8,7 +8,6 @@
 //! version that it had read; where one is recorded, an empty disk only joins, and another federation's disk is refused.
 //! The decision ([`decide`]) is a function of what disk and Secret say.
 
-mod access;
 mod attend;
 mod crds;
 mod decide;
@@ -16,20 +15,15 @@ mod enter;
 mod pod;
 mod record;
 
-pub use access::Access;
 pub use attend::{AttendArgs, attend};
-pub(crate) use crds::ask;
 pub use crds::{CrdsArgs, crds};
 pub use enter::enter;
 pub use pod::{Member, PodArgs};
 
 use crate::backup::{CredentialArgs, Place};
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use sealane_agent::kubernetes::REQUEST;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
-use tokio::time::timeout;
 
 /// `sealane kubernetes`.
 #[derive(Debug, Subcommand)]
@@ -86,14 +80,4 @@ pub struct EnterArgs {
     /// Who gives the credentials for the backup.
     #[command(flatten)]
     pub credentials: CredentialArgs,
-}
-
-/// What the API server answers to a request.
-///
-/// # Errors
-/// When it does not answer in time.
-pub(crate) async fn in_time<T>(
-    request: impl Future<Output = Result<T, kube::Error>>,
-) -> anyhow::Result<Result<T, kube::Error>> {
-    timeout(REQUEST, request).await.context("the API server did not answer in time")
 }

@@ -112,6 +112,12 @@ pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Tells how far it is.
+pub(crate) fn say(text: &str) {
+    // Whoever closed standard error does not want to know.
+    let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

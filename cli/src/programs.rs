@@ -18,6 +18,8 @@ use tokio::time::timeout;
 
 /// Where the charts install everything.
 pub(crate) const NAMESPACE: &str = "sealane-system";
+/// How long a workload may take until it is ready.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 /// How long one call may take.
 const LIMIT: Duration = Duration::from_secs(300);
 /// How much is repeated of what a program said of its failure.
@@ -197,6 +199,11 @@ fn last_words(stderr: &[u8]) -> String {
     let said = own.collect::<Vec<_>>().join("; ");
     let passed = said.chars().count().saturating_sub(SAID);
     said.chars().skip(passed).collect()
+}
+
+/// The label selector of a component's objects.
+pub(crate) fn selector(component: &str) -> String {
+    format!("--selector=app.kubernetes.io/name=sealane,app.kubernetes.io/component={component}")
 }
 
 #[cfg(test)]

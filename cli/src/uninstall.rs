@@ -9,7 +9,7 @@ mod kinds;
 mod ours;
 mod pages;
 
-use crate::kubernetes::in_time;
+use crate::k8s::in_time;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use kinds::{CLUSTER_PROPERTY, JUDGED, Kind, LABELLED, OWN};

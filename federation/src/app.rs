@@ -12,7 +12,6 @@ mod serve;
 pub use directory::{Directory, Identity};
 pub use init::init;
 pub use join::join;
-pub(crate) use plain::scrape;
 pub use recover::recover;
 pub use restore::restore;
 pub use serve::{Listeners, Running, Settings, start, start_with};

@@ -7,6 +7,7 @@
 //! - [`transport`] carries messages to peers and may lose them.
 //! - [`wire`] turns raft's messages into ours and back; raft's types go no further than here and `store::log`.
 
+pub mod error;
 pub mod machine;
 pub mod open;
 pub mod recover;

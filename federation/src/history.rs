@@ -11,13 +11,12 @@ mod keeper;
 mod ledger;
 pub(crate) mod notes;
 pub(crate) mod observed;
-mod others;
 mod segments;
 #[cfg(test)]
 mod tests;
 
 pub use ledger::Entry;
-pub(crate) use others::MOST;
+pub(crate) use ledger::entry;
 
 use crate::consensus::replica::Replica;
 use crate::machine::Machine;
@@ -33,6 +32,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+/// The most entries of one answer.
+pub(crate) const MOST: usize = 10_000;
 /// How long entries may wait until they are written together.
 const PACE: Duration = Duration::from_millis(250);
 /// After so long without a change it is time for the sums of endpoints.
@@ -151,7 +152,7 @@ impl History {
     }
 
     /// Of the latest that this server saw for itself, what was asked for. Reads no file.
-    fn observed(&self, query: &Query) -> Vec<Entry> {
+    pub(crate) fn observed(&self, query: &Query) -> Vec<Entry> {
         let written = self.written();
         written
             .observed
@@ -162,7 +163,7 @@ impl History {
     }
 
     /// Has something written down that this server saw for itself. While the disk takes nothing, only so much waits.
-    fn put(&self, entry: Entry) {
+    pub(crate) fn put(&self, entry: Entry) {
         let mut seen = self.seen();
         if seen.len() < observed::KEPT {
             seen.push(entry);

@@ -20,6 +20,7 @@ pub mod app;
 pub mod args;
 pub mod backup;
 pub mod consensus;
+pub mod context;
 pub mod history;
 pub mod lease;
 pub mod machine;

@@ -5,8 +5,6 @@ mod watched;
 pub use watched::Watched;
 
 use crate::consensus::status::{RaftStatus, Role};
-use crate::publish::Counts;
-use crate::writer::WriteError;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -19,6 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use watched::Gauges;
+
+/// What the publisher does, in numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Counts {
+    /// Watchers of views.
+    pub watchers: usize,
+    /// Items of views, each of one cluster, that were computed anew because of a change.
+    pub recomputed: u64,
+}
 
 /// How a write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -190,14 +197,7 @@ impl Metrics {
     }
 
     /// A write was tried.
-    pub fn proposal(&self, error: Option<&WriteError>, took: Duration) {
-        let outcome = match error {
-            None => Outcome::Applied,
-            Some(WriteError::NoLeader | WriteError::Full | WriteError::Stopped(_)) => Outcome::NoLeader,
-            Some(WriteError::Unknown) => Outcome::Unknown,
-            Some(WriteError::Busy) => Outcome::Busy,
-            Some(WriteError::Refused(_)) => Outcome::Refused,
-        };
+    pub fn proposal(&self, outcome: Outcome, took: Duration) {
         self.writes.get_or_create(&OutcomeLabel { outcome }).inc();
         self.write_seconds.observe(took.as_secs_f64());
     }
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn a_scrape_names_every_metric_under_one_prefix() {
         let metrics = Metrics::new();
-        metrics.proposal(None, Duration::from_millis(3));
+        metrics.proposal(Outcome::Applied, Duration::from_millis(3));
         metrics.error(Call::Join);
         let stream = metrics.stream(Call::Watch);
         metrics.view_sent(ViewMessage::Delta, 120);

@@ -15,6 +15,7 @@ pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Roun
 
 use crate::consensus::replica::Replica;
 use crate::machine::Machine;
+use crate::metrics::Counts;
 use sealane_core::compute::Computation;
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::incremental;
@@ -73,15 +74,6 @@ pub enum News {
     Own,
     /// Whatever was written.
     Any,
-}
-
-/// What the publisher does, in numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
-    /// Watchers of views.
-    pub watchers: usize,
-    /// Items of views, each of one cluster, that were computed anew because of a change.
-    pub recomputed: u64,
 }
 
 #[derive(Debug)]

@@ -26,14 +26,11 @@ mod what_if;
 mod who;
 
 pub use backup::BACKUPS;
-pub use events::Feed;
 pub use openapi::document;
-pub(crate) use service::weigh_service;
 pub(crate) use who::Who;
 
 use crate::consensus::status::RaftStatus;
-use crate::rpc::Serving;
-use axum::Router;
+use crate::context::Serving;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
 use axum::http::request::Parts;
@@ -41,6 +38,7 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use sealane_core::state::State as Facts;
 use sealane_core::text::visible;
 use sealane_core::time::Millis;
@@ -77,7 +75,7 @@ pub fn router(serving: Serving) -> Router {
         .route("/traffic", get(traffic::traffic))
         .route("/trust", get(trust::trust))
         .route("/backup", get(backup::backup))
-        .route("/events", get(events::events))
+        .route("/events", get(events::events).layer(Extension(events::Feed::default())))
         .route("/ask/{cluster}", post(ask::ask))
         .route("/log", get(own::log))
         .route("/metrics", get(own::metrics))

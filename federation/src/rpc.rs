@@ -24,125 +24,16 @@ pub use peer::PeerService;
 pub use servers::ServersService;
 pub use who::{AgentIdentity, is_member_server};
 
-use crate::consensus::replica::Replica;
-use crate::history::History;
-use crate::issuers::Issuers;
-use crate::lease::Leasing;
-use crate::machine::Machine;
-use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::pki::Pki;
-use crate::publish::Publisher;
-use crate::rest::Feed;
-use crate::rest::problems::Found;
-use crate::summaries::Summaries;
-use crate::writer::Writer;
-use sealane_core::command::{LONG_NAMES, Refusal, RefusalCode};
-use sealane_core::identity::{FederationId, ServerId};
-use sealane_core::name::{ClusterName, TrustDomain};
-use sealane_core::state::{Cluster, State};
-use sealane_core::time::Millis;
+use crate::context::Serving;
+use sealane_core::command::{Refusal, RefusalCode};
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::{Invalid, hello};
-use std::ops::Deref;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// The largest request: a command of 1 MiB in its message, or the digests of a whole catalog.
 pub const MAX_REQUEST: usize = 4 << 20;
 
-/// How long agents keep their last view of a federation that was restored, while a cluster has not come back.
-const RESTORED: Duration = Duration::from_secs(60);
-
-/// What every handler works with. Clones share it.
-#[derive(Clone)]
-pub struct Serving(Arc<Parts>);
-
-/// The parts of [`Serving`].
-pub struct Parts {
-    /// The federation.
-    pub federation: FederationId,
-    /// Its trust domain.
-    pub trust_domain: TrustDomain,
-    /// This server.
-    pub id: ServerId,
-    /// Keys and certificates.
-    pub pki: Arc<Pki>,
-    /// The replica.
-    pub replica: Replica<Machine>,
-    /// The way of writes.
-    pub writer: Writer,
-    /// The way to other servers.
-    pub peers: Arc<Peers>,
-    /// The views.
-    pub publisher: Publisher,
-    /// Leases and contacts.
-    pub leasing: Leasing,
-    /// What agents sum up, and how the servers fare.
-    pub summaries: Summaries,
-    /// The problems that were found lately.
-    pub(crate) found: Found,
-    /// What changed, when, and by whom.
-    pub history: History,
-    /// The keys of clusters' issuers.
-    pub(crate) issuers: Issuers,
-    /// What is counted.
-    pub metrics: Arc<Metrics>,
-    /// Admits a few readings of the status API at a time: each may compute many views.
-    pub reads: Arc<Semaphore>,
-    /// Admits few backups at a time: each takes as long as its client.
-    pub backups: Arc<Semaphore>,
-    /// What those who listen for news share.
-    pub feed: Feed,
-    /// Admits one change of the servers' membership at a time.
-    pub changes: Arc<Semaphore>,
-    /// When this server began, by the clock of sessions and by one that only goes on.
-    pub began: (Millis, Instant),
-    /// Cancelled when the streams of agents are to end.
-    pub drain: CancellationToken,
-    /// Cancelled when those of other servers are to end too: after leadership was handed over.
-    pub closing: CancellationToken,
-}
-
 impl Serving {
-    /// Puts the parts together.
-    #[must_use]
-    pub fn new(parts: Parts) -> Self {
-        Serving(Arc::new(parts))
-    }
-
-    /// The state as of now.
-    #[must_use]
-    pub fn state(&self) -> State {
-        self.replica.state().1.state.clone()
-    }
-
-    /// Where the servers are dialled.
-    #[must_use]
-    pub fn addresses(&self) -> Vec<String> {
-        self.replica.state().1.state.servers.values().map(|s| s.address.clone()).collect()
-    }
-
-    /// Of a federation that was restored: a cluster that has not yet said again what it exports. What the restored state
-    /// lacks of it would be taken from everybody. Nobody is waited for longer than [`RESTORED`].
-    pub(crate) fn awaited(&self) -> Option<ClusterName> {
-        let (wall, steady) = self.began;
-        if steady.elapsed() >= RESTORED {
-            return None;
-        }
-        let machine = self.replica.state();
-        let silent = |c: &&Arc<Cluster>| c.session.as_ref().is_none_or(|s| !s.synced || s.opened < wall);
-        machine.1.state.clusters.values().find(silent).map(|cluster| cluster.name.clone())
-    }
-
-    /// Whether every server takes cluster names of more than 40 characters.
-    pub(crate) fn takes_long_names(&self) -> bool {
-        self.replica.state().1.state.meta.cluster_version >= LONG_NAMES
-    }
-
     /// Sends agents to other servers while the disk of this one is full: it can neither write for them nor learn anything.
     pub(crate) fn has_room(&self) -> Result<(), Status> {
         let status = self.replica.status();
@@ -170,19 +61,6 @@ impl Serving {
             ))),
             _ => Ok(ours),
         }
-    }
-}
-
-impl Deref for Serving {
-    type Target = Parts;
-    fn deref(&self) -> &Parts {
-        &self.0
-    }
-}
-
-impl std::fmt::Debug for Serving {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Serving").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

@@ -11,6 +11,7 @@ mod connection;
 mod health;
 mod known;
 mod merge;
+pub(crate) mod problem_cache;
 mod questions;
 mod sent;
 

@@ -19,8 +19,8 @@ mod trust;
 mod what_if;
 mod words;
 
+use crate::context::Serving;
 use crate::rest::Who;
-use crate::rpc::Serving;
 use answers::{Pages, Refusal};
 use axum::Router;
 use axum::extract::{Request, State};

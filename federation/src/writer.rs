@@ -6,11 +6,12 @@
 
 pub mod clock;
 
-use crate::consensus::replica::{ProposeError, Replica};
+use crate::consensus::error::ProposeError;
+use crate::consensus::replica::Replica;
 use crate::consensus::transport::grpc::Dial;
 use crate::forward::Forwarder;
 use crate::machine::Machine;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Outcome};
 use crate::peers::Peers;
 use bytes::Bytes;
 use clock::Clock;
@@ -216,7 +217,14 @@ impl Writer {
                 Err(error) => Err(local(&error)),
             },
         };
-        self.metrics.proposal(result.as_ref().err(), started.elapsed());
+        let outcome = match result.as_ref().err() {
+            None => Outcome::Applied,
+            Some(WriteError::NoLeader | WriteError::Full | WriteError::Stopped(_)) => Outcome::NoLeader,
+            Some(WriteError::Unknown) => Outcome::Unknown,
+            Some(WriteError::Busy) => Outcome::Busy,
+            Some(WriteError::Refused(_)) => Outcome::Refused,
+        };
+        self.metrics.proposal(outcome, started.elapsed());
         result
     }
 

@@ -1,7 +1,7 @@
 //! `sealane call`: calls the demo's application from a pod whose image has no other program than this one.
 
 use super::Greeting;
-use crate::demo::world::marker;
+use crate::local::http::marker;
 use crate::local::{Tally, Traffic, http};
 use crate::output;
 use anyhow::{Context, Result, ensure};

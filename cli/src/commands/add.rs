@@ -1,11 +1,11 @@
 //! `sealane cluster add`.
 
 use super::admin;
-use super::token::pattern;
 use crate::client::StatusClient;
 use crate::context::Context as AdminContext;
 use crate::hub::{Hub, OTHER_VERSION, Servers};
 use crate::install::{self, Common};
+use crate::options::pattern;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};

@@ -7,10 +7,10 @@ mod federation;
 mod machine;
 mod report;
 
-use crate::args::GlobalArgs;
 use crate::client::StatusClient;
 use crate::context::{Context as AdminContext, default_directory};
-use crate::kubernetes::Access;
+use crate::k8s::Access;
+use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
 use clap::Args;
 use report::Report;

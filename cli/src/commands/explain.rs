@@ -1,9 +1,9 @@
 //! `sealane explain`: every candidate, chosen or not, and why; the evidence on each exporter; and what its policies do to
 //! callers.
 
-use crate::args::ServiceFrom;
 use crate::client::StatusClient;
 use crate::exit::Failure;
+use crate::options::ServiceFrom;
 use crate::output::{self, Format, ago, or_dash};
 use anyhow::Result;
 use sealane_core::text::one_line;

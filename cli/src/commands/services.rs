@@ -1,7 +1,7 @@
 //! `sealane services` and `sealane endpoints`.
 
-use crate::args::ServiceFrom;
 use crate::client::StatusClient;
+use crate::options::ServiceFrom;
 use crate::output::{self, Format, or_dash};
 use anyhow::Result;
 use sealane_core::name::ServiceKey;

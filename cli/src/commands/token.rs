@@ -2,6 +2,7 @@
 
 use super::admin;
 use crate::context::Context as AdminContext;
+use crate::options::pattern;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
@@ -183,16 +184,6 @@ fn scope(args: &CreateArgs) -> Scope {
             imports: args.imports.clone(),
         }),
         None => Scope::Server(ServerScope {}),
-    }
-}
-
-/// One pattern. What else it may be, the servers say.
-pub(super) fn pattern(text: &str) -> Result<String, String> {
-    match text.contains([',', ' ']) {
-        true => {
-            Err("a pattern has no comma and no space: for several patterns, repeat the option".to_owned())
-        }
-        false => Ok(text.to_owned()),
     }
 }
 

@@ -1,8 +1,9 @@
 //! From `west` to `east`: an export becomes callable, both sides know whom they talk to, and nobody between can read.
 
 use super::console::Console;
-use super::world::{PATIENCE, World, marker};
+use super::world::{PATIENCE, World};
 use crate::app::Greeting;
+use crate::local::http::marker;
 use crate::local::{Pod, Relay, Site, http, inspect, wait};
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;

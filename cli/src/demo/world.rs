@@ -3,6 +3,7 @@
 //! `east` and `edge` share the network `lan`; `west` has its own, and its pods have the very addresses of `east`'s.
 
 use crate::app::Greeting;
+use crate::local::http::marker;
 use crate::local::{Federation, Lab, PodSpec, Site, SiteSpec, http};
 use anyhow::{Context, Result};
 use std::net::SocketAddr;
@@ -131,13 +132,4 @@ impl World {
         names.extend(servers.filter_map(|p| p.ended().map(|_| p.name().to_owned())));
         names
     }
-}
-
-/// A text that is nowhere else.
-///
-/// # Errors
-/// When the operating system gives no random bytes.
-pub fn marker() -> Result<String> {
-    let bytes = sealane_trust::random::<16>().context("no random bytes for a marker")?;
-    Ok(format!("marker-{:032x}", u128::from_be_bytes(bytes)))
 }

@@ -4,7 +4,7 @@
 
 use super::found::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
 use super::plan::{self, Change, Method, Plan, Refusal, Write};
-use crate::kubernetes::ask;
+use crate::k8s::ask;
 use anyhow::{Context, Result, bail};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,

@@ -3,7 +3,7 @@
 
 use super::say;
 use crate::dns::{Cluster as Dns, Distribution, Plan};
-use crate::kubernetes::Access;
+use crate::k8s::Access;
 use crate::programs::{Cluster, NAMESPACE};
 use anyhow::{Context, Result};
 use sealane_core::name::Namespace;

@@ -3,9 +3,9 @@
 //! Nobody accepts their certificates meanwhile. So they are replaced.
 
 use super::belongs::found;
-use super::rollout::selector;
 use super::uncalled::AGENT;
 use crate::programs::Cluster;
+use crate::programs::selector;
 use anyhow::Result;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Waiting until what was installed is ready, and why it is not.
 
-use super::PATIENCE;
 use crate::programs::Cluster;
+use crate::programs::{PATIENCE, selector};
 use anyhow::{Result, bail};
 use serde_json::Value;
 use std::time::Duration;
@@ -15,11 +15,6 @@ const LOOK: Duration = Duration::from_secs(1);
 const NO_IMAGE: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
 /// Of these, what does not change by itself.
 const FINAL: [&str; 2] = ["ErrImageNeverPull", "InvalidImageName"];
-
-/// The label selector of a component's objects.
-pub(crate) fn selector(component: &str) -> String {
-    format!("--selector=app.kubernetes.io/name=sealane,app.kubernetes.io/component={component}")
-}
 
 /// Waits until all workloads of a component are ready. Behind a load balancer, each pod may take `registration_timeout` longer.
 pub(super) async fn ready(cluster: &Cluster, component: &str, registration_timeout: Duration) -> Result<()> {

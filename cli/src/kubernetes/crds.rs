@@ -7,7 +7,7 @@
 mod age;
 mod decide;
 
-use super::in_time;
+use crate::k8s::ask;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use decide::{CHART, Crd, Mode, Step, decide};
@@ -164,18 +164,6 @@ impl Definitions {
 fn is_served(conditions: &Value) -> bool {
     let mut conditions = conditions.as_array().into_iter().flatten();
     conditions.any(|c| c["type"] == "Established" && c["status"] == "True")
-}
-
-/// What the API server answers; nothing where somebody else was faster.
-pub(crate) async fn ask<T>(
-    what: &str,
-    request: impl Future<Output = Result<T, kube::Error>>,
-) -> Result<Option<T>> {
-    match in_time(request).await.with_context(|| format!("can not {what}"))? {
-        Ok(answer) => Ok(Some(answer)),
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("can not {what}")),
-    }
 }
 
 /// What makes a CRD the given one, at the version that was read. Labels and annotations of others stay.

@@ -5,7 +5,7 @@
 //! the chart, when it makes the Secret.
 
 use super::decide::Recorded;
-use super::in_time;
+use crate::k8s::in_time;
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

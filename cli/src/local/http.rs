@@ -5,6 +5,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
+use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -12,6 +13,26 @@ use tokio::task::JoinHandle;
 
 /// The header whose value an app gives back.
 pub const MARKER: &str = "x-sealane-marker";
+
+/// What the application answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// Its name: cluster and pod.
+    pub name: String,
+    /// Its cluster.
+    pub cluster: String,
+    /// The request's marker, if it had one.
+    pub marker: Option<String>,
+}
+
+/// A text that is nowhere else.
+///
+/// # Errors
+/// When the operating system gives no random bytes.
+pub fn marker() -> Result<String> {
+    let bytes = sealane_trust::random::<16>().context("no random bytes for a marker")?;
+    Ok(format!("marker-{:032x}", u128::from_be_bytes(bytes)))
+}
 /// How long one request may take in all.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest answer.

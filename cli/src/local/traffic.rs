@@ -1,7 +1,7 @@
 //! A stream of requests, each on a connection of its own, counted by who answered.
 
 use super::http;
-use crate::app::Greeting;
+use super::http::Greeting;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

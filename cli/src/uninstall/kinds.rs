@@ -1,7 +1,7 @@
 //! What agents write: which kinds, and by which label or name their objects are found.
 
 use super::ours::Proof;
-use crate::kubernetes::in_time;
+use crate::k8s::in_time;
 use anyhow::{Context, Result};
 use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};

@@ -1,7 +1,7 @@
 //! All objects of a kind, page by page.
 
 use super::kinds::Kind;
-use crate::kubernetes::in_time;
+use crate::k8s::in_time;
 use anyhow::{Context, Result};
 use kube::Api;
 use kube::api::ListParams;

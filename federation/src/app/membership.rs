@@ -4,8 +4,8 @@
 //! removed, and whoever leads forgets the record: a removal that a leader left half done is completed by the next.
 
 use super::directory::Identity;
+use crate::context::Serving;
 use crate::memory;
-use crate::rpc::Serving;
 use sealane_core::command::{Action, CAPACITY};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::state::State;

@@ -1,13 +1,11 @@
 //! The metrics over plain HTTP, for a scraper on the same machine: few connections, one kind of request.
 
-use crate::rpc::Serving;
+use crate::context::{Serving, scrape};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sealane_core::time::Millis;
-use sealane_trust::issue::Validity;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,14 +63,4 @@ fn answer(serving: &Serving, request: &Request<Incoming>) -> Response<axum::body
     let kind = http::HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
-}
-
-/// All metrics, as they are now.
-pub(crate) fn scrape(serving: &Serving) -> String {
-    let pki = &serving.pki;
-    let root = pki.bundle.roots().first().and_then(Validity::of).map_or(Millis(0), |root| root.not_after);
-    serving.metrics.certificates(pki.identity.current().not_after, pki.issuer.not_after(), root);
-    let raft = serving.replica.status().borrow().clone();
-    let suspected = serving.leasing.suspected().is_some();
-    serving.metrics.scrape(&raft, &serving.replica.state().1.state, serving.publisher.counts(), suspected)
 }

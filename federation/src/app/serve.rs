@@ -6,7 +6,8 @@ use crate::consensus::node::NodeConfig;
 use crate::consensus::open::{Bootstrap, Config, open};
 use crate::consensus::replica::Replica;
 use crate::consensus::transport::grpc::GrpcTransport;
-use crate::history::{History, observed};
+use crate::context::{self, Serving};
+use crate::history::History;
 use crate::issuers::Issuers;
 use crate::lease::{Leasing, LeasingParts};
 use crate::machine::Machine;
@@ -15,8 +16,9 @@ use crate::peers::Peers;
 use crate::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
 use crate::publish::Publisher;
 use crate::rest;
-use crate::rpc::{self, Serving};
+use crate::rpc;
 use crate::store::log::wal::WalConfig;
+use crate::summaries::problem_cache::Found;
 use crate::summaries::{Summaries, SummariesParts};
 use crate::ui;
 use crate::web;
@@ -166,7 +168,7 @@ pub async fn start_with(
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
     tasks.spawn(until(stop.clone(), rest::problems::keep_looking(serving.clone())));
     tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
-    tasks.spawn(until(stop.clone(), observed::follow_leaders(serving.clone())));
+    tasks.spawn(until(stop.clone(), context::follow_leaders(serving.clone())));
     tasks.spawn(until(stop.clone(), keep_leaf(serving.pki.clone())));
     if let Some(context) = renew_admin {
         tasks.spawn(until(stop.clone(), keep_admin(serving.pki.clone(), context)));
@@ -209,7 +211,7 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         pki: pki.clone(),
         storage: directory.storage(),
     });
-    Ok(Serving::new(rpc::Parts {
+    Ok(Serving::new(context::Parts {
         federation: me.federation,
         trust_domain: me.trust_domain.clone(),
         id: me.server,
@@ -217,7 +219,7 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         publisher: Publisher::new(replica.state().1.clone()),
         leasing,
         summaries,
-        found: rest::problems::Found::default(),
+        found: Found::default(),
         replica,
         writer,
         peers,
@@ -226,7 +228,6 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         metrics,
         reads: Arc::new(Semaphore::new(rest::READS)),
         backups: Arc::new(Semaphore::new(rest::BACKUPS)),
-        feed: rest::Feed::default(),
         changes: Arc::new(Semaphore::new(1)),
         began: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),

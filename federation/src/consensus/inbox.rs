@@ -2,8 +2,8 @@
 //!
 //! What is full says so: a proposal or a read is refused, a message from a peer is dropped as a network might.
 
+use crate::consensus::error::{ChangeError, ProposeError, ReadError};
 use crate::consensus::node::Input;
-use crate::consensus::replica::{ChangeError, ProposeError, ReadError};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, Message};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -9,6 +9,7 @@
 //!   must see what others were acknowledged asks [`Replica::read_index`] first.
 //! - [`Replica::subscribe`] gives every applied round in order, or says that it lagged; then `state()` has it all.
 
+use crate::consensus::error::{ChangeError, MAX_COMMAND_BYTES, ProposeError, ReadError};
 use crate::consensus::inbox::{Control, Inbox, Waiting};
 use crate::consensus::machine::StateMachine;
 use crate::consensus::node::Input;
@@ -23,84 +24,10 @@ use std::time::Duration;
 use tokio::sync::{broadcast, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-/// Commands above this are refused.
-pub const MAX_COMMAND_BYTES: usize = 1 << 20;
 /// How far behind the commit index a learner may be when it becomes a voter.
 const PROMOTE_WITHIN: u64 = 64;
 /// How long a change of membership waits for the one before it.
 const CHANGE_PAUSE: Duration = Duration::from_millis(50);
-
-/// Why a proposal was not acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// This server does not lead; the command was not appended.
-    #[error("this server is not the leader")]
-    NotLeader {
-        /// Who does, if known.
-        leader: Option<ServerId>,
-    },
-    /// Leadership was lost while the command was under way: it may be applied yet, or never.
-    #[error("this server is no longer the leader, and does not know whether the command will be applied")]
-    Unknown,
-    /// Too much waits to be committed; the command was not appended.
-    #[error("too many commands are waiting to be committed")]
-    Busy,
-    /// The command is larger than any may be.
-    #[error("the command is larger than {MAX_COMMAND_BYTES} bytes")]
-    TooLarge,
-    /// The disk has no space for it; the command was not appended.
-    #[error("the disk of this server is full")]
-    Full,
-    /// The replica stopped.
-    #[error("the replica stopped: {0}")]
-    Stopped(String),
-}
-
-/// Why a read has no index.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// No leader confirmed it in time.
-    #[error("no leader confirmed in time that the state is current")]
-    Expired,
-    /// Too many reads wait.
-    #[error("too many reads are waiting")]
-    Busy,
-    /// The replica stopped.
-    #[error("the replica stopped: {0}")]
-    Stopped(String),
-}
-
-/// Why a change of membership was not made.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
-    /// This server does not lead.
-    #[error("this server is not the leader")]
-    NotLeader {
-        /// Who does, if known.
-        leader: Option<ServerId>,
-    },
-    /// Leadership was lost: the change may be made yet, or never.
-    #[error("this server is no longer the leader, and does not know whether the change will be made")]
-    Unknown,
-    /// Another change is under way.
-    #[error("another change of membership is still in progress")]
-    Busy,
-    /// It does not fit the configuration.
-    #[error("{0}")]
-    Refused(String),
-    /// The server to be added has not caught up in time; it stays a learner.
-    #[error("server {server} did not receive the whole state in time, so it does not vote yet")]
-    NotCaughtUp {
-        /// The learner.
-        server: ServerId,
-    },
-    /// It was not done in time.
-    #[error("the change was not made in time")]
-    Expired,
-    /// The replica stopped.
-    #[error("the replica stopped: {0}")]
-    Stopped(String),
-}
 
 /// What one round of the loop applied.
 #[derive(Debug, Clone)]

@@ -12,11 +12,12 @@ pub use crate::store::snapshot::{Header, SnapshotError, retention};
 pub use crate::store::state::{Dirty, StateError, StateStore};
 
 use crate::consensus::driver::Driver;
+use crate::consensus::error::{ProposeError, ReadError};
 use crate::consensus::inbox::{Control, Waiting};
 use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::{Effect, Input};
 use crate::consensus::open::{self, Parts};
-use crate::consensus::replica::{ProposeError, ReadError, Replica};
+use crate::consensus::replica::Replica;
 use crate::consensus::status::RaftStatus;
 use crate::consensus::transport::{Link, ReceiveError, Transport};
 use bytes::Bytes;

@@ -275,7 +275,7 @@ impl Ledger {
     }
 }
 
-pub(super) fn entry(revision: Revision, at: Millis, by: &str, change: Change) -> Entry {
+pub(crate) fn entry(revision: Revision, at: Millis, by: &str, change: Change) -> Entry {
     let (kind, name, cluster) = change.subject.parts();
     let (kind, cluster) = (kind.to_owned(), cluster.map(ToString::to_string));
     let mut what = change.what;

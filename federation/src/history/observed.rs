@@ -2,10 +2,9 @@
 //!
 //! Law: no server has seen all of it, least of all its own absence. So an answer has what all servers saw, and each event once.
 
-use super::ledger::{self, Entry};
+use super::ledger::Entry;
 use super::{Memory, Query};
-use crate::rpc::Serving;
-use sealane_core::history::{Change, Kind, leads, started};
+use sealane_core::history::Kind;
 use sealane_core::time::{Millis, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,40 +24,13 @@ impl Entry {
     }
 }
 
-impl Serving {
-    /// Has the history write down what this server sees now.
-    pub(crate) fn observe(&self, changes: impl IntoIterator<Item = Change>) {
-        let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
-        let by = format!("server {}", self.id);
-        changes.into_iter().for_each(|change| self.history.put(ledger::entry(revision, at, &by, change)));
-    }
-}
-
-/// Writes down that this server started, and each leader from then on.
-pub(crate) async fn follow_leaders(serving: Serving) {
-    // Its own clock may be wrong.
-    while !serving.writer.clock().is_agreed() {
-        serving.writer.clock().agreed().await;
-    }
-    serving.observe([started(serving.id)]);
-    let (mut status, mut known) = (serving.replica.status(), None);
-    loop {
-        let elected = status.wait_for(|status| status.leader.is_some() && Some(status.term) != known).await;
-        let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
-        // The first one that it finds may have led for long.
-        if known.replace(term).is_some() || leader == serving.id {
-            serving.observe([leads(leader, term)]);
-        }
-    }
-}
-
 /// What to ask the servers for. It begins earlier, so that what one saw before the asked time and another after it is not told.
-pub(super) fn widened(query: &Query) -> Query {
+pub(crate) fn widened(query: &Query) -> Query {
     Query { since: Millis(query.since.0.saturating_sub(TOGETHER_MS)), ..query.clone() }
 }
 
 /// What one server remembers, with what all of them saw.
-pub(super) fn merge(memory: Memory, seen: Vec<Entry>, query: &Query) -> Memory {
+pub(crate) fn merge(memory: Memory, seen: Vec<Entry>, query: &Query) -> Memory {
     let (mut seen_there, mut entries): (Vec<Entry>, Vec<Entry>) =
         memory.entries.into_iter().partition(Entry::is_observed);
     seen_there.extend(seen.into_iter().filter(Entry::is_observed));
@@ -96,6 +68,8 @@ fn once(mut seen: Vec<Entry>) -> Vec<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::ledger;
+    use sealane_core::history::{Change, leads, started};
     use sealane_core::identity::ServerId;
     use sealane_core::problem::Subject;
 

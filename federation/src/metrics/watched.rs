@@ -1,17 +1,13 @@
 //! What a server finds out when it looks at the whole federation: problems, servers, services.
 
 use super::seconds;
-use crate::rest::weigh_service;
-use crate::summaries::Collected;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use sealane_core::compute::Computation;
 use sealane_core::identity::ServerId;
 use sealane_core::name::ServiceKey;
-use sealane_core::problem::{Code, Health, Problem, Severity};
-use sealane_core::state::State;
+use sealane_core::problem::{Code, Health, Severity};
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -28,46 +24,15 @@ const LATELY: Duration = Duration::from_secs(7 * 24 * 3600);
 const ADMINISTRATORS: usize = 1_000;
 
 /// What was found.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watched {
-    problems: BTreeMap<(Code, Severity), i64>,
-    reachable: BTreeMap<ServerId, bool>,
-    own: Option<Health>,
+    pub(crate) problems: BTreeMap<(Code, Severity), i64>,
+    pub(crate) reachable: BTreeMap<ServerId, bool>,
+    pub(crate) own: Option<Health>,
     /// In how many properties the exports of a service disagree, where they do.
-    conflicts: BTreeMap<ServiceKey, i64>,
+    pub(crate) conflicts: BTreeMap<ServiceKey, i64>,
     /// Services that somebody exports, and that nobody can call.
-    empty: BTreeMap<ServiceKey, i64>,
-}
-
-impl Watched {
-    pub(crate) fn of(me: ServerId, state: &State, problems: &[Problem], collected: &Collected) -> Self {
-        let mut counts = BTreeMap::new();
-        for problem in problems {
-            *counts.entry((problem.code, problem.severity)).or_insert(0) += 1;
-        }
-        let (mut conflicts, mut empty) = (BTreeMap::new(), BTreeMap::new());
-        let computation = Computation::new(state);
-        for service in state.services() {
-            let (disagreements, ready) = weigh_service(&computation, &service);
-            if disagreements > 0 {
-                conflicts.insert(service.clone(), i64::try_from(disagreements).unwrap_or(i64::MAX));
-            }
-            if ready == 0 {
-                empty.insert(service, 1);
-            }
-        }
-        // One that says how it fares is there, though all that it knows may take too long.
-        let reachable = collected.servers.iter();
-        let reachable =
-            reachable.map(|(id, server)| (*id, server.health.is_some() || !collected.silent.contains(id)));
-        Watched {
-            problems: counts,
-            reachable: reachable.collect(),
-            own: collected.servers.get(&me).and_then(|server| server.health.clone()),
-            conflicts,
-            empty,
-        }
-    }
+    pub(crate) empty: BTreeMap<ServiceKey, i64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -222,7 +187,7 @@ mod tests {
     }
 
     fn nothing() -> Watched {
-        Watched::of(ServerId(1), &State::empty(), &[], &Collected::default())
+        Watched::default()
     }
 
     #[test]

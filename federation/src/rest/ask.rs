@@ -4,7 +4,7 @@ use super::Refused;
 use super::types::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
 use super::types::{self, ErrorCode};
 use super::who::Administrator;
-use crate::rpc::Serving;
+use crate::context::Serving;
 use crate::summaries::AskError;
 use axum::body::Body;
 use axum::extract::rejection::BytesRejection;

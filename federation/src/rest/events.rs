@@ -6,7 +6,8 @@
 use super::list::Asked;
 use super::types::{self, ErrorCode};
 use super::{Refused, problems, traffic};
-use crate::rpc::Serving;
+use crate::context::Serving;
+use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -42,7 +43,7 @@ const WAITING: usize = 4;
 
 /// What all listeners share. Clones are the same.
 #[derive(Debug, Clone)]
-pub struct Feed {
+pub(super) struct Feed {
     places: Arc<Semaphore>,
     found: Arc<Mutex<Found>>,
     /// The traffic as it was last, and when that was looked at.
@@ -143,11 +144,12 @@ impl After {
               (status = "4XX", body = types::ApiError), (status = 503, body = types::ApiError)))]
 pub(super) async fn events(
     State(serving): State<Serving>,
+    Extension(feed): Extension<Feed>,
     headers: HeaderMap,
     Asked(after): Asked<After>,
 ) -> Result<Response, Refused> {
     let after = after.revision(&headers)?;
-    let Ok(place) = Arc::clone(&serving.feed.places).try_acquire_owned() else {
+    let Ok(place) = Arc::clone(&feed.places).try_acquire_owned() else {
         let message = format!("{LISTENERS} others listen to this server already: try another server");
         return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
     };
@@ -157,7 +159,7 @@ pub(super) async fn events(
         tokio::select! {
             () = serving.drain.cancelled() => {}
             () = to.closed() => {}
-            () = tell(&serving, after, &to) => {}
+            () = tell(&serving, &feed, after, &to) => {}
         }
     });
     let events = Sse::new(ReceiverStream::new(events)).keep_alive(KeepAlive::new().interval(KEEPALIVE));
@@ -167,7 +169,7 @@ pub(super) async fn events(
 type Sender = mpsc::Sender<Result<Event, Infallible>>;
 
 /// Tells one client, until it has to come again or does not read.
-async fn tell(serving: &Serving, mut known: Option<Revision>, to: &Sender) {
+async fn tell(serving: &Serving, feed: &Feed, mut known: Option<Revision>, to: &Sender) {
     let began = Instant::now();
     let mut shown: Option<Arc<str>> = None;
     let mut flowed: Option<traffic::Outline> = None;
@@ -186,14 +188,14 @@ async fn tell(serving: &Serving, mut known: Option<Revision>, to: &Sender) {
                 return;
             }
         }
-        let found = serving.feed.problems(serving).await;
+        let found = feed.problems(serving).await;
         if let Some(data) = found.filter(|found| shown.as_ref() != Some(found)) {
             if !sent(to, Event::default().event("problems").data(&data)).await {
                 return;
             }
             shown = Some(data);
         }
-        let flows = serving.feed.traffic(serving).await;
+        let flows = feed.traffic(serving).await;
         if let Some(flows) = flows.filter(|flows| flowed.as_ref() != Some(flows)) {
             if let Some(data) = data(&flows.sums)
                 && !sent(to, Event::default().event("traffic").data(data)).await

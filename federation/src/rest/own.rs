@@ -2,8 +2,8 @@
 
 use super::who::Administrator;
 use super::{Refused, types};
-use crate::app::scrape;
-use crate::rpc::Serving;
+use crate::context::Serving;
+use crate::context::scrape;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use sealane_core::text::visible;

@@ -2,24 +2,24 @@
 //!
 //! What is a problem is decided in [`sealane_core::problem`]. Here are its facts, and since when it was seen.
 
-mod since;
+mod gauges;
 
 use super::Json;
 use super::types;
 use super::{Reading, Who, openapi};
 use crate::certificates;
+use crate::context::Serving;
 use crate::metrics::Watched;
-use crate::rpc::Serving;
 use crate::summaries::Collected;
+use crate::summaries::problem_cache::Latest;
 use sealane_core::history::Roll;
 use sealane_core::problem::{Certificates, Facts, Problem, Severity, Subject, find};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, rfc3339};
-use since::Since;
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
@@ -30,20 +30,6 @@ pub(super) const CLOCK_OFF_MS: u64 = 10_000;
 
 /// The name of an administrator, and the end of their certificate.
 type Administrator = (String, Millis);
-
-/// The problems that were found lately. Many ask at once, and find the same.
-#[derive(Debug, Default)]
-pub(crate) struct Found {
-    since: Mutex<Since>,
-    latest: tokio::sync::Mutex<Latest>,
-}
-
-/// The problems that everybody has, and what they were found from.
-#[derive(Debug, Default)]
-struct Latest {
-    from: Arc<Collected>,
-    problems: Vec<Problem>,
-}
 
 /// What is wrong now, worst first. It is at most a second old, however many ask.
 ///
@@ -122,12 +108,6 @@ fn own(serving: &Serving, collected: &Collected, administrator: Administrator) -
     let mut problems = find(&facts);
     serving.found.since().fill(Instant::now(), now, &mut problems);
     problems.pop()
-}
-
-impl Found {
-    fn since(&self) -> MutexGuard<'_, Since> {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// How far this server's clock is ahead of the others'.

@@ -5,7 +5,7 @@ mod read;
 
 use super::types::{self, CallersMoved};
 use super::{Json, Reading, Refused, count};
-use crate::rpc::Serving;
+use crate::context::Serving;
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{self, Query};

@@ -2,7 +2,7 @@
 
 use super::Refused;
 use super::types::ErrorCode;
-use crate::rpc::Serving;
+use crate::context::Serving;
 use crate::web::{Role, SignedIn};
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::request::Parts;

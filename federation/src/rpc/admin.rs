@@ -5,9 +5,10 @@ mod raise;
 mod reader;
 mod token;
 
-use super::{Serving, invalid, refused, unexpected};
-use crate::consensus::replica::ChangeError;
+use super::{invalid, refused, unexpected};
+use crate::consensus::error::ChangeError;
 use crate::consensus::status::RaftStatus;
+use crate::context::Serving;
 use crate::metrics::Call;
 use sealane_core::command::{self, Action, AdminAction, RefusalCode, Reply};
 use sealane_core::identity::{Principal, ServerId};

@@ -1,8 +1,8 @@
 //! The stream by which an agent publishes its cluster's catalog.
 
-use super::Serving;
 use super::export::{Export, Opened};
 use super::streams::Streams;
+use crate::context::Serving;
 use crate::metrics::Call;
 use sealane_core::command::Action;
 use sealane_core::identity::{ClusterId, SessionId};

@@ -3,8 +3,9 @@
 //! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
 //! is missing.
 
-use super::{AgentIdentity, Serving};
+use super::AgentIdentity;
 use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
+use crate::context::Serving;
 use crate::writer::{WriteError, Written};
 use anyhow::ensure;
 use prost::Message;

@@ -6,7 +6,8 @@
 use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::leaderless::LeaderlessTimer;
 use super::streams::Streams;
-use super::{AgentIdentity, Serving, invalid};
+use super::{AgentIdentity, invalid};
+use crate::context::Serving;
 use crate::metrics::{Call, ViewMessage};
 use crate::publish::{News, NotMember, PullError, ResumeError, Watcher};
 use crate::summaries::Connection;

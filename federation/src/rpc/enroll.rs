@@ -6,7 +6,8 @@ mod projected;
 mod rate;
 mod readmit;
 
-use super::{Serving, invalid, refused, unexpected};
+use super::{invalid, refused, unexpected};
+use crate::context::Serving;
 use crate::metrics::Call;
 use rate::Rates;
 use sealane_core::command::{Action, Joined, Reply};

@@ -4,8 +4,9 @@
 //! an election is tried again when all before it are answered; the state knows a sequence that it has seen.
 
 use super::leaderless::LeaderlessTimer;
-use super::{AgentIdentity, Serving, invalid, refused, unexpected};
+use super::{AgentIdentity, invalid, refused, unexpected};
 use crate::certificates;
+use crate::context::Serving;
 use crate::writer::{WriteError, Written};
 use bytes::Bytes;
 use futures::future::BoxFuture;

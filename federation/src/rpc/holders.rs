@@ -1,6 +1,7 @@
 //! Which clusters do not have another one's roots yet: a cluster that changes its roots waits for them.
 
-use super::{AgentIdentity, Serving, invalid};
+use super::{AgentIdentity, invalid};
+use crate::context::Serving;
 use crate::lease::{Contact, Contacts};
 use sealane_core::compute::Computation;
 use sealane_core::state::{Lease, State};

@@ -2,7 +2,7 @@
 //!
 //! A server that is cut off from the others still answers heartbeats. Its agents would never fail over by themselves.
 
-use super::Serving;
+use crate::context::Serving;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;

@@ -1,8 +1,8 @@
 //! Raft's messages, snapshots, and commands that another server authenticated and passes on, one hop.
 
-use super::Serving;
-use crate::consensus::replica::ProposeError;
+use crate::consensus::error::ProposeError;
 use crate::consensus::transport::grpc::{serve_raft, serve_snapshot};
+use crate::context::Serving;
 use crate::writer::clock::FAR_MS;
 use futures::future::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};

@@ -1,8 +1,9 @@
 //! What servers ask of each other besides raft.
 
 use super::who::{is_member_server, removed};
-use super::{Serving, refused, unexpected};
-use crate::consensus::replica::ChangeError;
+use super::{refused, unexpected};
+use crate::consensus::error::ChangeError;
+use crate::context::Serving;
 use crate::metrics::Call;
 use crate::rpc::admin::{CHANGE, change};
 use crate::summaries::AskError;

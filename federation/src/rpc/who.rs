@@ -1,6 +1,6 @@
 //! Who asks, and whether the state still knows them.
 
-use super::Serving;
+use crate::context::Serving;
 use prost::Message;
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};

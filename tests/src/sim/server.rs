@@ -9,8 +9,8 @@ use super::profile::Profile;
 use super::random::Random;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
+use sealane_federation::consensus::error::ProposeError;
 use sealane_federation::consensus::machine::{Fatal, StateMachine};
-use sealane_federation::consensus::replica::ProposeError;
 use sealane_federation::consensus::sim::{
     Asked, Fault, Fit, Position, Proposed, RaftLog, Setup, StateStore, Station, fit,
 };

@@ -2,7 +2,7 @@
 
 use super::report::{Check, Group, Outcome};
 use crate::install::Platform;
-use crate::kubernetes::{Access, in_time};
+use crate::k8s::{Access, in_time};
 use crate::programs::NAMESPACE;
 use anyhow::anyhow;
 use http::{HeaderMap, Request, header};

@@ -11,7 +11,7 @@ use crate::commands::add::AGENT;
 use crate::commands::admin;
 use crate::context::Context as AdminContext;
 use crate::exit::Failure;
-use crate::kubernetes::in_time;
+use crate::k8s::in_time;
 use anyhow::{Context, Result};
 use decide::{REMOVED, RETURNED, Spec, Step, Wanted, decide, too_early};
 use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};

@@ -1,8 +1,9 @@
 //! The identity by which backups are made, in a Secret of its own: a reader's, so that whoever has it can change nothing.
 
 use crate::context::{Context as AdminContext, Reach};
+use crate::k8s::in_time;
+use crate::kubernetes::PodArgs;
 use crate::kubernetes::record::Record;
-use crate::kubernetes::{PodArgs, in_time};
 use anyhow::{Context, Result};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

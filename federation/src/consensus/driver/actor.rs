@@ -1,11 +1,12 @@
 //! What carries effects out: the peers, the state machine and its image, the callers, the snapshot files.
 
 use crate::consensus::driver::snapshots::Snapshots;
+use crate::consensus::error::{ChangeError, ProposeError, ReadError};
 use crate::consensus::fault::Fault;
 use crate::consensus::inbox::ProposeReply;
 use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::{Committed, Effect, Input, Outcome, Proposal, Token};
-use crate::consensus::replica::{AppliedRound, ChangeError, ProposeError, ReadError, Shared};
+use crate::consensus::replica::{AppliedRound, Shared};
 use crate::consensus::transport::Transport;
 use crate::consensus::wire;
 use crate::store::log::Position;

@@ -5,10 +5,10 @@
 //! what it missed, as after a pause.
 
 use super::Driver;
+use crate::consensus::error::{ChangeError, ProposeError, ReadError};
 use crate::consensus::inbox::{Control, Work};
 use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::{self, Effect, Input};
-use crate::consensus::replica::{ChangeError, ProposeError, ReadError};
 use crate::store::log::RaftLog;
 use std::time::{Duration, Instant};
 

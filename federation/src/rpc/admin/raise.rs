@@ -1,6 +1,7 @@
 //! Raising the federation's command version once every server understands the next one.
 
-use crate::rpc::{Serving, refused, unexpected};
+use crate::context::Serving;
+use crate::rpc::{refused, unexpected};
 use sealane_core::command::{Action, Reply, VERSION};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::ServiceAccount;

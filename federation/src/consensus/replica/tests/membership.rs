@@ -1,6 +1,6 @@
 use super::cluster::{self, Cluster, deadline};
+use crate::consensus::error::ChangeError;
 use crate::consensus::open::Bootstrap;
-use crate::consensus::replica::ChangeError;
 use sealane_core::identity::ServerId;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,9 +2,10 @@
 //! where they are checked.
 
 use super::*;
+use crate::consensus::error::{ChangeError, ProposeError};
 use crate::consensus::open::{Bootstrap, open};
+use crate::consensus::replica::Replica;
 use crate::consensus::replica::tests::cluster::{self, Cluster, FEDERATION, Kv, deadline};
-use crate::consensus::replica::{ChangeError, ProposeError, Replica};
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::peer_server::{Peer as PeerApi, PeerServer};
 use std::collections::{BTreeMap, BTreeSet};

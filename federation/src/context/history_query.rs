@@ -1,7 +1,7 @@
 //! What the servers remember together: whoever knows most answers, and all add what they saw of the servers.
 
-use super::{Entry, Memory, Query, observed};
-use crate::rpc::Serving;
+use super::Serving;
+use crate::history::{Entry, MOST, Memory, Query, observed};
 use futures::future::join_all;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
@@ -13,8 +13,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// The most entries of one answer.
-pub(crate) const MOST: usize = 10_000;
 /// How long other servers may take to say since when they know everything and what they saw of the servers,
 const GLANCE: Duration = Duration::from_millis(500);
 /// and how long one of them may take to say what.

@@ -23,7 +23,7 @@ const SAME_MS: u64 = 1_000;
 
 /// Since when each problem is there.
 #[derive(Debug, Default)]
-pub(super) struct Since(BTreeMap<(Code, Subject), Seen>);
+pub(crate) struct Since(BTreeMap<(Code, Subject), Seen>);
 
 #[derive(Debug)]
 struct Seen {
@@ -39,7 +39,7 @@ struct Seen {
 
 impl Since {
     /// These are all problems of now, apart from those that only one administrator has. All others are gone.
-    pub(super) fn look(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
+    pub(crate) fn look(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
         let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
         for ((code, subject), seen) in &mut self.0 {
             seen.is_gone |=
@@ -67,7 +67,7 @@ impl Since {
     }
 
     /// Fills in since when these problems are there, where nothing else says it, and keeps to what was told before.
-    pub(super) fn fill<'a>(
+    pub(crate) fn fill<'a>(
         &mut self,
         at: Instant,
         now: Millis,

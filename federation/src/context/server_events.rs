@@ -1,0 +1,32 @@
+//! Records server starts and leader elections in the history.
+
+use super::Serving;
+use crate::history;
+use sealane_core::history::{Change, leads, started};
+
+impl Serving {
+    /// Has the history write down what this server sees now.
+    pub(crate) fn observe(&self, changes: impl IntoIterator<Item = Change>) {
+        let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
+        let by = format!("server {}", self.id);
+        changes.into_iter().for_each(|change| self.history.put(history::entry(revision, at, &by, change)));
+    }
+}
+
+/// Writes down that this server started, and each leader from then on.
+pub(crate) async fn follow_leaders(serving: Serving) {
+    // Its own clock may be wrong.
+    while !serving.writer.clock().is_agreed() {
+        serving.writer.clock().agreed().await;
+    }
+    serving.observe([started(serving.id)]);
+    let (mut status, mut known) = (serving.replica.status(), None);
+    loop {
+        let elected = status.wait_for(|status| status.leader.is_some() && Some(status.term) != known).await;
+        let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
+        // The first one that it finds may have led for long.
+        if known.replace(term).is_some() || leader == serving.id {
+            serving.observe([leads(leader, term)]);
+        }
+    }
+}

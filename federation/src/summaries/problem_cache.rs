@@ -1,0 +1,28 @@
+//! Caches the problems found in the latest summaries, and when each was first seen.
+
+mod since;
+
+use super::Collected;
+use sealane_core::problem::Problem;
+use since::Since;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The problems that were found lately. Many ask at once, and find the same.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    since: Mutex<Since>,
+    pub(crate) latest: tokio::sync::Mutex<Latest>,
+}
+
+/// The problems that everybody has, and what they were found from.
+#[derive(Debug, Default)]
+pub(crate) struct Latest {
+    pub(crate) from: Arc<Collected>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl Found {
+    pub(crate) fn since(&self) -> MutexGuard<'_, Since> {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
