@@ -2,7 +2,7 @@
 //! stand those who call it and overhear calls where there are no other programs.
 
 pub mod call;
-pub mod overhear;
+pub mod sniff;
 
 pub use crate::local::http::Greeting;
 

@@ -1,14 +1,13 @@
 //! The command line.
 
 mod examples;
-mod unasked;
+mod unused_globals;
 
 use crate::app::AppArgs;
 use crate::app::call::CallArgs;
-use crate::app::overhear::OverhearArgs;
+use crate::app::sniff::OverhearArgs;
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
 use crate::capture::CaptureArgs;
-use crate::commands::add::AddArgs;
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
 use crate::commands::history::HistoryArgs;
@@ -22,11 +21,12 @@ use crate::commands::upgrade::UpgradeArgs;
 use crate::commands::watch::Watch;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
+use crate::controller::KubernetesCommand;
 use crate::demo::DemoArgs;
 use crate::dns::DnsCommand;
 use crate::exit;
+use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
-use crate::kubernetes::KubernetesCommand;
 use crate::options::{GlobalArgs, ServiceFrom};
 use crate::uninstall::UninstallArgs;
 use clap::builder::StyledStr;
@@ -101,13 +101,13 @@ fn after_help() -> String {
 #[command(defer = true)]
 pub enum Command {
     /// Run a whole federation on this machine and test that it works.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Demo(DemoArgs),
     /// Show what is wrong, worst first, with cause and next step; then the servers, the leader and the clusters.
     #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
     /// Explain a problem by its code: what it means, and how to solve it. No server is asked.
-    #[command(after_help = problem::HELP, args = unasked::but_output())]
+    #[command(after_help = problem::HELP, args = unused_globals::but_output())]
     Problem {
         /// The code, as `sealane status` shows it.
         #[arg(value_parser = problem::code())]
@@ -169,7 +169,7 @@ pub enum Command {
     WhatIf(WhatIfArgs),
     /// Show the sidecars and gateways of a Kubernetes cluster with their versions, and which of them are older than those
     /// that new pods get.
-    #[command(after_help = proxies::HELP, args = unasked::but_output())]
+    #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
     /// Show the federation in a browser: problems, clusters, services, certificates and changes.
     #[command(after_help = ui::HELP)]
@@ -190,45 +190,45 @@ pub enum Command {
     #[command(after_help = backup::HELP)]
     Backup(BackupArgs),
     /// Create the first server of a federation that was lost, from a backup.
-    #[command(after_help = backup::RESTORE_HELP, args = unasked::none())]
+    #[command(after_help = backup::RESTORE_HELP, args = unused_globals::none())]
     Restore(Box<RestoreFromArgs>),
     /// Show which versions the servers and the clusters run, and in which order to upgrade them.
     #[command(after_help = examples::UPGRADE)]
     Upgrade(UpgradeArgs),
     /// Make names of `clusterset.local` resolve in a Kubernetes cluster.
-    #[command(subcommand, args = unasked::but_output())]
+    #[command(subcommand, args = unused_globals::but_output())]
     Dns(DnsCommand),
     /// Install federation servers on Kubernetes; or create, join and run them.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Federation(FederationArgs),
     /// Run a cluster's agent.
     ///
     /// It tells the federation what the cluster exports, brings imported services into the cluster, and configures the
     /// cluster's proxies.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Agent(sealane_agent::Args),
     /// Run a proxy: a sidecar or a gateway.
     ///
     /// As a sidecar, it encrypts and admits the connections of one pod. As a gateway, it passes on connections from other
     /// networks to its cluster.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Proxy(Box<sealane_proxy::Args>),
     /// Remove everything that Sealane's agents wrote into a Kubernetes cluster. The chart does this by itself when it
     /// is uninstalled.
-    #[command(after_help = crate::uninstall::HELP, args = unasked::none())]
+    #[command(after_help = crate::uninstall::HELP, args = unused_globals::none())]
     Uninstall(UninstallArgs),
     /// Commands that the Helm charts run.
-    #[command(subcommand, args = unasked::none())]
+    #[command(subcommand, args = unused_globals::none())]
     Kubernetes(KubernetesCommand),
     /// Print the script that completes commands, options and names in a shell.
-    #[command(after_help = completion::HELP, args = unasked::none())]
+    #[command(after_help = completion::HELP, args = unused_globals::none())]
     Completion {
         /// The shell.
         #[arg(value_enum)]
         shell: Shell,
     },
     /// Say what the last word of a command line may become, for the scripts of `sealane completion`.
-    #[command(name = "__complete", hide = true, args = unasked::none())]
+    #[command(name = "__complete", hide = true, args = unused_globals::none())]
     Complete {
         /// The words up to the cursor, without the program's name.
         #[arg(last = true)]
@@ -337,7 +337,7 @@ pub enum ClusterCommand {
     /// Without --kube-context, the command installs nothing. It prints what the cluster's agent must know, as values for
     /// the chart sealane-cluster. If the cluster was added before, the command changes its issuer and subject. `sealane
     /// cluster remove` takes the permission back.
-    #[command(after_help = crate::commands::add::HELP)]
+    #[command(after_help = crate::install::cluster_add::HELP)]
     Add(Box<AddArgs>),
     /// Confirm that clusters really are gone after most of them fell silent at once, so that their leases expire.
     #[command(after_help = examples::CONFIRM_LAPSES)]

@@ -3,23 +3,20 @@
 //! Law: a backup is there under its name only once all of it was found whole, and a restored server begins only with one that is.
 
 mod bucket;
-mod checked;
 mod credentials;
-mod environment;
-mod names;
-mod place;
-mod save;
+mod env_config;
+mod location;
+mod retention;
+mod verify;
+mod writer;
 
-pub use place::{Bucket, Cloud, Place};
+pub use location::{Bucket, Cloud, Place};
 
 use crate::client::StatusClient;
 use crate::context::Context as AdminContext;
 use crate::output::{self, Format};
 use anyhow::{Context, Error, Result, bail, ensure};
-pub(crate) use checked::Checked;
 use clap::Args;
-use save::Saving;
-pub(crate) use save::spare_terminal;
 use sealane_core::identity::FederationId;
 use sealane_federation::app;
 use sealane_federation::backup::{Backup, Passing};
@@ -28,6 +25,9 @@ use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use tokio::task::spawn_blocking;
+pub(crate) use verify::Checked;
+use writer::Saving;
+pub(crate) use writer::spare_terminal;
 
 /// The examples of `sealane backup --help`.
 pub const HELP: &str = "\
@@ -181,7 +181,7 @@ pub async fn read(
     };
     let backup = spawn_blocking(move || Backup::read(BufReader::new(input))).await??;
     if let Some(name) = chosen {
-        names::check(&name, backup.taken).map_err(Error::msg)?;
+        retention::check(&name, backup.taken).map_err(Error::msg)?;
     }
     Ok(backup)
 }

@@ -1,16 +1,16 @@
 //! `sealane capture`: writes the rules by which the kernel leads a pod's connections to its sidecar.
 //!
 //! It runs once, as the pod's first init container, and is the only part of a sidecar with a right (CAP_NET_ADMIN, in the network of
-//! the pod alone). What the rules say is `rules`, how the kernel is told is `message`: both are pure. This file has the socket.
+//! the pod alone). What the rules say is `rules`, how the kernel is told is `nfnetlink`: both are pure. This file has the socket.
 //!
 //! Law: all rules come into force at once, or none does. Who runs it again replaces them.
 
-mod message;
+mod nfnetlink;
 mod rules;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use message::Answer;
+use nfnetlink::Answer;
 use rules::{Inbound, Rules};
 use rustix::io::Errno;
 use rustix::net::{
@@ -84,7 +84,7 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         inbound,
         peer_port: args.peer_port.map(NonZeroU16::get),
     };
-    let batch = message::batch(&rules.messages());
+    let batch = nfnetlink::batch(&rules.messages());
     tell(&batch).with_context(|| format!("cannot redirect this pod's connections to its sidecar ({WAY_OUT})"))
 }
 
@@ -94,7 +94,7 @@ fn has_ipv6(list: &str) -> bool {
 }
 
 /// Sends the batch, and reads what the kernel says to each message.
-fn tell(batch: &message::Batch) -> Result<()> {
+fn tell(batch: &nfnetlink::Batch) -> Result<()> {
     let family = AddressFamily::NETLINK;
     let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER));
     let socket = socket.map_err(io::Error::from).context("the kernel has no nftables")?;
@@ -111,7 +111,7 @@ fn tell(batch: &message::Batch) -> Result<()> {
             Err(Errno::AGAIN) => bail!("the kernel did not say whether it has the rules"),
             Err(error) => return Err(io::Error::from(error)).context("cannot read the kernel's answer"),
         };
-        for answer in message::answers(&buffer[..length.min(ANSWER)]) {
+        for answer in nfnetlink::answers(&buffer[..length.min(ANSWER)]) {
             match answer {
                 Answer { error: 0, sequence } if sequence == batch.last => return Ok(()),
                 Answer { error: 0, .. } => {}

@@ -1,7 +1,7 @@
 //! The status API, as a client of any server.
 
 mod ask;
-mod stagger;
+mod hedging;
 
 use crate::context::{Context as AdminContext, MemberAddress, MemberUpdate, Reach, has_address};
 use crate::exit::Failure;
@@ -317,7 +317,7 @@ impl StatusClient {
                     (server, answer.map(|answer| (answer, begin.elapsed())))
                 }
             };
-            match first(stagger::staggered(self.order(), ask)).await {
+            match first(hedging::staggered(self.order(), ask)).await {
                 Ok((server, (answer, took))) => {
                     let mut answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
                     *answered = Some((server.clone(), took));

@@ -1,6 +1,5 @@
 //! The operator's commands, one subject a file.
 
-pub mod add;
 pub mod admin;
 pub mod check;
 pub mod clusters;

@@ -4,15 +4,15 @@
 //! come, and is pure; here names are looked up that only a file or the servers know. When they can not be had soon, nothing is
 //! offered: there is no place for an error in the middle of a command line.
 
-mod next;
+mod candidates;
 
 use crate::client::StatusClient;
 use crate::context::{Context as AdminContext, default_directory};
 use crate::output;
 use anyhow::Result;
+use candidates::{Next, What, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
-use next::{Next, What, next};
 use sealane_agent::kubernetes::kubeconfig;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -5,14 +5,14 @@
 //! and an end-to-end test as well.
 
 pub mod console;
-pub mod crossing;
-pub mod enrolment;
+pub mod cross_cluster;
+pub mod enrollment;
 pub mod failover;
 pub mod liveness;
 pub mod networks;
 pub mod store;
+pub mod topology;
 pub mod unexport;
-pub mod world;
 
 use crate::local::Lab;
 use crate::local::wait::Late;
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::error::Elapsed;
-use world::World;
+use topology::World;
 
 const HELP: &str = "\
 Examples:
@@ -98,7 +98,7 @@ fn with_way_out(error: anyhow::Error) -> anyhow::Error {
 }
 
 async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
-    let mut world = enrolment::enrol(lab, console).await?;
+    let mut world = enrollment::enrol(lab, console).await?;
     steps(&mut world, console).await?;
     console.summary();
     console.print("\nEverything above was checked on the running processes.");
@@ -113,9 +113,9 @@ async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
 /// # Errors
 /// When a claim does not hold.
 pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
-    crossing::export_becomes_callable(world, console).await?;
-    crossing::both_identities(world, console).await?;
-    crossing::ciphertext_only(world, console).await?;
+    cross_cluster::export_becomes_callable(world, console).await?;
+    cross_cluster::both_identities(world, console).await?;
+    cross_cluster::ciphertext_only(world, console).await?;
     networks::direct_and_overlapping(world, console).await?;
     failover::local_first(world, console).await?;
     store::leader_killed(world, console).await?;

@@ -7,12 +7,12 @@ use crate::client::StatusClient;
 use crate::commands::reader::ReaderCommand;
 use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::context::{Context as AdminContext, default_directory};
+use crate::controller::{self, KubernetesCommand};
 use crate::exit::Failure;
-use crate::hub::{Hub, Servers};
-use crate::kubernetes::KubernetesCommand;
+use crate::k8s::hub::{Hub, Servers};
 use crate::options::GlobalArgs;
 use crate::output::Format;
-use crate::{app, backup, capture, commands, completion, demo, dns, install, kubernetes, local, uninstall};
+use crate::{app, backup, capture, commands, completion, demo, dns, install, local, uninstall};
 use anyhow::{Context, Result, bail, ensure};
 use std::future::Future;
 use std::path::Path;
@@ -54,19 +54,19 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Proxy(args) => sealane_proxy::run(*args)?,
         Command::App(args) => operator(app::run(args))?,
         Command::Call(args) => operator(app::call::run(args))?,
-        Command::Overhear(args) => operator(app::overhear::run(args))?,
+        Command::Overhear(args) => operator(app::sniff::run(args))?,
         Command::Capture(args) => capture::write(&args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
         Command::Complete { words } => operator(completion::complete(&args::described(), &words))?,
-        Command::Guard { directory } => local::guard::stand(&directory)?,
+        Command::Guard { directory } => local::cleanup::stand(&directory)?,
         Command::Kubernetes(KubernetesCommand::Enter(args)) => {
-            several_logged("info", kubernetes::enter(args))?
+            several_logged("info", controller::enter(args))?
         }
         Command::Kubernetes(KubernetesCommand::Attend(args)) => {
-            operator_logged("info", kubernetes::attend(args))?
+            operator_logged("info", controller::attend(args))?
         }
-        Command::Kubernetes(KubernetesCommand::Crds(args)) => several_logged("info", kubernetes::crds(args))?,
+        Command::Kubernetes(KubernetesCommand::Crds(args)) => several_logged("info", controller::crds(args))?,
         Command::Restore(args) => several_logged("info", backup::restore(*args))?,
         Command::Uninstall(args) => several_logged("info", uninstall::uninstall(args))?,
         Command::Dns(command) => operator(dns::run(command, global.output))?,
@@ -133,7 +133,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         let servers = Servers::Kubernetes(&hub);
         match &command {
             Command::Cluster(ClusterCommand::Add(args)) => {
-                return commands::add::run(servers, args, global.output).await;
+                return install::cluster_add::run(servers, args, global.output).await;
             }
             Command::Upgrade(args) => return commands::upgrade::run(servers, *args, global.output).await,
             Command::WhatIf(asked) => return commands::what_if::relay(&hub, asked, global.output).await,
@@ -167,7 +167,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             commands::remove::cluster(&context, &name, format).await
         }
         Command::Cluster(ClusterCommand::Add(args)) => {
-            commands::add::run(Servers::Dialled(&context), &args, format).await
+            install::cluster_add::run(Servers::Dialled(&context), &args, format).await
         }
         Command::Upgrade(args) => commands::upgrade::run(Servers::Dialled(&context), args, format).await,
         Command::Cluster(ClusterCommand::ConfirmLapses) => commands::confirm::lapses(&context, format).await,

@@ -6,12 +6,12 @@
 mod cluster;
 mod corefile;
 mod delegation;
-mod found;
+mod observed;
 mod plan;
-mod stub;
+mod stub_domains;
 
 pub use cluster::Cluster;
-pub use found::Distribution;
+pub use observed::Distribution;
 pub use plan::{Change, Method, Plan, Setting, Write};
 
 use crate::k8s::Access;

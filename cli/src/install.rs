@@ -5,29 +5,30 @@
 
 mod admission;
 mod aws;
-mod belongs;
 mod charts;
+mod cidr_overlap;
+mod client_only;
 mod cluster;
+pub mod cluster_add;
 mod crds;
+mod dns_setup;
+mod expose;
 mod lanes;
-mod names;
-mod orphans;
-mod overlap;
+mod membership;
+mod orphaned_gateways;
 mod platform;
-mod reach;
 mod release;
 mod rollout;
 mod servers;
-mod uncalled;
 
 pub(crate) use admission::forget;
 pub use cluster::run as cluster;
+pub use expose::Expose;
 pub(crate) use platform::Platform;
-pub use reach::Expose;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use crate::output::{self, Format, say};
-use crate::programs::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, ensure};
 use aws::Metadata;
 use clap::Args;

@@ -1,6 +1,8 @@
 //! Access to a Kubernetes cluster from the operator's machine: by the API, or by running kubectl and Helm.
 
+pub mod hub;
 mod kubeconfig;
+pub(crate) mod tools;
 
 pub use kubeconfig::Access;
 

@@ -6,8 +6,8 @@
 //! agents are stopped first, because they would make everything anew.
 
 mod kinds;
-mod ours;
-mod pages;
+mod ownership;
+mod pagination;
 
 use crate::k8s::in_time;
 use anyhow::{Context, Result, bail};
@@ -16,8 +16,8 @@ use kinds::{CLUSTER_PROPERTY, JUDGED, Kind, LABELLED, OWN};
 use kube::api::{ApiResource, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
-use ours::{AGENTS, Proof};
-use pages::{PAGE, Pages};
+use ownership::{AGENTS, Proof};
+use pagination::{PAGE, Pages};
 use sealane_agent::args::Kubernetes;
 use sealane_agent::desired::MANAGER;
 use sealane_agent::object::Object;

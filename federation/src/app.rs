@@ -1,15 +1,15 @@
 //! The commands, and the wiring of a server.
 
-mod directory;
+mod data_dir;
 mod init;
 mod join;
 mod membership;
-mod plain;
+mod metrics_listener;
 mod recover;
 mod restore;
 mod serve;
 
-pub use directory::{Directory, Identity};
+pub use data_dir::{Directory, Identity};
 pub use init::init;
 pub use join::join;
 pub use recover::recover;

@@ -1,6 +1,6 @@
 //! The command line. Defaults and the environment are read here and nowhere else.
 
-use crate::pki::{MAX_FILE, MEMBER_VALIDITY};
+use crate::identity::pki::{MAX_FILE, MEMBER_VALIDITY};
 use crate::web;
 use anyhow::Context;
 use clap::{Parser, Subcommand};

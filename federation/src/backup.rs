@@ -1,21 +1,21 @@
 //! Backups: everything that the federation agreed on, in one file that the server signs which makes it.
 //!
-//! A backup is a [`stream`](crate::store::stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
+//! A backup is a [`stream`](crate::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
 //! records comes the seal: the signature of everything before it.
 //!
 //! Law: no secret is in it. The state holds hashes of join tokens and public keys only, and the root's key stays with its owners.
 //! What no server of the federation made, or what was changed since, is refused as a whole: nobody sees a part of it.
 
 pub(crate) mod checkpoint;
-mod passing;
+mod stream_check;
 
-pub use passing::Passing;
+pub use stream_check::Passing;
 
-use crate::consensus::machine::{Fatal, Record, StateMachine};
-use crate::machine::Machine;
-use crate::memory;
-use crate::pki::Pki;
-use crate::store::stream::{Decoder, Encoder, Flaw};
+use crate::consensus::state_machine::{Fatal, Record, StateMachine};
+use crate::identity::pki::Pki;
+use crate::replication::memory_limit;
+use crate::replication::state_machine::Machine;
+use crate::store::record_stream::{Decoder, Encoder, Flaw};
 use prost::Message;
 use sealane_core::command::VERSION;
 use sealane_core::identity::{FederationId, Principal};
@@ -133,7 +133,7 @@ impl Backup {
     /// # Errors
     /// When it is damaged, too new or too large, or no server of the federation that it names made it.
     pub fn read(input: impl Read) -> Result<Self, BackupError> {
-        Self::read_within(input, memory::for_state())
+        Self::read_within(input, memory_limit::for_state())
     }
 
     fn read_within(input: impl Read, most: u64) -> Result<Self, BackupError> {

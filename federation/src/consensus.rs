@@ -8,19 +8,18 @@
 //! - [`wire`] turns raft's messages into ours and back; raft's types go no further than here and `store::log`.
 
 pub mod error;
-pub mod machine;
 pub mod open;
 pub mod recover;
 pub mod replica;
 pub mod restore;
 #[doc(hidden)]
 pub mod sim;
+pub mod state_machine;
 pub mod status;
 pub mod transport;
 
 pub(crate) mod driver;
-pub(crate) mod fault;
+pub(crate) mod fault_injection;
 pub(crate) mod inbox;
-pub(crate) mod logger;
 pub(crate) mod node;
 pub(crate) mod wire;

@@ -4,23 +4,22 @@
 //! queue; a task turns them into entries and writes them. What is missing is named by an entry of its own, so a gap never looks
 //! like silence. A disk that is full, or files that are damaged, end the history for a while and never the server.
 //!
-//! `notes` is the queue, `ledger` makes entries of notes, `segments` has the files, and `keeper` joins the three. `others` asks
-//! other servers, which may remember more. `observed` has what no command says: which servers run, and which of them leads.
+//! `replication::change_queue` is the queue, `entry_builder` makes entries of notes, `segments` has the files, and `recorder` joins the three. `context::history_query` asks
+//! other servers, which may remember more. `server_events` has what no command says: which servers run, and which of them leads.
 
-mod keeper;
-mod ledger;
-pub(crate) mod notes;
-pub(crate) mod observed;
+mod entry_builder;
+mod recorder;
 mod segments;
+pub(crate) mod server_events;
 #[cfg(test)]
 mod tests;
 
-pub use ledger::Entry;
-pub(crate) use ledger::entry;
+pub use entry_builder::Entry;
+pub(crate) use entry_builder::entry;
 
 use crate::consensus::replica::Replica;
-use crate::machine::Machine;
-use keeper::Keeper;
+use crate::replication::state_machine::Machine;
+use recorder::Keeper;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
 use segments::Segment;
@@ -165,7 +164,7 @@ impl History {
     /// Has something written down that this server saw for itself. While the disk takes nothing, only so much waits.
     pub(crate) fn put(&self, entry: Entry) {
         let mut seen = self.seen();
-        if seen.len() < observed::KEPT {
+        if seen.len() < server_events::KEPT {
             seen.push(entry);
         }
         self.0.news.notify_one();
@@ -186,11 +185,11 @@ impl Query {
     fn has(&self, entry: &Entry) -> bool {
         let is_of = |cluster: &ClusterName| {
             entry.cluster.as_deref() == Some(cluster.as_str())
-                || (entry.kind == ledger::CLUSTER && entry.name == cluster.as_str())
+                || (entry.kind == entry_builder::CLUSTER && entry.name == cluster.as_str())
         };
         let is_about =
-            |service: &ServiceKey| entry.kind == ledger::SERVICE && entry.name == service.to_string();
+            |service: &ServiceKey| entry.kind == entry_builder::SERVICE && entry.name == service.to_string();
         let is_meant = self.cluster.as_ref().is_none_or(is_of) && self.service.as_ref().is_none_or(is_about);
-        entry.at >= self.since.0 && (is_meant || entry.code == ledger::GAP)
+        entry.at >= self.since.0 && (is_meant || entry.code == entry_builder::GAP)
     }
 }

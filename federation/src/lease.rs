@@ -5,9 +5,9 @@
 //! leases (and at least two) go silent at once the fault is more likely here: then no lapse is proposed until enough
 //! of them are heard again or an operator confirms.
 
-mod watch;
+mod monitor;
 
-pub use watch::{Contact, Contacts, Leasing, LeasingParts};
+pub use monitor::{Contact, Contacts, Leasing, LeasingParts};
 
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::state::{Lease, State};

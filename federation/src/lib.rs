@@ -1,8 +1,8 @@
 //! The federation server: a raft-replicated store of catalogs, and the streams that serve it.
 //!
 //! - [`consensus`] replicates one state machine over several servers; [`store`] is what rests on the disk.
-//! - [`machine`] is that state machine: the domain's `State`, as bytes.
-//! - [`writer`] is the way of every write, [`publish`] the way of every view, [`lease`] the clusters' proof of life.
+//! - [`replication::state_machine`] is that state machine: the domain's `State`, as bytes.
+//! - [`replication::writer`] is the way of every write, [`publish`] the way of every view, [`lease`] the clusters' proof of life.
 //! - [`summaries`] is what agents say of their clusters, and how the servers fare: in memory only.
 //! - [`rpc`] answers agents, administrators and other servers; [`rest`] answers people and their programs.
 //! - [`history`] is what changed, when, and by whom.
@@ -10,10 +10,6 @@
 //! - [`backup`] is everything that was agreed on, in one signed file.
 //! - [`app`] wires it all together, and is the only place that does.
 
-mod certificates;
-mod forward;
-mod issuers;
-mod memory;
 mod ui;
 
 pub mod app;
@@ -22,18 +18,16 @@ pub mod backup;
 pub mod consensus;
 pub mod context;
 pub mod history;
+pub mod identity;
 pub mod lease;
-pub mod machine;
 pub mod metrics;
-pub mod peers;
-pub mod pki;
 pub mod publish;
+pub mod replication;
 pub mod rest;
 pub mod rpc;
 pub mod store;
 pub mod summaries;
 pub mod web;
-pub mod writer;
 
 pub use app::run;
 pub use args::Args;
@@ -43,16 +37,16 @@ pub use args::Args;
 pub mod fuzz {
     /// A segment of the log, or what a frame of it holds.
     pub fn log_frame(bytes: &[u8]) {
-        crate::store::log::frame::check::check(bytes);
+        crate::store::log::frame::invariants::check(bytes);
     }
 
     /// A snapshot or a backup, or the records in one.
     pub fn record_stream(bytes: &[u8]) {
-        crate::store::stream::check::check(bytes);
+        crate::store::record_stream::invariants::check(bytes);
     }
 
     /// A message of another server.
     pub fn raft_message(bytes: &[u8]) {
-        crate::consensus::wire::check::check(bytes);
+        crate::consensus::wire::invariants::check(bytes);
     }
 }

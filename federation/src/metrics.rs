@@ -1,10 +1,11 @@
 //! What a server counts. Every metric is registered here, under one prefix. Labels are from enums, or names of a bounded number.
 
-mod watched;
+mod gauges;
 
-pub use watched::Watched;
+pub use gauges::Watched;
 
 use crate::consensus::status::{RaftStatus, Role};
+use gauges::Gauges;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -16,7 +17,6 @@ use sealane_core::time::Millis;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use watched::Gauges;
 
 /// What the publisher does, in numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -14,8 +14,8 @@ mod channel;
 pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Round};
 
 use crate::consensus::replica::Replica;
-use crate::machine::Machine;
 use crate::metrics::Counts;
+use crate::replication::state_machine::Machine;
 use sealane_core::compute::Computation;
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::incremental;

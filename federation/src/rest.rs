@@ -6,28 +6,28 @@
 //! What released programs ask for is answered as ever: parts, filters and tags are for who asks for them.
 
 mod ask;
+mod auth;
 mod backup;
 mod cluster;
+mod etag;
 mod events;
 mod explain;
 mod history;
-mod list;
+mod introspection;
 mod openapi;
-mod own;
+mod pagination;
 pub(crate) mod problems;
 mod service;
 mod status;
-mod tag;
 mod traffic;
 mod trust;
 pub mod types;
-mod unknown;
+mod unknown_params;
 mod what_if;
-mod who;
 
+pub(crate) use auth::Who;
 pub use backup::BACKUPS;
 pub use openapi::document;
-pub(crate) use who::Who;
 
 use crate::consensus::status::RaftStatus;
 use crate::context::Serving;
@@ -77,12 +77,12 @@ pub fn router(serving: Serving) -> Router {
         .route("/backup", get(backup::backup))
         .route("/events", get(events::events).layer(Extension(events::Feed::default())))
         .route("/ask/{cluster}", post(ask::ask))
-        .route("/log", get(own::log))
-        .route("/metrics", get(own::metrics))
+        .route("/log", get(introspection::log))
+        .route("/metrics", get(introspection::metrics))
         .route("/openapi.json", get(openapi::openapi))
-        .route_layer(middleware::from_fn(tag::unless_held))
-        .route_layer(middleware::from_fn(unknown::warn))
-        .route_layer(middleware::from_fn_with_state(serving.clone(), who::authorize));
+        .route_layer(middleware::from_fn(etag::unless_held))
+        .route_layer(middleware::from_fn(unknown_params::warn))
+        .route_layer(middleware::from_fn_with_state(serving.clone(), auth::authorize));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -105,7 +105,7 @@ pub(crate) struct Json<T>(pub(crate) T);
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
         let answer = |text: String| {
-            let kept = [(ETAG, tag::of(&text)), (CACHE_CONTROL, tag::KEPT.to_owned())];
+            let kept = [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::KEPT.to_owned())];
             (kept, [(CONTENT_TYPE, JSON)], text).into_response()
         };
         encoded(&self.0).map_or_else(IntoResponse::into_response, answer)

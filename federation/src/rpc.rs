@@ -4,25 +4,25 @@
 //! Enroll.Join and Enroll.Readmit alone are open to a stranger. Handlers hold no state of their own but counts of what they bound.
 
 mod admin;
+mod auth;
 mod catalog;
 mod checkpoints;
 mod discovery;
 mod enroll;
 mod export;
-mod holders;
-mod leaderless;
+mod leader_timeout;
 mod peer;
+mod root_distribution;
 mod servers;
-mod streams;
-mod who;
+mod stream_limit;
 
 pub use admin::AdminService;
+pub use auth::{AgentIdentity, is_member_server};
 pub use catalog::CatalogService;
 pub use discovery::DiscoveryService;
 pub use enroll::EnrollService;
 pub use peer::PeerService;
 pub use servers::ServersService;
-pub use who::{AgentIdentity, is_member_server};
 
 use crate::context::Serving;
 use sealane_core::command::{Refusal, RefusalCode};

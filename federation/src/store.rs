@@ -5,7 +5,7 @@
 //! - [`log`] is the anchor of durability. What its `write` returned from is on the disk; everything acknowledged to
 //!   anyone was returned from there on a majority. Damage is refused, never repaired by forgetting.
 //! - [`snapshot`] files cover the log below its first entry: checksummed, synced, verified before use, two kept.
-//! - [`state`] is sled, a restart image: it saves a restart from reading a snapshot and may be deleted at any time.
+//! - [`image`] is sled, a restart image: it saves a restart from reading a snapshot and may be deleted at any time.
 //!   It is never synced for its own sake, and never believed beyond the log's end.
 //! - [`marker`] says whose disk this is.
 //!
@@ -14,8 +14,8 @@
 //! ```
 
 pub(crate) mod durable;
+pub(crate) mod image;
 pub(crate) mod log;
 pub mod marker;
+pub(crate) mod record_stream;
 pub(crate) mod snapshot;
-pub(crate) mod state;
-pub(crate) mod stream;

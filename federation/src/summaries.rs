@@ -4,34 +4,33 @@
 //! Law: nothing of this is in the log, and nothing is decided by it. No server waits for another for longer than [`PATIENCE`],
 //! however many ask.
 
-mod asking;
-mod book;
+mod agent_connection;
+mod agent_queries;
 mod collect;
-mod connection;
-mod health;
-mod known;
+mod local_cache;
 mod merge;
+mod peer_cache;
 pub(crate) mod problem_cache;
-mod questions;
-mod sent;
+mod query_routing;
+mod server_health;
+mod view_lag;
 
-pub use asking::AskError;
-pub(crate) use connection::Connection;
+pub(crate) use agent_connection::Connection;
+pub use agent_queries::AskError;
 
 use crate::consensus::replica::Replica;
+use crate::identity::pki::Pki;
 use crate::lease::Leasing;
-use crate::machine::Machine;
-use crate::peers::Peers;
-use crate::pki::Pki;
-use crate::writer::Writer;
-use asking::Asking;
-use book::Book;
+use crate::replication::peers::Peers;
+use crate::replication::state_machine::Machine;
+use crate::replication::writer::Writer;
+use agent_queries::Asking;
 use collect::{Gathered, Heard};
-use health::{Disk, ahead};
+use local_cache::Book;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::problem::{Seen, Server};
 use sealane_core::summary::Summary;
-use sent::Sent;
+use server_health::{Disk, ahead};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -39,6 +38,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
+use view_lag::Sent;
 
 /// How long the other servers may take to say what they hold.
 pub const PATIENCE: Duration = Duration::from_millis(500);

@@ -2,26 +2,26 @@
 //!
 //! Law: it only reads; a change is a command that a page shows for copying. Every view has a URL, and needs no script: one script
 //! fetches a page again when something changed. Nothing comes from elsewhere. What users wrote stays text: the templates escape it,
-//! and `answers` made it visible before.
+//! and `api_client` made it visible before.
 
-mod answers;
+mod api_client;
 mod assets;
 mod cluster;
-mod explained;
+mod components;
 mod history;
-mod map;
-mod picture;
+mod layout;
+mod overview;
+mod problem_help;
 mod problems;
 mod service;
 mod services;
-mod shell;
+mod topology_map;
 mod trust;
 mod what_if;
-mod words;
 
 use crate::context::Serving;
 use crate::rest::Who;
-use answers::{Pages, Refusal};
+use api_client::{Pages, Refusal};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
@@ -32,9 +32,9 @@ use axum::routing::get;
 /// The pages below /ui/, and `api` for everything else.
 pub(crate) fn router(serving: Serving, api: Router) -> Router {
     let pages = Router::new()
-        .route("/ui/", get(map::page))
+        .route("/ui/", get(overview::page))
         .route("/ui/problems", get(problems::page))
-        .route("/ui/problems/{code}", get(explained::page))
+        .route("/ui/problems/{code}", get(problem_help::page))
         .route("/ui/services", get(services::page))
         .route("/ui/services/{namespace}/{name}", get(service::page))
         .route("/ui/clusters/{name}", get(cluster::page))

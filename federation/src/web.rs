@@ -4,13 +4,13 @@
 //! Law: it is off by default, answers only reads, and answers nobody without a token of the configured issuer for the configured
 //! audience. Who signed in is told to the handlers as [`SignedIn`], which no client can state.
 
-mod admit;
+mod auth;
 
-pub(crate) use admit::{Role, SignedIn};
+pub(crate) use auth::{Role, SignedIn};
 
-use crate::issuers::{Issuers, Source};
-use admit::Door;
+use crate::identity::jwks::{Issuers, Source};
 use anyhow::Context;
+use auth::Door;
 use axum::{Router, middleware};
 use sealane_core::state::Issuer;
 use sealane_trust::acceptor::{self, Acceptor, Limits};
@@ -125,7 +125,7 @@ pub(crate) fn open(
     let opened = Served::read(&config).map(|served| (listener, served));
     let source = Source { url: config.issuer.clone(), authorities: config.authorities.clone() };
     let door = Arc::new(Door { config: config.clone(), issuers, source });
-    let router = pages.layer(middleware::from_fn_with_state(door, admit::admit));
+    let router = pages.layer(middleware::from_fn_with_state(door, auth::admit));
     Ok(Web { address, opened, config, router, stop: stop.clone() })
 }
 

@@ -193,5 +193,5 @@ impl Pair {
 /// # Errors
 /// When there is no good answer.
 pub async fn call(site: &Site, service: &str) -> Result<sealane::app::Greeting> {
-    sealane::demo::world::World::call(site, service).await
+    sealane::demo::topology::World::call(site, service).await
 }

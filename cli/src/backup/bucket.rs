@@ -1,7 +1,7 @@
-//! Backups in the buckets of clouds. Only this file and `environment.rs` know the library that speaks with them.
+//! Backups in the buckets of clouds. Only this file and `env_config.rs` know the library that speaks with them.
 
-use super::place::{Bucket, Cloud};
-use super::{credentials, environment, names};
+use super::location::{Bucket, Cloud};
+use super::{credentials, env_config, retention};
 use anyhow::{Context, Result, anyhow};
 use futures::TryStreamExt;
 use hyper::body::Bytes;
@@ -43,13 +43,13 @@ fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
-        Cloud::Aws => open_s3(environment::aws(), &bucket.name),
-        Cloud::Google => environment::google()?
+        Cloud::Aws => open_s3(env_config::aws(), &bucket.name),
+        Cloud::Google => env_config::google()?
             .with_bucket_name(&bucket.name)
             .with_config(GoogleConfigKey::Client(timeout), PATIENCE)
             .build()
             .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        Cloud::Azure => environment::azure()
+        Cloud::Azure => env_config::azure()
             .with_account(&bucket.account)
             .with_container_name(&bucket.name)
             .with_config(AzureConfigKey::Client(timeout), PATIENCE)
@@ -105,7 +105,7 @@ impl Folder {
     /// # Errors
     /// When the bucket refuses.
     pub(super) async fn prune(&self, federation: &str, keep: usize) -> Result<Vec<String>> {
-        let surplus = names::surplus(&self.names().await?, federation, keep);
+        let surplus = retention::surplus(&self.names().await?, federation, keep);
         for name in &surplus {
             let deleted = self.store.delete(&self.at(name)?).await;
             deleted.with_context(|| format!("cannot delete the old backup {name}"))?;
@@ -114,11 +114,12 @@ impl Folder {
     }
 
     async fn fetch(&self, federation: Option<&str>) -> Result<Arriving> {
-        let (path, chosen) = if names::is_backup(&self.path) {
+        let (path, chosen) = if retention::is_backup(&self.path) {
             (self.at("")?, None)
         } else {
             let names = self.names().await?;
-            let newest = names::newest(&names, federation).map_err(|why| anyhow!("/{}: {why}", self.path))?;
+            let newest =
+                retention::newest(&names, federation).map_err(|why| anyhow!("/{}: {why}", self.path))?;
             (self.at(newest)?, Some(newest.to_owned()))
         };
         tracing::info!(%path, "reading the backup");

@@ -3,7 +3,7 @@
 //! The library asks the metadata service of a cloud's machine where it finds no others. Here nobody asks that service who was
 //! not told to: on another network its address may be anybody's.
 
-use super::place::Cloud;
+use super::location::Cloud;
 use anyhow::{Result, ensure};
 
 /// The ways to give credentials by environment variables; all variables of a way are needed.

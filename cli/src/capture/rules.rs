@@ -7,7 +7,7 @@
 //!   refuse them at once. Its first refusal to a caller is dropped, so that the caller's kernel asks again a second later; the second
 //!   refusal counts.
 
-use super::message::{Attributes, Message};
+use super::nfnetlink::{Attributes, Message};
 use sealane_core::cidr::Cidr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU16;

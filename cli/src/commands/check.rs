@@ -1,10 +1,10 @@
 //! `sealane check`: whether everything is as it should be, in groups; whether a call comes through; and whether Sealane can be
 //! installed at all.
 
-mod call;
 mod cluster;
+mod connectivity;
 mod federation;
-mod machine;
+mod host;
 mod report;
 
 use crate::client::StatusClient;
@@ -112,7 +112,7 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     if pre {
         let names_cluster = before.names_cluster();
         let mut groups = if names_cluster { cluster::groups(&before.access).await } else { Vec::new() };
-        groups.extend(machine::groups(&before.listen, &before.reach, !names_cluster).await);
+        groups.extend(host::groups(&before.listen, &before.reach, !names_cluster).await);
         return Report::new(groups).print(format);
     }
     let context = AdminContext::load(&global.context.unwrap_or_else(default_directory))?;
@@ -124,7 +124,7 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     context.check_expiry()?;
     let mut client = StatusClient::new(context);
     client.refresh_members().await;
-    call::run(&client, (&service, &from), &call, format).await
+    connectivity::run(&client, (&service, &from), &call, format).await
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ mod redact;
 
 use crate::client::StatusClient;
 use crate::context::Reach;
-use crate::destination;
 use crate::exit::Failure;
 use crate::output::{self, Format};
+use crate::output_file;
 use anyhow::{Context, Result};
 use clap::Args;
 use futures::stream::{self, StreamExt};
@@ -115,7 +115,7 @@ struct Written<'a> {
 /// When no server answers, or the file can not be written.
 pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> Result<()> {
     let named = args.file.as_deref().filter(|_| !args.to_standard_output());
-    let named = named.map(destination::file).transpose()?;
+    let named = named.map(output_file::file).transpose()?;
     let diagnosis = collect(client, args, Instant::now() + LONGEST).await?;
     let mut text = serde_json::to_vec_pretty(&diagnosis).context("cannot write JSON")?;
     text.push(b'\n');

@@ -5,8 +5,8 @@
 
 use super::watch::Watch;
 use crate::exit::Failure;
+use crate::k8s::tools::{Cluster, NAMESPACE};
 use crate::output::{self, Format, or_dash, quoted};
-use crate::programs::{Cluster, NAMESPACE};
 use anyhow::{Context, Result};
 use clap::Args;
 use sealane_agent::inject;

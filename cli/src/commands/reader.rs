@@ -3,7 +3,7 @@
 
 use super::admin;
 use crate::context::{Context as AdminContext, Reach};
-use crate::hub::{OTHER_VERSION, Servers};
+use crate::k8s::hub::{OTHER_VERSION, Servers};
 use crate::output::{self, Format};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};

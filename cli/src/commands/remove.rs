@@ -3,7 +3,7 @@
 use super::admin;
 use crate::client::StatusClient;
 use crate::context::{Context as AdminContext, Reach};
-use crate::hub::Servers;
+use crate::k8s::hub::Servers;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use sealane_core::name::ClusterName;

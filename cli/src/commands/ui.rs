@@ -2,24 +2,25 @@
 //!
 //! Law: only programs of this machine can connect, only who has the printed link gets in, and only reads are passed on.
 
+mod auth;
 mod browser;
-mod door;
-mod tunnel;
-mod way;
+mod port_forward;
+mod upstream;
 
 use crate::client::StatusClient;
 use crate::commands::reader::{self, WhoArgs};
 use crate::context::{Context as AdminContext, Reach};
-use crate::hub::{Hub, Servers};
+use crate::k8s::hub::{Hub, Servers};
 use crate::output::{self, Format};
 use anyhow::{Context, Result};
+use auth::Door;
 use clap::Args;
-use door::Door;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use port_forward::Tunnel;
 use serde::Serialize;
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -28,8 +29,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
-use tunnel::Tunnel;
-use way::{Body, Way};
+use upstream::{Body, Way};
 
 /// The help's end.
 pub const HELP: &str = "\
@@ -136,8 +136,8 @@ async fn serve(listener: TcpListener, door: Arc<Door>, way: Arc<Way>) {
 async fn answer(door: &Door, way: &Way, request: Request<Incoming>) -> Response<Body> {
     let (head, _) = request.into_parts();
     match door.judge(&head) {
-        Ok(door::Let::Enter(cookie)) => way::entrance(&cookie),
-        Ok(door::Let::Pass) => way.pass(&head).await,
-        Err((status, message)) => way::text(status, message),
+        Ok(auth::Let::Enter(cookie)) => upstream::entrance(&cookie),
+        Ok(auth::Let::Pass) => way.pass(&head).await,
+        Err((status, message)) => upstream::text(status, message),
     }
 }

@@ -8,7 +8,7 @@ mod version;
 use super::watch::Watch;
 use crate::client::StatusClient;
 use crate::context::Reach;
-use crate::hub::Servers;
+use crate::k8s::hub::Servers;
 use crate::output::{self, Format};
 use anyhow::{Context, Result};
 use clap::Args;

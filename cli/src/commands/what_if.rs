@@ -1,7 +1,7 @@
 //! `sealane what-if`: who would go where, and who would lose a service, if facts were different.
 
 use crate::client::StatusClient;
-use crate::hub::Hub;
+use crate::k8s::hub::Hub;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;

@@ -1,7 +1,7 @@
 //! Local first; another cluster when the local application dies; local again when it is back.
 
 use super::console::Console;
-use super::world::{PATIENCE, World};
+use super::topology::{PATIENCE, World};
 use crate::local::{Traffic, inspect, wait};
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! A silent agent withdraws nothing; a dead cluster is withdrawn everywhere.
 
 use super::console::{Console, span};
-use super::world::{PATIENCE, World};
+use super::topology::{PATIENCE, World};
 use crate::client::{is_live, is_synced};
 use crate::local::{Traffic, inspect, wait};
 use anyhow::{Result, ensure};

@@ -1,7 +1,7 @@
 //! Two clusters of one network talk directly; two with the same pod addresses talk by the gateway.
 
 use super::console::Console;
-use super::world::{PATIENCE, World};
+use super::topology::{PATIENCE, World};
 use crate::local::{Site, inspect, wait};
 use anyhow::{Result, ensure};
 use std::time::Duration;

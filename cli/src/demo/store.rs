@@ -1,7 +1,7 @@
 //! The store's promises: nothing acknowledged is lost with a leader, and traffic needs no server at all.
 
 use super::console::{Console, span};
-use super::world::{PATIENCE, World};
+use super::topology::{PATIENCE, World};
 use crate::local::{Federation, Site, Traffic, inspect, wait};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! What is no longer exported is refused, also by the pod's own proxy.
 
 use super::console::Console;
-use super::world::{PATIENCE, World};
-use crate::local::caller::{Caller, Refused};
+use super::topology::{PATIENCE, World};
+use crate::local::mtls_client::{Caller, Refused};
 use crate::local::wait;
 use anyhow::{Result, bail, ensure};
 use std::time::Instant;

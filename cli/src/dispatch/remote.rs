@@ -3,7 +3,7 @@
 use crate::args::Command;
 use crate::backup::{Checked, Place, spare_terminal};
 use crate::commands::token::TokenCommand;
-use crate::hub::{EXEC, Hub, PROGRAM};
+use crate::k8s::hub::{EXEC, Hub, PROGRAM};
 use anyhow::{Result, ensure};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};

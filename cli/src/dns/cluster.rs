@@ -2,7 +2,7 @@
 //!
 //! Law: a ConfigMap is written at the version that was read. Where somebody else was faster, everything is looked at again.
 
-use super::found::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
+use super::observed::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
 use super::plan::{self, Change, Method, Plan, Refusal, Write};
 use crate::k8s::ask;
 use anyhow::{Context, Result, bail};

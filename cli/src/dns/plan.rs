@@ -5,8 +5,8 @@
 
 use super::corefile::Corefile;
 use super::delegation::{self, Delegation, Listen, Next, ZONE};
-use super::found::{ConfigMap, Distribution, Found, Server, Version};
-use super::stub;
+use super::observed::{ConfigMap, Distribution, Found, Server, Version};
+use super::stub_domains;
 use clap::ValueEnum;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -184,7 +184,7 @@ pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
         && let Some(mark) = map.annotations.get(MARK)
     {
         let value = map.data.get(KUBE_DNS.1).map_or("", String::as_str);
-        let next = stub::undo(value, mark).map_err(|why| malformed(KUBE_DNS, &why))?;
+        let next = stub_domains::undo(value, mark).map_err(|why| malformed(KUBE_DNS, &why))?;
         let Next::Text(next) = next else { return Err(changed(KUBE_DNS)) };
         let part = Part::Removed(format!("the domain {ZONE}"));
         plan.changes.push(write(Some(map), KUBE_DNS, next, part, [(MARK, None)].into()));
@@ -301,11 +301,11 @@ fn method(found: &Found, server: &Server, wish: Option<Method>) -> Result<Delega
 
 /// kube-dns, and GKE's NodeLocal DNSCache, which reads the same ConfigMap.
 fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
-    let servers = stub::servers(found.service()?);
+    let servers = stub_domains::servers(found.service()?);
     let map = found.kube_dns.as_ref();
     let before = map.and_then(|map| map.data.get(KUBE_DNS.1)).map_or("", String::as_str);
     let mark = map.and_then(|map| map.annotations.get(MARK)).map(String::as_str);
-    match stub::apply(before, mark, &servers).map_err(|why| malformed(KUBE_DNS, &why))? {
+    match stub_domains::apply(before, mark, &servers).map_err(|why| malformed(KUBE_DNS, &why))? {
         Next::Theirs => {
             plan.notes.push(format!("somebody else configured {ZONE} in kube-dns: it stays as it is"));
         }
@@ -322,7 +322,12 @@ fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
 fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
     let Some(text) = found.node_local.as_ref().and_then(|map| map.data.get(NODE_LOCAL)) else { return };
     // The cache makes a block of each stub domain, and refuses two blocks for one zone.
-    if found.kube_dns.as_ref().and_then(|map| map.data.get(KUBE_DNS.1)).is_some_and(|it| stub::serves(it)) {
+    if found
+        .kube_dns
+        .as_ref()
+        .and_then(|map| map.data.get(KUBE_DNS.1))
+        .is_some_and(|it| stub_domains::serves(it))
+    {
         return;
     }
     let cache = match Corefile::read(text) {

@@ -4,12 +4,12 @@
 //! Law: an object that somebody else wrote stays as it is. The servers let the cluster join before there is an object, so nobody
 //! is held up who may not write one.
 
-use super::belongs::found;
 use super::lanes::{MANAGER, is_own};
+use super::membership::found;
 use super::{say, step};
-use crate::commands::add::AddArgs;
-use crate::hub::{Hub, Servers};
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::install::cluster_add::AddArgs;
+use crate::k8s::hub::{Hub, Servers};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Result, bail, ensure};
 use sealane_agent::desired::MANAGED_BY;
 use sealane_core::name::ClusterName;
@@ -197,7 +197,7 @@ fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::add::AGENT;
+    use crate::install::cluster_add::AGENT;
     use crate::install::lanes::tests::member;
     use anyhow::anyhow;
     use clap::Parser;

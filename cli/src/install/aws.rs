@@ -3,11 +3,11 @@
 //! Only a new load balancer gets our defaults. A change of the scheme or the type would make the controller replace an existing
 //! one under a new host name, and could make an internal one public.
 
-use super::belongs::found;
-use super::reach::load_balancer_services;
+use super::expose::load_balancer_services;
+use super::membership::found;
 use super::release::Release;
 use super::say;
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::Result;
 use serde_json::{Map, Value, json};
 use std::time::Duration;

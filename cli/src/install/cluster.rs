@@ -1,17 +1,20 @@
 //! `sealane cluster add --kube-context`: adds a cluster to the federation, and installs in it what it needs to be a member.
 
 use super::aws::{self, Metadata};
-use super::belongs::Standing;
 use super::charts::Charts;
+use super::client_only::{self, Uncalled};
+use super::expose::{self, Expose};
+use super::membership::Standing;
 use super::platform::Platform;
-use super::reach::{self, Expose};
 use super::release::Release;
-use super::uncalled::{self, Uncalled};
-use super::{Common, admission, crds, lanes, names, orphans, overlap, plan, prepare, rollout, say, step};
-use crate::commands::add::{self, AddArgs, Added};
-use crate::hub::Servers;
+use super::{
+    Common, admission, cidr_overlap, crds, dns_setup, lanes, orphaned_gateways, plan, prepare, rollout, say,
+    step,
+};
+use crate::install::cluster_add::{self, AddArgs, Added};
+use crate::k8s::hub::Servers;
+use crate::k8s::tools::Cluster;
 use crate::output::{self, Format};
-use crate::programs::Cluster;
 use anyhow::{Context, Result, bail};
 use sealane_core::name::NetworkName;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
@@ -58,14 +61,14 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
         step("find out how other clusters reach the gateways", exposed(&cluster, known, args, &platform))
             .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
-        overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
+        cidr_overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
     }
     let what = if args.common.dry_run {
         "ask the servers how the cluster would join"
     } else {
         "add the cluster to the federation"
     };
-    let added = step(what, add::admit(servers, args, issuer.clone())).await?;
+    let added = step(what, cluster_add::admit(servers, args, issuer.clone())).await?;
     lay(joining(&added, args), &mut values);
     let labels = configure_load_balancer(&release, &args.common, &platform, &mut values).await?;
     if args.common.dry_run {
@@ -79,7 +82,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     })
     .await?;
     let orphans = step("install the agent and the gateways", async {
-        let orphans = orphans::find(&cluster).await?;
+        let orphans = orphaned_gateways::find(&cluster).await?;
         release.install(&values).await.map(|()| orphans)
     })
     .await?;
@@ -88,15 +91,15 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     if !orphans.is_empty() {
         step(
             "replace the gateways that have the cluster's former root",
-            orphans::replace(&cluster, &orphans),
+            orphaned_gateways::replace(&cluster, &orphans),
         )
         .await?;
     }
     // Early: a DNS server may take two minutes to read what it is told.
-    step("let the cluster's DNS server know clusterset.local", names::resolve(&cluster, context)).await?;
+    step("let the cluster's DNS server know clusterset.local", dns_setup::resolve(&cluster, context)).await?;
     let (reached, uncalled) =
         start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
-    let same = overlap::find(servers, &added.cluster, args.network.as_ref());
+    let same = cidr_overlap::find(servers, &added.cluster, args.network.as_ref());
     if let Some(problem) =
         step("look for other clusters of the same network with equal pod addresses", same).await?
     {
@@ -118,9 +121,10 @@ async fn start_gateways(
     }
     step("start the gateways", rollout::ready(cluster, "gateway", registration_timeout)).await?;
     if args.common.expose != Some(Expose::None) {
-        step("find the gateways' load balancer, if they have one", reach::balanced_gateways(cluster)).await?;
+        step("find the gateways' load balancer, if they have one", expose::balanced_gateways(cluster))
+            .await?;
     }
-    let uncalled = uncalled::find(servers, cluster, args.name.as_str());
+    let uncalled = client_only::find(servers, cluster, args.name.as_str());
     let uncalled = step("find out whether other clusters can call this one", uncalled).await?;
     let test = lanes::open(servers, cluster, args.name.as_str(), uncalled, registration_timeout);
     Ok((step("test the way to other clusters", test).await?, uncalled))
@@ -161,7 +165,7 @@ async fn network(
     }
     step("use the files of --values", async {
         let mut planned = values.clone();
-        lay(joining(&add::expected(servers, args, issuer).await?, args), &mut planned);
+        lay(joining(&cluster_add::expected(servers, args, issuer).await?, args), &mut planned);
         Ok(rendered_network(&release.render(&planned).await?).map(str::to_owned))
     })
     .await
@@ -181,7 +185,7 @@ fn rendered_network(manifests: &str) -> Option<&str> {
 /// Who issues the cluster's tokens: the cluster itself says it, where nobody else does.
 async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Result<Issuer> {
     if args.jwks.is_some() || args.oidc_issuer.is_some() {
-        return add::issuer(args);
+        return cluster_add::issuer(args);
     }
     if let Some(url) = &platform.rotating_issuer {
         say(&format!(
@@ -200,14 +204,14 @@ async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: 
         Some(Expose::None) => return Ok(known),
         None if has_gateways(&known) => return Ok(known),
         Some(expose) => expose,
-        None => reach::default_expose(cluster, platform).await?,
+        None => expose::default_expose(cluster, platform).await?,
     };
     if expose == Expose::NodePort
         && let Some(service) = known.pointer_mut("/gateway/service")
     {
         aws::clear_load_balancer_type(service);
     }
-    lay(reach::gateway(expose), &mut known);
+    lay(expose::gateway(expose), &mut known);
     Ok(known)
 }
 
@@ -269,7 +273,7 @@ mod tests {
             "join": {"method": "token"},
         });
         assert!(has_gateways(&values) && !has_gateways(&json!({"gateway": {"enabled": false}})));
-        lay(reach::gateway(Expose::NodePort), &mut values);
+        lay(expose::gateway(Expose::NodePort), &mut values);
         lay(json!({"join": {"method": "serviceAccount", "cluster": "east"}}), &mut values);
         assert_eq!(values["cluster"], json!({"network": "flat", "gatewayAddresses": []}));
         assert!(has_gateways(&values));

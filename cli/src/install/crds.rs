@@ -1,10 +1,10 @@
 //! The CRDs of Sealane. They are a release of their own in every cluster: they stay when all else goes, and another product may
 //! have installed some of them.
 
-use super::belongs::found;
+use super::membership::found;
 use super::release::Release;
 use super::{admission, say};
-use crate::programs::Cluster;
+use crate::k8s::tools::Cluster;
 use anyhow::Result;
 use serde_json::{Value, json};
 

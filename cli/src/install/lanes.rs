@@ -5,9 +5,9 @@
 //! empty Service until the answer is there.
 
 use super::aws;
-use super::uncalled::Uncalled;
-use crate::hub::Servers;
-use crate::programs::Cluster;
+use super::client_only::Uncalled;
+use crate::k8s::hub::Servers;
+use crate::k8s::tools::Cluster;
 use anyhow::{Context, Result, bail};
 use sealane_federation::rest::types::{Cluster as Member, LaneVerdict, Standing};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@
 
 use super::aws::Aws;
 use super::say;
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use super::charts::Charts;
 use super::crds;
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
 //! Waiting until what was installed is ready, and why it is not.
 
-use crate::programs::Cluster;
-use crate::programs::{PATIENCE, selector};
+use crate::k8s::tools::{Cluster, PATIENCE, selector};
 use anyhow::{Result, bail};
 use serde_json::Value;
 use std::time::Duration;

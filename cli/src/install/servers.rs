@@ -2,13 +2,13 @@
 
 use super::aws::{self, Metadata};
 use super::charts::Charts;
+use super::expose::{self, Expose, Nodes};
 use super::platform::Platform;
-use super::reach::{self, Expose, Nodes};
 use super::release::Release;
-use super::{Common, belongs, crds, plan, prepare, rollout, say, step};
-use crate::hub::Hub;
+use super::{Common, crds, membership, plan, prepare, rollout, say, step};
+use crate::k8s::hub::Hub;
+use crate::k8s::tools::Cluster;
 use crate::output::{self, Format};
-use crate::programs::Cluster;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::Serialize;
@@ -116,7 +116,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     step("start the servers", rollout::ready(&cluster, "federation", timeout)).await?;
     let mut installed = step("ask the servers", ask_with_retries(&args.kube_context, timeout)).await?;
     // Who may install servers may not see it, and needs it only to be told.
-    let member_of = belongs::federation(&cluster).await.ok().flatten();
+    let member_of = membership::federation(&cluster).await.ok().flatten();
     installed.member_of = member_of.filter(|other| *other != installed.federation);
     output::print(args.output, &installed, text)
 }
@@ -138,25 +138,25 @@ async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) 
     let count = args.servers.unwrap_or(SERVERS);
     let expose = match args.common.expose {
         Some(expose) => expose,
-        None => reach::default_expose(release.cluster, platform).await?,
+        None => expose::default_expose(release.cluster, platform).await?,
     };
     match expose {
-        Expose::None => return Ok(reach::servers(expose, &[], count)),
+        Expose::None => return Ok(expose::servers(expose, &[], count)),
         Expose::NodePort => {
-            return Ok(reach::servers(expose, Nodes::of(release.cluster).await?.hosts(), count));
+            return Ok(expose::servers(expose, Nodes::of(release.cluster).await?.hosts(), count));
         }
         Expose::LoadBalancer => {}
     }
     args.common.ensure_balanced("servers.addresses")?;
     prepare(release.cluster).await?;
-    let mut values = reach::servers(expose, &reach::pending(count), count);
+    let mut values = expose::servers(expose, &expose::pending(count), count);
     if let Some(aws) = platform.aws
         && let Some(annotations) = aws.annotations(release, &values).await?
     {
         values["external"]["annotations"] = annotations.into();
     }
-    let hosts = reach::balanced(release, &values).await?;
-    values["servers"] = reach::servers(expose, &hosts, count)["servers"].take();
+    let hosts = expose::balanced(release, &values).await?;
+    values["servers"] = expose::servers(expose, &hosts, count)["servers"].take();
     Ok(values)
 }
 
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn servers_that_are_there_keep_their_number_and_addresses() {
-        let known = reach::servers(Expose::NodePort, &["10.0.0.1".to_owned()], 1);
+        let known = expose::servers(Expose::NodePort, &["10.0.0.1".to_owned()], 1);
         let nothing: &[&str] = &[];
         for same in [nothing, &["--servers", "1"], &["--expose", "node-port"]] {
             assert!(agree(&known, &parse(same).unwrap()).is_ok(), "{same:?}");

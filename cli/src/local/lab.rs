@@ -1,9 +1,9 @@
 //! What every part of a local topology shares: addresses, a directory, and the binary.
 
-use super::block::Block;
-use super::directory::RunDirectory;
-use super::guard::Guard;
+use super::cleanup::Guard;
+use super::loopback::Block;
 use super::process::Launcher;
+use super::run_dir::RunDirectory;
 use anyhow::{Context, Result};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

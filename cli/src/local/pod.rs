@@ -1,11 +1,11 @@
 //! One pod on this machine: an application and its sidecar.
 
+use super::cluster::Site;
 use super::federation::words;
 use super::lab::Lab;
 use super::manifests;
 use super::process::Process;
 use super::relay::Relay;
-use super::site::Site;
 use anyhow::{Context, Result};
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

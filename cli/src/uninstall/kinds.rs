@@ -1,6 +1,6 @@
 //! What agents write: which kinds, and by which label or name their objects are found.
 
-use super::ours::Proof;
+use super::ownership::Proof;
 use crate::k8s::in_time;
 use anyhow::{Context, Result};
 use kube::Client;

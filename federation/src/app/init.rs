@@ -3,15 +3,15 @@
 //! The storage is made here and not by `run`, so that a server whose storage was lost never founds a second
 //! federation under the same id.
 
-use super::directory::{Directory, Identity, make_empty};
+use super::data_dir::{Directory, Identity, make_empty};
 use crate::args::InitArgs;
 use crate::consensus::open::{Bootstrap, Config, open};
 use crate::consensus::replica::Replica;
 use crate::consensus::transport::{Link, Transport};
-use crate::machine::Machine;
-use crate::memory;
-use crate::pki::Pki;
-use crate::writer::command;
+use crate::identity::pki::Pki;
+use crate::replication::memory_limit;
+use crate::replication::state_machine::Machine;
+use crate::replication::writer::command;
 use anyhow::{Context, bail};
 use sealane_core::command::{Action, Reply};
 use sealane_core::identity::{FederationId, Principal, ServerId};
@@ -90,7 +90,7 @@ async fn found(replica: &Replica<Machine>, me: &Identity) -> anyhow::Result<()> 
     for action in [
         Action::Found { federation, trust_domain, limits },
         Action::PutServer { id: me.server, address, status_address },
-        Action::PutCapacity { id: me.server, bytes: memory::for_state() },
+        Action::PutCapacity { id: me.server, bytes: memory_limit::for_state() },
     ] {
         match replica.propose(command(clock::now(), by(), action)?).await?.1 {
             Reply::Done => {}

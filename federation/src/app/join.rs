@@ -3,11 +3,11 @@
 //! The key is on the disk before the token is spent, so that a join whose answer was lost, or that was interrupted at any
 //! step, can be repeated: the federation knows the key that consumed the token.
 
-use super::directory::{Directory, Identity, STORAGE, make_empty};
+use super::data_dir::{Directory, Identity, STORAGE, make_empty};
 use super::init::open_alone;
 use crate::args::JoinArgs;
 use crate::consensus::open::Bootstrap;
-use crate::pki::Pki;
+use crate::identity::pki::Pki;
 use anyhow::{Context, bail};
 use sealane_core::identity::ServerId;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
@@ -95,7 +95,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn known(joined: &JoinedServer) -> crate::peers::Known {
+fn known(joined: &JoinedServer) -> crate::replication::peers::Known {
     joined.peers.iter().map(|p| (ServerId(p.id), p.address.clone())).collect()
 }
 

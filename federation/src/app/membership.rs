@@ -3,9 +3,9 @@
 //! Law: whoever is recorded was a member of the consensus before. One who is recorded and is no member (any more) was
 //! removed, and whoever leads forgets the record: a removal that a leader left half done is completed by the next.
 
-use super::directory::Identity;
+use super::data_dir::Identity;
 use crate::context::Serving;
-use crate::memory;
+use crate::replication::memory_limit;
 use sealane_core::command::{Action, CAPACITY};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::state::State;
@@ -27,7 +27,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// Sees to it that this server votes and that its addresses are recorded, for as long as it runs; returns when the
 /// federation refuses it, or has taken it out: then it says why, for the server has no use.
 pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sender<Option<String>>) {
-    let (mut said, capacity) = (None, memory::for_state());
+    let (mut said, capacity) = (None, memory_limit::for_state());
     loop {
         // First of all, so that the replica has read its own disk before it is asked.
         sleep(PAUSE).await;

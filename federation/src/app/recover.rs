@@ -1,10 +1,10 @@
 //! `recover`: a federation of one from the last surviving disk.
 
-use super::directory::Directory;
+use super::data_dir::Directory;
 use crate::args::RecoverArgs;
 use crate::consensus::open::Config;
 use crate::consensus::recover::{Skipped, force_new_cluster};
-use crate::machine::Machine;
+use crate::replication::state_machine::Machine;
 use anyhow::bail;
 
 /// Recovers.

@@ -4,13 +4,13 @@
 //! federation. The revisions that follow are of a later generation than any that was told before, so that agents take them for
 //! what they are.
 
-use super::directory::{Directory, Identity, make_empty};
+use super::data_dir::{Directory, Identity, make_empty};
 use super::init::write_context;
 use crate::args::RestoreArgs;
 use crate::backup::Backup;
 use crate::consensus::open::Config;
 use crate::consensus::restore::begin_with;
-use crate::pki::{Pki, found_root};
+use crate::identity::pki::{Pki, found_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
 use sealane_trust::issue::Authority;

@@ -1,20 +1,21 @@
 //! A running server: what is started, in which order, and how it ends.
 
-use super::directory::Directory;
-use super::{membership, plain};
+use super::data_dir::Directory;
+use super::{membership, metrics_listener};
 use crate::consensus::node::NodeConfig;
 use crate::consensus::open::{Bootstrap, Config, open};
 use crate::consensus::replica::Replica;
 use crate::consensus::transport::grpc::GrpcTransport;
 use crate::context::{self, Serving};
 use crate::history::History;
-use crate::issuers::Issuers;
+use crate::identity::jwks::Issuers;
+use crate::identity::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
 use crate::lease::{Leasing, LeasingParts};
-use crate::machine::Machine;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
 use crate::publish::Publisher;
+use crate::replication::peers::Peers;
+use crate::replication::state_machine::Machine;
+use crate::replication::writer::Writer;
 use crate::rest;
 use crate::rpc;
 use crate::store::log::wal::WalConfig;
@@ -22,7 +23,6 @@ use crate::summaries::problem_cache::Found;
 use crate::summaries::{Summaries, SummariesParts};
 use crate::ui;
 use crate::web;
-use crate::writer::Writer;
 use sealane_core::identity::Principal;
 use sealane_core::state::State;
 use sealane_proto::federation::v1::admin_server::AdminServer;
@@ -176,7 +176,7 @@ pub async fn start_with(
     tasks.spawn(until(stop.clone(), revoke(serving.clone(), revocations.clone())));
     let (refusing, refused) = watch::channel(None);
     tasks.spawn(until(stop.clone(), membership::settle(serving.clone(), directory.identity, refusing)));
-    tasks.spawn(plain::serve(listeners.metrics, serving.clone(), stop.clone()));
+    tasks.spawn(metrics_listener::serve(listeners.metrics, serving.clone(), stop.clone()));
     tasks.spawn(serve(grpc(&serving, listeners.grpc, &revocations, &stop), routes(&serving)));
     tasks.spawn(serve_http(status(&serving, listeners.status, &revocations, &stop), router));
     if let Some(web) = web {

@@ -2,16 +2,16 @@
 
 mod api;
 mod ask;
-mod bench;
 mod events;
+mod harness;
+mod history;
 mod issuer;
 mod lists;
 mod members;
 mod pages;
-mod past;
 mod readmission;
 mod recovery;
-mod restoring;
+mod restore;
 mod servers;
 mod streams;
 mod summaries;

@@ -11,20 +11,20 @@
 //!
 //! Group commit is the loop itself: everything that came in during one round's fsync is the next round.
 
-mod actor;
-mod full;
+mod disk_full;
+mod executor;
 mod snapshots;
 
-use crate::consensus::fault::Fault;
+use crate::consensus::fault_injection::Fault;
 use crate::consensus::inbox::{Control, Work};
-use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::{self, Effect, Input, Node, Proposal};
 use crate::consensus::replica::Shared;
+use crate::consensus::state_machine::{Fatal, StateMachine};
 use crate::consensus::status::{Progress, RaftStatus, Role};
 use crate::store::log::RaftLog;
-use actor::Waiter;
-pub(crate) use actor::{Actor, Hands, restore};
-pub(crate) use full::Room;
+pub(crate) use disk_full::Room;
+use executor::Waiter;
+pub(crate) use executor::{Actor, Hands, restore};
 use raft::{ProgressState, StateRole};
 use sealane_core::identity::ServerId;
 pub(crate) use snapshots::Files;

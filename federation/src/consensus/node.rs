@@ -8,21 +8,22 @@
 //! A proposal is answered when it is applied. It is refused as [`Outcome::NotLeader`] or [`Outcome::Busy`] only if it
 //! was never appended; once it was, and leadership is lost, its fate is unknown and it is answered so.
 
-mod catching_up;
-mod reads;
+mod log_retention;
+pub(crate) mod logger;
+mod read_index;
 mod storage;
 
-use crate::consensus::fault::Fault;
-use crate::consensus::machine::Fatal;
+use crate::consensus::fault_injection::Fault;
+use crate::consensus::state_machine::Fatal;
 use crate::consensus::wire;
 use crate::store::log::{Batch, LogError, Position, RaftLog};
 use bytes::Bytes;
-use catching_up::{CatchingUp, Reached};
+use log_retention::{CatchingUp, Reached};
 use raft::eraftpb::{
     ConfChangeType, ConfState, Entry, EntryType, HardState, Message, MessageType, SnapshotMetadata,
 };
 use raft::{LightReady, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
-use reads::Reads;
+use read_index::Reads;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use storage::LogStore;
@@ -326,7 +327,8 @@ impl<L: RaftLog> Node<L> {
             wanted: Cell::new(false),
         };
         let raft = raft_config(id, applied.index, &config);
-        let raw = RawNode::new(&raft, store, &crate::consensus::logger::logger()).map_err(Fatal::new)?;
+        let raw =
+            RawNode::new(&raft, store, &crate::consensus::node::logger::logger()).map_err(Fatal::new)?;
         let mut node = Node {
             raw,
             config,

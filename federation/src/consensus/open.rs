@@ -1,24 +1,24 @@
 //! Opening a replica: from an empty directory or from what rests in one, never by forgetting anything.
 
+mod assemble;
 mod load;
-mod parts;
 
 use crate::consensus::driver::Files;
-use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::NodeConfig;
 use crate::consensus::replica::Replica;
+use crate::consensus::state_machine::{Fatal, StateMachine};
 use crate::consensus::transport::{Link, Transport};
 use crate::store::durable;
+use crate::store::image::StateError;
+use crate::store::image::write_behind::Deferred;
 use crate::store::log::LogError;
 use crate::store::log::wal::{Wal, WalConfig};
 use crate::store::marker::{Marker, MarkerError};
 use crate::store::snapshot::{Header, SnapshotError, Writer};
-use crate::store::state::StateError;
-use crate::store::state::deferred::Deferred;
+pub(crate) use assemble::Parts;
 use load::Loaded;
 #[doc(hidden)]
 pub use load::{Fit, fit};
-pub(crate) use parts::Parts;
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_trust::cause::system;
@@ -218,7 +218,7 @@ impl Layout {
 }
 
 /// What a new storage starts from.
-pub(crate) struct Seed<'a, R: IntoIterator<Item = crate::consensus::machine::Record>> {
+pub(crate) struct Seed<'a, R: IntoIterator<Item = crate::consensus::state_machine::Record>> {
     pub(crate) header: &'a Header,
     pub(crate) hard_state: &'a HardState,
     pub(crate) records: R,
@@ -227,7 +227,7 @@ pub(crate) struct Seed<'a, R: IntoIterator<Item = crate::consensus::machine::Rec
 /// Makes log and snapshots of a new storage in `at`.
 pub(crate) fn lay_out<R>(at: &Layout, wal: WalConfig, seed: Seed<'_, R>) -> Result<Wal, OpenError>
 where
-    R: IntoIterator<Item = crate::consensus::machine::Record>,
+    R: IntoIterator<Item = crate::consensus::state_machine::Record>,
 {
     let snapshots = at.snapshots();
     durable::create_dir(&at.dir).map_err(io_error("create", &at.dir))?;

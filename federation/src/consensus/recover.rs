@@ -10,15 +10,15 @@
 //! finished by running it again.
 
 use crate::consensus::driver::{Files, restore};
-use crate::consensus::machine::{Fatal, Record, StateMachine};
 use crate::consensus::open::{Config, Layout, OpenError, io_error};
 use crate::consensus::restore::lay_down;
+use crate::consensus::state_machine::{Fatal, Record, StateMachine};
 use crate::store::durable;
+use crate::store::image::{Image, StateError, StateStore};
 use crate::store::log::wal::{Salvage, Wal};
 use crate::store::log::{LogError, Position};
 use crate::store::marker::Marker;
 use crate::store::snapshot;
-use crate::store::state::{Image, StateError, StateStore};
 use raft::eraftpb::{Entry, EntryType, HardState, SnapshotMetadata};
 use sealane_trust::clock;
 use sealane_trust::file::parent;

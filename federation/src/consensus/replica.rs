@@ -11,8 +11,8 @@
 
 use crate::consensus::error::{ChangeError, MAX_COMMAND_BYTES, ProposeError, ReadError};
 use crate::consensus::inbox::{Control, Inbox, Waiting};
-use crate::consensus::machine::StateMachine;
 use crate::consensus::node::Input;
+use crate::consensus::state_machine::StateMachine;
 use crate::consensus::status::{Progress, RaftStatus};
 use crate::consensus::transport::Link;
 use arc_swap::ArcSwap;

@@ -2,8 +2,8 @@
 //!
 //! What makes it a server's is written last: a storage without a marker is not opened.
 
-use crate::consensus::machine::StateMachine;
 use crate::consensus::open::{Config, Layout, OpenError, Seed, lay_out};
+use crate::consensus::state_machine::StateMachine;
 use crate::store::log::Position;
 use crate::store::marker::Marker;
 use crate::store::snapshot::Header;

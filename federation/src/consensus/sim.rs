@@ -4,20 +4,20 @@
 //! the driver.
 
 pub use crate::consensus::driver::{Records, Snapshots};
-pub use crate::consensus::fault::Fault;
+pub use crate::consensus::fault_injection::Fault;
 pub use crate::consensus::node::NodeConfig;
 pub use crate::consensus::open::{Fit, fit};
+pub use crate::store::image::{Dirty, StateError, StateStore};
 pub use crate::store::log::{Batch, LogError, Position, RaftLog};
 pub use crate::store::snapshot::{Header, SnapshotError, retention};
-pub use crate::store::state::{Dirty, StateError, StateStore};
 
 use crate::consensus::driver::Driver;
 use crate::consensus::error::{ProposeError, ReadError};
 use crate::consensus::inbox::{Control, Waiting};
-use crate::consensus::machine::{Fatal, StateMachine};
 use crate::consensus::node::{Effect, Input};
 use crate::consensus::open::{self, Parts};
 use crate::consensus::replica::Replica;
+use crate::consensus::state_machine::{Fatal, StateMachine};
 use crate::consensus::status::RaftStatus;
 use crate::consensus::transport::{Link, ReceiveError, Transport};
 use bytes::Bytes;

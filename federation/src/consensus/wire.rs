@@ -353,6 +353,6 @@ pub(crate) fn conf_change_bytes(kind: eraftpb::ConfChangeType, server: u64) -> V
 }
 
 #[cfg(any(test, fuzzing))]
-pub(crate) mod check;
+pub(crate) mod invariants;
 #[cfg(test)]
 mod tests;

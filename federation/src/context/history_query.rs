@@ -1,7 +1,7 @@
 //! What the servers remember together: whoever knows most answers, and all add what they saw of the servers.
 
 use super::Serving;
-use crate::history::{Entry, MOST, Memory, Query, observed};
+use crate::history::{Entry, MOST, Memory, Query, server_events};
 use futures::future::join_all;
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
@@ -38,7 +38,7 @@ impl Serving {
         let since = |known: Option<Millis>| known.unwrap_or(Millis(u64::MAX));
         let own = since(self.history.complete_since());
         let (mut silent, mut best): (_, Option<(Millis, ServerId)>) = (Vec::new(), None);
-        let widened = observed::widened(&query);
+        let widened = server_events::widened(&query);
         let mut seen = self.history.observed(&widened);
         if own > query.since || (query.cluster.is_none() && query.service.is_none()) {
             let others: Vec<ServerId> =
@@ -60,13 +60,13 @@ impl Serving {
         if let Some((_, server)) = best {
             match self.ask_memory(server, &query, query.limit, ANSWER).await {
                 Ok(memory) => {
-                    return Answer { server, memory: observed::merge(memory, seen, &query), silent };
+                    return Answer { server, memory: server_events::merge(memory, seen, &query), silent };
                 }
                 Err(_) => silent.push(server),
             }
         }
         let memory = self.own_memory(query.clone()).await;
-        Answer { server: self.id, memory: observed::merge(memory, seen, &query), silent }
+        Answer { server: self.id, memory: server_events::merge(memory, seen, &query), silent }
     }
 
     /// What this server remembers itself.

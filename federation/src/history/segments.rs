@@ -12,8 +12,8 @@
 //! start notices it.
 
 use super::Query;
-use super::ledger::{Entry, GAP, Mark};
-use super::observed;
+use super::entry_builder::{Entry, GAP, Mark};
+use super::server_events;
 use sealane_core::time::{Millis, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -230,7 +230,7 @@ impl Segments {
 fn remember(latest: &mut Arc<Vec<Entry>>, entry: &Entry) {
     if entry.is_observed() {
         let latest = Arc::make_mut(latest);
-        latest.drain(..latest.len().saturating_sub(observed::KEPT - 1));
+        latest.drain(..latest.len().saturating_sub(server_events::KEPT - 1));
         latest.push(entry.clone());
     }
 }

@@ -1,9 +1,9 @@
-use super::ledger::{Entry, GAP, Ledger, Mark};
-use super::notes::{Note, Notes, Taken};
+use super::entry_builder::{Entry, GAP, Ledger, Mark};
 use super::segments::{Segments, read};
 use super::{History, Query};
-use crate::consensus::machine::StateMachine;
-use crate::machine::Machine;
+use crate::consensus::state_machine::StateMachine;
+use crate::replication::change_queue::{Note, Notes, Taken};
+use crate::replication::state_machine::Machine;
 use sealane_core::command::{Action, Command};
 use sealane_core::history::{EndpointChange, Told};
 use sealane_core::identity::{FederationId, ServerId};
@@ -236,7 +236,7 @@ fn a_disk_that_refuses_stops_the_history_alone_and_nothing_is_lost() {
     // A file where the directory should be.
     fs::write(&home, "").unwrap();
     let history = History::new(home.clone());
-    let mut keeper = super::keeper::Keeper::new(ServerId(1), history.clone());
+    let mut keeper = super::recorder::Keeper::new(ServerId(1), history.clone());
     let machine = founded();
     keeper.round(&machine, true, false);
     assert_eq!(history.complete_since(), None);

@@ -4,9 +4,9 @@
 //! its latest change; what was deleted leaves a tombstone, of which only the latest few thousand are kept, and nobody
 //! may resume below the oldest that was forgotten.
 
-mod encoded;
+mod item_cache;
 
-pub use encoded::{Digest, Encoded, Encodings, Round};
+pub use item_cache::{Digest, Encoded, Encodings, Round};
 
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::consensus::machine::StateMachine;
+use crate::consensus::state_machine::StateMachine;
 use sealane_core::command::{Action, AdminAction, CatalogChange, Command};
 use sealane_core::compute::compute;
 use sealane_core::identity::{FederationId, InstanceId, Principal, SessionId};

@@ -1,9 +1,9 @@
 //! `/ask`: puts a question to a cluster. For administrators alone: it makes proxies call, and logs name what people do.
 
 use super::Refused;
+use super::auth::Administrator;
 use super::types::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
 use super::types::{self, ErrorCode};
-use super::who::Administrator;
 use crate::context::Serving;
 use crate::summaries::AskError;
 use axum::body::Body;

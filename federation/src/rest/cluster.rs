@@ -1,7 +1,7 @@
 //! `/clusters`.
 
 use super::Json;
-use super::list::{Asked, OneOf, Paging};
+use super::pagination::{Asked, OneOf, Paging};
 use super::types::{self, LaneVerdict, LeaseState, WitnessSays};
 use super::{Reading, Refused, count, locality};
 use crate::lease::{Contact, Contacts};

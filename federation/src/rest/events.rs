@@ -3,7 +3,7 @@
 //! Law: an event says that there is something new, and the routes say what. The problems are looked for at most once a second,
 //! and the traffic every ten, however many listen. Nothing here needs a leader.
 
-use super::list::Asked;
+use super::pagination::Asked;
 use super::types::{self, ErrorCode};
 use super::{Refused, problems, traffic};
 use crate::context::Serving;

@@ -1,7 +1,7 @@
 //! `/explain`: every candidate, chosen or not, and why, from the same computation as the views. What is said of a place here is
 //! what `/endpoints` goes by.
 
-mod seen;
+mod observations;
 
 use super::Json;
 use super::cluster::{lease, named, standing, witnesses};
@@ -44,14 +44,18 @@ pub(super) async fn explain(
         report.ok_or_else(|| Refused::not_found(format!("there is no cluster {}", importer.name)))?;
     let now = reading.now();
     let (problems, collected) = super::problems::found(&reading.serving, None).await;
-    let failures = seen::failures(&reading.facts, &key, &importer, &collected.clusters);
+    let failures = observations::failures(&reading.facts, &key, &importer, &collected.clusters);
     let mut causes =
-        seen::causes(&reading.facts, &importer, dialled(&report).into_iter(), &collected.clusters);
-    causes.extend(seen::broken(&key, &problems, &failures));
+        observations::causes(&reading.facts, &importer, dialled(&report).into_iter(), &collected.clusters);
+    causes.extend(observations::broken(&key, &problems, &failures));
     let troubles = troubles(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reached(&report, &troubles);
     if ready == Some(false) {
-        causes.extend(seen::missing(&key, &problems, report.exports.iter().map(|export| &export.cluster)));
+        causes.extend(observations::missing(
+            &key,
+            &problems,
+            report.exports.iter().map(|export| &export.cluster),
+        ));
     }
     Ok(Json(types::Explanation {
         namespace: key.namespace.to_string(),
@@ -84,7 +88,7 @@ fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) ->
     let applied = contacts.get(&importer.id).and_then(|contact| contact.applied.as_ref());
     let settled = reading.serving.publisher.settled(importer.id);
     let changed = reading.facts.shards_of(key).map(|(_, shard)| shard.changed).max().unwrap_or_default();
-    seen::held(importer, applied.map(|(revision, _)| *revision), (changed, settled), now)
+    observations::held(importer, applied.map(|(revision, _)| *revision), (changed, settled), now)
 }
 
 /// Whether clients of the importer can connect, and why none can, or who can not. Where ways lead there, its agent may still say

@@ -2,8 +2,8 @@
 
 use super::Json;
 use super::{
-    ask, backup, cluster, events, explain, history, own, problems, service, status, traffic, trust, types,
-    what_if,
+    ask, backup, cluster, events, explain, history, introspection, problems, service, status, traffic, trust,
+    types, what_if,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -49,8 +49,8 @@ pub(super) struct Consistent {
         what_if::suppose,
         backup::backup,
         ask::ask,
-        own::log,
-        own::metrics,
+        introspection::log,
+        introspection::metrics,
     ),
     components(schemas(types::NewRevision, types::FoundProblems, types::NewTraffic))
 )]

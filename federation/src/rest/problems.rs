@@ -7,8 +7,8 @@ mod gauges;
 use super::Json;
 use super::types;
 use super::{Reading, Who, openapi};
-use crate::certificates;
 use crate::context::Serving;
+use crate::identity::expiry;
 use crate::metrics::Watched;
 use crate::summaries::Collected;
 use crate::summaries::problem_cache::Latest;
@@ -85,7 +85,7 @@ fn look(serving: &Serving, collected: &Collected) -> Vec<Problem> {
         servers: collected.servers.clone(),
         clusters: collected.clusters.clone(),
         administrator: None,
-        certificates: certificates::ends_of(&serving.pki, &state, &collected.servers),
+        certificates: expiry::ends_of(&serving.pki, &state, &collected.servers),
     };
     let mut problems = find(&facts);
     serving.found.since().look(Instant::now(), now, &mut problems);

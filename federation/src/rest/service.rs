@@ -3,7 +3,7 @@
 use super::Json;
 use super::cluster::named;
 use super::explain::in_use;
-use super::list::{Asked, OneOf, Paging};
+use super::pagination::{Asked, OneOf, Paging};
 use super::types::{self, CandidatePath, Tier};
 use super::{Reading, Refused, count, locality};
 use axum::extract::{Path, Query};

@@ -5,8 +5,8 @@ use super::cluster::standing;
 use super::problems::{CLOCK_OFF_MS, clock_off, found, told, unanswered};
 use super::types::{self, ServerRole};
 use super::{Reading, Who, count};
-use crate::certificates;
 use crate::consensus::status::{RaftStatus, Role};
+use crate::identity::expiry;
 use crate::summaries::Collected;
 use sealane_core::command::VERSION;
 use sealane_core::identity::ServerId;
@@ -167,12 +167,7 @@ fn warnings(
     all.extend(clocks(raft.id, &collected.servers));
     all.extend(last_change(reading));
     let now = reading.serving.writer.clock().now();
-    all.extend(certificates::warnings(
-        &reading.serving.pki,
-        &reading.facts,
-        (raft.id, &collected.servers),
-        now,
-    ));
+    all.extend(expiry::warnings(&reading.serving.pki, &reading.facts, (raft.id, &collected.servers), now));
     manifests(reading, &mut all);
     all
 }

@@ -2,7 +2,7 @@
 
 use super::Json;
 use super::cluster::named;
-use super::list::Asked;
+use super::pagination::Asked;
 use super::types::{self, Pair};
 use super::{Reading, Refused};
 use crate::summaries::Collected;

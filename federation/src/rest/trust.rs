@@ -58,7 +58,7 @@ fn root(der: &CertificateDer<'_>, now: Millis) -> Root {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{ROOT_VALIDITY, found_root};
+    use crate::identity::pki::{ROOT_VALIDITY, found_root};
 
     #[test]
     fn a_root_is_told_by_its_hash_and_whether_it_ends_soon() {

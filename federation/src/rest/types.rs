@@ -5,16 +5,16 @@
 pub mod ask;
 mod events;
 mod history;
+mod observations;
 mod problems;
-mod seen;
 mod traffic;
 mod trust;
 mod what_if;
 
 pub use events::{FoundProblems, NewRevision, NewTraffic};
 pub use history::{History, HistoryEntry, HistorySubject};
+pub use observations::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 pub use problems::{Problem, ProblemSubject, Problems, Severity};
-pub use seen::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 pub use traffic::{Pair, Traffic};
 pub use trust::{ClusterRoots, Root, ServerCertificates, Trust};
 pub use what_if::{CallersMoved, SupposedCluster, Supposition, WhatIf};

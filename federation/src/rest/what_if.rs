@@ -1,7 +1,7 @@
 //! `/what-if`: which callers would move, and who would lose a service, if some facts were different. It changes nothing.
 
 mod objects;
-mod read;
+mod parse;
 
 use super::types::{self, CallersMoved};
 use super::{Json, Reading, Refused, count};
@@ -73,7 +73,7 @@ pub(super) async fn suppose(
     let body = decode_strict(&body).map_err(|error| Refused::invalid(error.to_string()))?;
     let cluster = place.cluster.map(|name| name.parse::<ClusterName>()).transpose();
     let cluster = cluster.map_err(|error| Refused::invalid(format!("cluster: {error}")))?;
-    let mut wanted = read::wanted(&body, cluster.as_ref()).map_err(Refused::invalid)?;
+    let mut wanted = parse::wanted(&body, cluster.as_ref()).map_err(Refused::invalid)?;
     wanted.down.extend(down_of(&asked)?);
     if wanted.is_empty() {
         return Err(Refused::invalid(

@@ -1,8 +1,8 @@
 //! What administrators ask for.
 
-mod add;
-mod raise;
-mod reader;
+mod add_cluster;
+mod raise_version;
+mod reader_cert;
 mod token;
 
 use super::{invalid, refused, unexpected};

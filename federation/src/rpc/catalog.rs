@@ -1,7 +1,7 @@
 //! The stream by which an agent publishes its cluster's catalog.
 
 use super::export::{Export, Opened};
-use super::streams::Streams;
+use super::stream_limit::Streams;
 use crate::context::Serving;
 use crate::metrics::Call;
 use sealane_core::command::Action;

@@ -6,7 +6,7 @@
 use super::AgentIdentity;
 use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
 use crate::context::Serving;
-use crate::writer::{WriteError, Written};
+use crate::replication::writer::{WriteError, Written};
 use anyhow::ensure;
 use prost::Message;
 use sealane_core::command::{Action, AdminAction, CatalogChange, FormerKey, admin_key};

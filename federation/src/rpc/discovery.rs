@@ -4,8 +4,8 @@
 //! channel, where a newer value replaces the older.
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
-use super::leaderless::LeaderlessTimer;
-use super::streams::Streams;
+use super::leader_timeout::LeaderlessTimer;
+use super::stream_limit::Streams;
 use super::{AgentIdentity, invalid};
 use crate::context::Serving;
 use crate::metrics::{Call, ViewMessage};

@@ -2,14 +2,14 @@
 //!
 //! Law: a stranger without a token's secret, or a token of an added cluster's issuer, writes nothing, here or in the log.
 
-mod projected;
-mod rate;
+mod oidc;
+mod rate_limit;
 mod readmit;
 
 use super::{invalid, refused, unexpected};
 use crate::context::Serving;
 use crate::metrics::Call;
-use rate::Rates;
+use rate_limit::Rates;
 use sealane_core::command::{Action, Joined, Reply};
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
@@ -109,7 +109,7 @@ impl EnrollService {
         shown: &pb::ProjectedToken,
     ) -> Result<pb::JoinReply, Status> {
         let csr = parse(csr)?;
-        let projected::Shown { proof, id: token } = self.verified(source, shown).await?;
+        let oidc::Shown { proof, id: token } = self.verified(source, shown).await?;
         let validity = self.validity();
         let action =
             Action::JoinByIssuer { proof, key: csr.public_key_hash(), not_after: validity.not_after };

@@ -3,11 +3,11 @@
 //! Writes are proposed as they come, up to a window, and answered in their order once they are applied. One that met
 //! an election is tried again when all before it are answered; the state knows a sequence that it has seen.
 
-use super::leaderless::LeaderlessTimer;
+use super::leader_timeout::LeaderlessTimer;
 use super::{AgentIdentity, invalid, refused, unexpected};
-use crate::certificates;
 use crate::context::Serving;
-use crate::writer::{WriteError, Written};
+use crate::identity::expiry;
+use crate::replication::writer::{WriteError, Written};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
@@ -223,7 +223,7 @@ impl Export {
     /// Which certificates expire soon, where it is time to say so: an agent tells the people of its cluster.
     fn expiring(&self, number: u64) -> Option<pb::Expiring> {
         (number % EXPIRING == 1).then(|| {
-            let said = certificates::of_server(&self.serving.pki, clock::now()).into_iter();
+            let said = expiry::of_server(&self.serving.pki, clock::now()).into_iter();
             let id = self.serving.id;
             pb::Expiring { sentences: said.map(|said| format!("federation server {id}: {said}")).collect() }
         })

@@ -3,7 +3,7 @@
 use crate::consensus::error::ProposeError;
 use crate::consensus::transport::grpc::{serve_raft, serve_snapshot};
 use crate::context::Serving;
-use crate::writer::clock::FAR_MS;
+use crate::replication::writer::clock::FAR_MS;
 use futures::future::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use sealane_core::apply::Fatal;

@@ -1,6 +1,6 @@
 //! What servers ask of each other besides raft.
 
-use super::who::{is_member_server, removed};
+use super::auth::{is_member_server, removed};
 use super::{refused, unexpected};
 use crate::consensus::error::ChangeError;
 use crate::context::Serving;

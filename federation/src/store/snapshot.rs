@@ -1,6 +1,6 @@
 //! Snapshot files: the whole state at one index, outside sled, streamed, checked before it is believed.
 //!
-//! A file is one [`stream`](super::stream), which begins with "SLSNAP1\n".
+//! A file is one [`stream`](super::record_stream), which begins with "SLSNAP1\n".
 //!
 //! Law: a file under its final name was whole and synced when it got it; it is verified again before every use. The
 //! two latest are kept, and the log is never compacted above the older one.

@@ -1,12 +1,12 @@
 //! Collecting from all servers, and what each of them answers.
 
-use super::health::{self, Space, ahead};
-use super::known::{self, Known};
 use super::merge::{Piece, merge};
+use super::peer_cache::{self, Known};
+use super::server_health::{self, Space, ahead};
 use super::{Collected, EVERY, PATIENCE, Summaries};
 use crate::consensus::status::RaftStatus;
 use crate::lease::Contact;
-use crate::writer::clock::middle;
+use crate::replication::writer::clock::middle;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use sealane_core::identity::{ClusterId, ServerId};
@@ -97,7 +97,7 @@ impl Ended {
 impl Told {
     fn take(&mut self, part: pb::Collected) {
         match part.kind {
-            Some(Kind::Server(health)) => self.health = Some(health::from_wire(health)),
+            Some(Kind::Server(health)) => self.health = Some(server_health::from_wire(health)),
             Some(Kind::Summary(held)) if self.pieces.len() + self.behind.len() < MOST => {
                 self.behind.extend(held.behind_ms.map(|ms| (ClusterId(held.cluster), ms)));
                 self.take_summary(held);
@@ -214,7 +214,7 @@ impl Summaries {
     }
 
     fn own_health(&self, raft: &RaftStatus, clock_ms: Option<i64>, disk: Space) -> Health {
-        health::own(raft, &self.0.parts.pki, clock_ms, disk, self.0.closed().clone())
+        server_health::own(raft, &self.0.parts.pki, clock_ms, disk, self.0.closed().clone())
     }
 
     async fn listen_to(&self, server: ServerId, before: Known, end: tokio::time::Instant) -> Told {
@@ -299,11 +299,11 @@ impl Summaries {
         let disk = self.0.disk.space().await;
         let raft = parts.replica.status().borrow().clone();
         let health = self.own_health(&raft, self.own_clock(std::iter::empty()), disk);
-        let first = Kind::Server(health::to_wire(health));
+        let first = Kind::Server(server_health::to_wire(health));
         let held = self.0.book().pieces(Instant::now()).into_iter();
         // Made one by one, as fast as they are taken.
-        let there = known::held_there(holds);
-        let held = held.map(move |(key, piece)| Kind::Summary(known::to_wire(key, &piece, &there)));
+        let there = peer_cache::held_there(holds);
+        let held = held.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));
         let behind = self.behind().into_iter().map(|(cluster, ms)| {
             let behind_ms = Some(ms);
             Kind::Summary(pb::HeldSummary { cluster: cluster.0, behind_ms, ..pb::HeldSummary::default() })

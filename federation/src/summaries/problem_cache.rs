@@ -1,10 +1,10 @@
 //! Caches the problems found in the latest summaries, and when each was first seen.
 
-mod since;
+mod first_seen;
 
 use super::Collected;
+use first_seen::Since;
 use sealane_core::problem::Problem;
-use since::Since;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The problems that were found lately. Many ask at once, and find the same.

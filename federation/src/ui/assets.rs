@@ -1,7 +1,7 @@
 //! The files beside the pages: style, script and icon. They are part of the program, and each is served under its own hash, so that
 //! browsers ask for it once.
 
-use super::answers::Pages;
+use super::api_client::Pages;
 use axum::Router;
 use axum::extract::RawQuery;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};

@@ -1,11 +1,11 @@
 //! One cluster: its problems, its agent, its ways to others, and what it calls.
 
-use super::answers::{Asking, Refusal};
-use super::shell::{Page, Place};
-use super::words::{
+use super::api_client::{Asking, Refusal};
+use super::components::{
     Health, ago, cluster, command, count, encoded, instant, lacking, mark, query, several, waited,
 };
-use super::{map, problems};
+use super::layout::{Page, Place};
+use super::{overview, problems};
 use crate::rest::types::{Cluster, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays};
 use axum::extract::Path;
 use maud::{Markup, html};
@@ -41,7 +41,7 @@ pub(super) fn render(answers: &Answers, now: Millis) -> Markup {
     let name = it.name.as_str();
     html! {
         p {
-            (mark(map::standing(it.standing), map::word(it.standing)))
+            (mark(overview::standing(it.standing), overview::word(it.standing)))
             @if let Some(since) = &it.lease.since {
                 @if it.lease.state == LeaseState::Lapsed { " its agent is silent since " } @else { " since " }
                 (instant(since, now))
@@ -57,7 +57,7 @@ pub(super) fn render(answers: &Answers, now: Millis) -> Markup {
             Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
             Ok(found) => {
                 @let pairs = sorted(found);
-                (map::traffic("Calls", &pairs))
+                (overview::traffic("Calls", &pairs))
             }
             Err(refusal) => { (lacking("Traffic", refusal)) }
         }

@@ -1,9 +1,9 @@
 //! What changed, when, and by whom.
 
-use super::answers::{Asking, Refusal};
+use super::api_client::{Asking, Refusal};
+use super::components::{instant, query, typed};
+use super::layout::{Page, Place};
 use super::problems::{subject, unanswered};
-use super::shell::{Page, Place};
-use super::words::{instant, query, typed};
 use crate::rest::types::{History, HistoryEntry};
 use axum::extract::Query;
 use maud::{Markup, html};

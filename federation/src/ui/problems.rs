@@ -1,8 +1,8 @@
 //! What is wrong, worst first: on a page of its own, and on the pages of what has it.
 
-use super::answers::{Asking, Refusal};
-use super::shell::{Page, Place};
-use super::words::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
+use super::layout::{Page, Place};
 use crate::rest::types::{Problem, ProblemSubject, Problems, Severity};
 use axum::extract::Query;
 use maud::{Markup, html};

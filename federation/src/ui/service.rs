@@ -1,10 +1,10 @@
 //! One service: its problems, who exports and who calls it, and why the calls of one cluster go where they go.
 
-use super::answers::{Asking, Refusal};
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, command, encoded, lacking, mark, prose, query, several, typed};
+use super::layout::{Page, Place};
 use super::problems;
-use super::shell::{Page, Place};
-use super::words::{Health, cluster, command, encoded, lacking, mark, prose, query, several, typed};
-use super::{map, services};
+use super::{overview, services};
 use crate::rest::types::{
     Decision, DecisionOutcome, Explanation, OneService, Problems, Service, SubjectKind, Traffic,
 };
@@ -78,7 +78,7 @@ pub(super) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
         (exports(it))
         @match &answers.traffic {
             Ok(found) if found.pairs.is_empty() => { p { "Nobody called it in the last minute." } }
-            Ok(found) => { (map::traffic("Callers", &found.pairs.iter().collect::<Vec<_>>())) }
+            Ok(found) => { (overview::traffic("Callers", &found.pairs.iter().collect::<Vec<_>>())) }
             Err(refusal) => { (lacking("Traffic", refusal)) }
         }
         section aria-labelledby="why" {

@@ -1,8 +1,8 @@
 //! All services, those with trouble first.
 
-use super::answers::{Asking, Refusal};
-use super::shell::{Page, Place};
-use super::words::{Health, cluster, count, mark, query, service, several, typed};
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, count, mark, query, service, several, typed};
+use super::layout::{Page, Place};
 use crate::rest::types::{Service, Services};
 use axum::extract::Query;
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! Every page with names that would be markup, and the map with few and many clusters.
 
-use super::answers::read;
+use super::api_client::read;
 use super::*;
 use crate::rest::types::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};
 use maud::Markup;
@@ -99,13 +99,13 @@ fn on_every_page_of_clusters_what_users_wrote_is_text() {
     let clusters: Clusters = answer(&fresh(json!({"clusters": [cluster], "added": []})));
     let server = json!({"id": 1, "address": evil, "status_address": null, "role": "leader", "voter": true, "matched": null,
         "reachable": null, "last_heard_ms": null, "snapshot": null});
-    let answers = map::Answers {
+    let answers = overview::Answers {
         clusters: Arc::new(clusters),
         traffic: Ok(Arc::new(traffic_of(&evil))),
         problems: Ok(problems_of(&evil)),
         servers: Ok(answer::<Servers>(&fresh(json!({"servers": [server]})))),
     };
-    is_text("map", map::render(&answers, &asked(&json!({})), NOW));
+    is_text("map", overview::render(&answers, &asked(&json!({})), NOW));
     let one: OneCluster = answer(&fresh(json!({"cluster": cluster})));
     let (problems, traffic) = (Ok(problems_of(&evil)), Ok(traffic_of(&evil)));
     is_text("cluster", cluster::render(&cluster::Answers { cluster: one.cluster, problems, traffic }, NOW));
@@ -160,12 +160,12 @@ fn on_the_other_pages_what_users_wrote_is_text() {
         StatusCode::FORBIDDEN,
         json!({"code": "forbidden", "message": evil}).to_string().as_bytes(),
     );
-    is_text("refused", shell::refused(&refused.unwrap_err()).content);
+    is_text("refused", layout::refused(&refused.unwrap_err()).content);
 }
 
 #[test]
 fn a_link_leads_nowhere_else_whatever_its_name_is() {
-    let html = words::cluster("../../a?b#c").into_string();
+    let html = components::cluster("../../a?b#c").into_string();
     assert!(html.starts_with("<a href=\"/ui/clusters/..%2F..%2Fa%3Fb%23c\">"), "{html}");
     let problems = json!({"problems": [problem("pod", "a", "javascript:alert(1)")], "unanswered": []});
     let html = problems::render(&answer(&fresh(problems)), &asked(&json!({})), NOW).into_string();
@@ -173,7 +173,7 @@ fn a_link_leads_nowhere_else_whatever_its_name_is() {
 }
 
 /// So many clusters in so many regions; the last one is withdrawn.
-fn federation(clusters: usize, regions: usize) -> map::Answers {
+fn federation(clusters: usize, regions: usize) -> overview::Answers {
     let one = |n: usize| {
         let to = json!([{"to": "c0000", "verdict": if n == 1 { "down" } else { "up" }, "since": AT, "rtt_us": null}]);
         let standing = if n + 1 == clusters { "withdrawn" } else { "live" };
@@ -181,7 +181,7 @@ fn federation(clusters: usize, regions: usize) -> map::Answers {
         cluster_named(&format!("c{n:04}"), &region, &json!({"standing": standing, "lanes": to}))
     };
     let all: Vec<Value> = (0..clusters).map(one).collect();
-    map::Answers {
+    overview::Answers {
         clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
         traffic: Err(refusal()),
         problems: Err(refusal()),
@@ -192,7 +192,7 @@ fn federation(clusters: usize, regions: usize) -> map::Answers {
 #[test]
 fn the_map_has_few_places_however_many_clusters_there_are() {
     let drawn = |clusters, regions, filter: Value| {
-        let html = map::render(&federation(clusters, regions), &asked(&filter), NOW).into_string();
+        let html = overview::render(&federation(clusters, regions), &asked(&filter), NOW).into_string();
         let worst = html.find("<tbody>").map(|at| &html[at..]).unwrap_or_default();
         let worst =
             worst.split("/ui/clusters/").nth(1).unwrap_or_default().chars().take(5).collect::<String>();
@@ -208,7 +208,7 @@ fn the_map_has_few_places_however_many_clusters_there_are() {
 
 #[test]
 fn what_is_not_known_is_said_and_not_left_out() {
-    let html = map::render(&federation(3, 1), &asked(&json!({})), NOW).into_string();
+    let html = overview::render(&federation(3, 1), &asked(&json!({})), NOW).into_string();
     for what in ["Problems", "Traffic", "Servers"] {
         assert!(html.contains(&format!("{what} cannot be shown: not there")), "{what}: {html}");
     }

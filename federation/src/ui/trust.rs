@@ -1,8 +1,8 @@
 //! By which roots everybody is verified, and when they end: those that end soon first.
 
-use super::answers::{Asking, Refusal};
-use super::shell::{Page, Place};
-use super::words::{Health, cluster, instant, mark};
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, instant, mark};
+use super::layout::{Page, Place};
 use crate::rest::types::{ClusterRoots, Root, Trust};
 use maud::{Markup, html};
 use sealane_core::time::Millis;

@@ -1,8 +1,8 @@
 //! What would happen if clusters were down: who would call elsewhere, and who would lose a service.
 
-use super::answers::{Asking, Refusal};
-use super::shell::{Page, Place};
-use super::words::{Health, cluster, command, count, mark, query, service, several, typed};
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, command, count, mark, query, service, several, typed};
+use super::layout::{Page, Place};
 use crate::rest::types::{CallersMoved, WhatIf};
 use axum::extract::Query;
 use maud::{Markup, html};

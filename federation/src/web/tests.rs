@@ -1,6 +1,6 @@
 //! The rules of the listener for teams, on a router that only says that it was reached.
 
-use super::admit::Closed;
+use super::auth::Closed;
 use super::*;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
@@ -67,7 +67,7 @@ impl Bench {
 
     async fn ask(&self, method: &str, path: &str, token: Option<&str>) -> (StatusCode, String) {
         let pages: Router = Router::new().fallback(get(|| async { "reached" }).post(|| async { "written" }));
-        let router = pages.layer(middleware::from_fn_with_state(Arc::clone(&self.door), admit::admit));
+        let router = pages.layer(middleware::from_fn_with_state(Arc::clone(&self.door), auth::admit));
         let mut request = Request::builder().method(method).uri(path);
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));

@@ -19,7 +19,7 @@ use load::{Load, Work};
 use manifests::Manifests;
 use notify::event::{EventKind, ModifyKind};
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
-use sealane::demo::world::World;
+use sealane::demo::topology::World;
 use sealane::local::{Federation, Lab};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

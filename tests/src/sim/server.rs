@@ -10,10 +10,10 @@ use super::random::Random;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
 use sealane_federation::consensus::error::ProposeError;
-use sealane_federation::consensus::machine::{Fatal, StateMachine};
 use sealane_federation::consensus::sim::{
     Asked, Fault, Fit, Position, Proposed, RaftLog, Setup, StateStore, Station, fit,
 };
+use sealane_federation::consensus::state_machine::{Fatal, StateMachine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use sealane::client::StatusClient;
 use sealane::demo::console::Console;
-use sealane::demo::enrolment;
-use sealane::demo::world::World;
+use sealane::demo::enrollment;
+use sealane::demo::topology::World;
 use sealane::local::{Pod, Site, inspect, wait};
 use sealane_federation::rest::types::{CandidatePath, DecisionOutcome, Explanation};
 use sealane_tests::{PATIENCE, in_lab};
@@ -71,7 +71,7 @@ async fn same(client: &StatusClient, site: &Site, pod: &Pod, service: &str) -> R
 fn explain_says_what_every_proxy_does() {
     in_lab(async |lab| {
         let console = &mut Console::silent();
-        let world = &mut enrolment::enrol(lab, console).await?;
+        let world = &mut enrollment::enrol(lab, console).await?;
         ensure!(agree(world).await? == 0, "something is chosen though nothing is exported");
         world.west.export("shop", "echo")?;
         world.west.export("shop", "cart")?;

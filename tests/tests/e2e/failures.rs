@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use sealane_core::identity::{ServerId, SpiffeId};
 use sealane_core::name::ServiceAccount;
 use sealane_core::problem::Code;
-use sealane_federation::pki::Pki;
+use sealane_federation::identity::pki::Pki;
 use sealane_tests::{in_lab, shim, skip};
 use sealane_trust::clock;
 use sealane_trust::issue::{Leaf, Validity};

@@ -18,7 +18,8 @@ use loss::Loss;
 use rustix::process::Signal;
 use sealane::client::{is_live, is_synced};
 use sealane::demo::console::Console;
-use sealane::demo::{enrolment, liveness, world::World};
+use sealane::demo::topology::World;
+use sealane::demo::{enrollment, liveness};
 use sealane::local::{Lab, Process, Site, wait};
 use sealane_core::state::LaneVerdict;
 use sealane_federation::rest::types::{Standing, WitnessSays};
@@ -32,7 +33,7 @@ use trio::Trio;
 fn a_dead_agent_withdraws_nothing_and_a_dead_cluster_is_withdrawn() {
     in_lab(async |lab| {
         let console = &mut Console::silent();
-        let world = &mut enrolment::enrol(lab, console).await?;
+        let world = &mut enrollment::enrol(lab, console).await?;
         export_both(world).await?;
         liveness::agent_killed(world, console, 3 * TTL).await?;
         let killed = Instant::now();

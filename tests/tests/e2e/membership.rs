@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use sealane::commands::admin;
 use sealane::context::Context;
-use sealane::local::caller::{Caller, Refused};
+use sealane::local::mtls_client::{Caller, Refused};
 use sealane::local::{Federation, Lab, Relay, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_proto::federation::v1::RemoveClusterRequest;
 use sealane_tests::shim::in_lab_with;

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, bail, ensure};
 use sealane::demo::console::Console;
-use sealane::demo::enrolment;
-use sealane::demo::world::World;
+use sealane::demo::enrollment;
+use sealane::demo::topology::World;
 use sealane::local::wait;
 use sealane_tests::charts::root;
 use sealane_tests::prometheus::{CHARTS, Prometheus, alerts, dashboards, promtool, rules};
@@ -104,7 +104,7 @@ fn alerts_and_dashboards_find_their_metrics() {
         return skip("alerts_and_dashboards_find_their_metrics", &format!("{error:#}"));
     }
     in_lab(async |lab| {
-        let world = enrolment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
         world.west.export("shop", "echo")?;
         wait::until_true("shop/echo is called", PATIENCE, async || {
             World::call(&world.east, "echo").await?;

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane::demo::console::Console;
-use sealane::demo::enrolment;
-use sealane::demo::world::World;
+use sealane::demo::enrollment;
+use sealane::demo::topology::World;
 use sealane::local::{Process, manifests, wait};
 use sealane_tests::browser::{Browser, chromium};
 use sealane_tests::{PATIENCE, in_lab, skip};
@@ -65,7 +65,7 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
         }
     };
     in_lab(async |lab| {
-        let world = enrolment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
         world.west.export("shop", "echo")?;
         let pictures = std::env::var_os("SEALANE_PICTURES");
         if pictures.is_none() {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane::app::Greeting;
 use sealane::demo::console::Console;
-use sealane::demo::{crossing, enrolment, failover, networks, unexport};
+use sealane::demo::{cross_cluster, enrollment, failover, networks, unexport};
 use sealane::local::wait;
 use sealane::local::{Lab, PodSpec, SiteSpec, http, inspect};
 use sealane_tests::{Pair, call, in_lab};
@@ -15,10 +15,10 @@ use std::time::Duration;
 fn the_steps_of_traffic() {
     in_lab(async |lab| {
         let console = &mut Console::silent();
-        let world = &mut enrolment::enrol(lab, console).await?;
-        crossing::export_becomes_callable(world, console).await?;
-        crossing::both_identities(world, console).await?;
-        crossing::ciphertext_only(world, console).await?;
+        let world = &mut enrollment::enrol(lab, console).await?;
+        cross_cluster::export_becomes_callable(world, console).await?;
+        cross_cluster::both_identities(world, console).await?;
+        cross_cluster::ciphertext_only(world, console).await?;
         networks::direct_and_overlapping(world, console).await?;
         failover::local_first(world, console).await?;
         unexport::refused(world, console).await

@@ -2,8 +2,8 @@
 
 use super::report::{Check, Group, Outcome};
 use crate::install::Platform;
+use crate::k8s::tools::NAMESPACE;
 use crate::k8s::{Access, in_time};
-use crate::programs::NAMESPACE;
 use anyhow::anyhow;
 use http::{HeaderMap, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;

@@ -1,6 +1,6 @@
 //! The real answers of every route, held against the OpenAPI document that the server serves.
 
-use super::bench::{Bench, Session, eventually, subscribe};
+use super::harness::{Bench, Session, eventually, subscribe};
 use sealane_proto::federation::v1 as pb;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Who may put a question to a cluster, and what becomes of one that nobody can answer.
 
-use super::bench::Bench;
-use crate::pki::reader_leaf;
+use super::harness::Bench;
+use crate::identity::pki::reader_leaf;
 use crate::rest::types::{ApiError, ErrorCode};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::Identity;

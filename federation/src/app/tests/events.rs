@@ -1,6 +1,6 @@
 //! News, as a browser hears of them.
 
-use super::bench::{Bench, PATIENCE};
+use super::harness::{Bench, PATIENCE};
 use crate::rest::types::{FoundProblems, NewRevision, NewTraffic};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;

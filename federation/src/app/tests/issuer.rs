@@ -1,6 +1,6 @@
 //! Joining by tokens of an issuer, with real servers, and an issuer that serves its keys over real TLS.
 
-use super::bench::{Bench, Member, admin_key, eventually};
+use super::harness::{Bench, Member, admin_key, eventually};
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};

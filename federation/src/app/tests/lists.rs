@@ -1,6 +1,6 @@
 //! Lists in parts, filters, answers that still hold, and parameters that nobody knows.
 
-use super::bench::Bench;
+use super::harness::Bench;
 use crate::rest::types::{Clusters, Services};
 use serde::de::DeserializeOwned;
 

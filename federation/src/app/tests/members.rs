@@ -1,4 +1,4 @@
-use super::bench::{Bench, Member, Session, admin_key, subscribe};
+use super::harness::{Bench, Member, Session, admin_key, subscribe};
 use crate::app::serve::FAREWELL;
 use prost::Message;
 use sealane_proto::GOODBYE;
@@ -146,7 +146,7 @@ async fn a_cluster_has_a_few_streams_of_a_kind_and_no_more() {
     west.watch(&bench, 1, subscribe(&bench)).await.expect("another cluster has its own");
     let _session = east.session(&bench, 1, 1).await.expect("another kind has its own");
     watching.pop();
-    super::bench::eventually("a place that was given back", || async {
+    super::harness::eventually("a place that was given back", || async {
         east.watch(&bench, 1, subscribe(&bench)).await.ok()
     })
     .await;

@@ -1,6 +1,6 @@
 //! The pages of a real server: for whom, and that none of them is missing.
 
-use super::bench::Bench;
+use super::harness::Bench;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;
 use sealane_trust::CertificateDer;

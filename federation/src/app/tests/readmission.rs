@@ -1,6 +1,6 @@
 //! Members that come back by a join token.
 
-use super::bench::{Bench, Member, Session, eventually, subscribe};
+use super::harness::{Bench, Member, Session, eventually, subscribe};
 use sealane_core::time::Millis;
 use sealane_proto::READMIT;
 use sealane_proto::federation::v1 as pb;
@@ -123,7 +123,7 @@ async fn a_token_for_a_member_changes_nothing_of_what_it_may() {
             imports: Vec::new(),
         };
         let request = pb::CreateTokenRequest {
-            key: super::bench::admin_key(),
+            key: super::harness::admin_key(),
             secret_hash: sealane_trust::random::<32>().unwrap().to_vec(),
             ttl_s: 60,
             scope: Some(Scope::Cluster(scope)),

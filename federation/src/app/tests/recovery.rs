@@ -1,4 +1,4 @@
-use super::bench::{Bench, eventually, export, subscribe};
+use super::harness::{Bench, eventually, export, subscribe};
 use crate::app::{Directory, recover};
 use crate::args::RecoverArgs;
 use sealane_core::name::ServiceKey;

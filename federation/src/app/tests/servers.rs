@@ -1,7 +1,7 @@
-use super::bench::{Bench, PATIENCE, endpoints, eventually, export, subscribe};
+use super::harness::{Bench, PATIENCE, endpoints, eventually, export, subscribe};
 use crate::app::{Directory, join};
 use crate::metrics::Metrics;
-use crate::writer::Writer;
+use crate::replication::writer::Writer;
 use futures::StreamExt;
 use sealane_core::command::{Action, Reply};
 use sealane_core::identity::{Principal, ServerId};
@@ -309,7 +309,7 @@ fn put(server: u64, ahead: u64) -> bytes::Bytes {
     let (address, status_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let action = Action::PutServer { id: ServerId(server), address, status_address };
     let at = sealane_trust::clock::now().plus(ahead);
-    crate::writer::command(at, Some(Principal::Server(ServerId(server))), action).unwrap()
+    crate::replication::writer::command(at, Some(Principal::Server(ServerId(server))), action).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

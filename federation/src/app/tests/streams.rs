@@ -1,4 +1,4 @@
-use super::bench::{Bench, Session, endpoints, export, interest, subscribe};
+use super::harness::{Bench, Session, endpoints, export, interest, subscribe};
 use sealane_core::name::ServiceKey;
 use sealane_core::view::Path;
 use sealane_proto::Wire;
@@ -193,7 +193,7 @@ async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
     }
     assert!(n >= 40, "not before its TTL");
     silent.beat(1).await;
-    super::bench::eventually("the lease is live again", || async {
+    super::harness::eventually("the lease is live again", || async {
         matches!(lease(), Lease::Live { .. }).then_some(())
     })
     .await;

@@ -1,6 +1,6 @@
 //! What agents sum up, questions to them, and how servers find each other out.
 
-use super::bench::{Bench, Watching, eventually, subscribe};
+use super::harness::{Bench, Watching, eventually, subscribe};
 use crate::rest::types::{OneCluster, OneService, Problems};
 use crate::summaries::AskError;
 use futures::StreamExt;

@@ -1,6 +1,6 @@
 //! Where snapshots rest and how they leave for peers: a directory of files, or a simulated disk.
 
-use crate::consensus::machine::Record;
+use crate::consensus::state_machine::Record;
 use crate::consensus::transport::Transport;
 use crate::store::log::Position;
 use crate::store::snapshot::{self, Header, Reader, SnapshotError, Writer};

@@ -1,9 +1,9 @@
 //! The step machine alone, message by message: no disk, no clock, no threads.
 
-mod net;
+mod network;
 
 use super::*;
-use net::Net;
+use network::Net;
 
 #[test]
 fn an_election_and_a_write_message_by_message() {

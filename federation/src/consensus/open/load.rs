@@ -3,11 +3,11 @@
 
 use super::{Config, Layout, OpenError, io_error};
 use crate::consensus::driver::{Files, restore};
-use crate::consensus::machine::StateMachine;
+use crate::consensus::state_machine::StateMachine;
+use crate::store::image::{self, Image, StateError, StateStore};
 use crate::store::log::wal::Wal;
 use crate::store::log::{Position, RaftLog};
 use crate::store::snapshot::{self, Named};
-use crate::store::state::{self, Image, StateError, StateStore};
 use raft::eraftpb::SnapshotMetadata;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ pub(super) fn load<M: StateMachine>(layout: &Layout, config: &Config) -> Result<
     let log = Wal::open(&layout.log(), config.wal, || whole(&named))?;
     let files = usable(&named, &log);
     let state = layout.state();
-    state::remove_given_up(&state).map_err(io_error("remove what was given up of", &state))?;
+    image::remove_given_up(&state).map_err(io_error("remove what was given up of", &state))?;
     let (image, found) = match open_image::<M>(&state, &log, config.version) {
         Err(OpenError::State(error)) if error.lacks_space() => {
             tracing::warn!(%error, "{WITHOUT_IMAGE}");
@@ -65,7 +65,7 @@ fn fill<M: StateMachine>(
 ) -> Result<Option<Image>, StateError> {
     let Some(mut image) = image else {
         // What could not be opened has space that the log may need, and the state is here without it.
-        state::delete(path);
+        image::delete(path);
         return Ok(None);
     };
     match image.replace(&mut machine.records(), applied, machine.min_version()) {
@@ -200,7 +200,7 @@ fn open_image<M: StateMachine>(path: &Path, log: &Wal, version: u32) -> Result<(
         Err(error) if is_damage(&error) => error.to_string(),
         Err(error) => return Err(error.into()),
     };
-    let aside = state::move_aside(path).map_err(io_error("move aside", path))?;
+    let aside = image::move_aside(path).map_err(io_error("move aside", path))?;
     tracing::warn!(why, aside = %aside.display(), "the restart image is damaged; moved it aside and building a new one");
     Ok((open_once(path)?, None))
 }

@@ -146,6 +146,6 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = value;
         }
-        check::check(&bytes);
+        invariants::check(&bytes);
     }
 }

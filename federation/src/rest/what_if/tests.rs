@@ -1,4 +1,4 @@
-use super::read::wanted;
+use super::parse::wanted;
 use super::{Objects, Wanted};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::what_if::{Fact, Which};

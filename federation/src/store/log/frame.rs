@@ -211,6 +211,6 @@ fn position_from_wire(bytes: &[u8]) -> Result<Position, WireError> {
 }
 
 #[cfg(any(test, fuzzing))]
-pub(crate) mod check;
+pub(crate) mod invariants;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 //! Law: at most the last frame was not synced, because a frame is synced before the next is written. So at open
 //! a broken frame with nothing whole after it is the tail that a crash tore, was never acknowledged, and is cut; a
 //! broken frame with a whole one after it is damage, and refused. (A last frame that rots after its sync looks like a
-//! torn tail. What it held is caught only if the restart image had applied it: see [`super::super::state`].)
+//! torn tail. What it held is caught only if the restart image had applied it: see [`crate::store::image`].)
 
 use crate::store::durable;
 use crate::store::log::frame::{self, Builder, Record};

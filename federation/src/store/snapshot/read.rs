@@ -1,9 +1,9 @@
 //! Reading a snapshot in bounded memory.
 
 use super::{Header, MAGIC, SnapshotError, io_error};
-use crate::consensus::machine::Record;
+use crate::consensus::state_machine::Record;
 use crate::consensus::wire;
-use crate::store::stream::{Decoder, Flaw};
+use crate::store::record_stream::{Decoder, Flaw};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 use super::*;
-use crate::consensus::machine::Record;
+use crate::consensus::state_machine::Record;
 use sealane_core::identity::ServerId;
 
 fn header(index: u64) -> Header {

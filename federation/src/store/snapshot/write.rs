@@ -1,10 +1,10 @@
 //! Writing a snapshot: our own from records, or a peer's as it arrives.
 
 use super::{Header, MAGIC, SnapshotError, io_error, path_of, verify};
-use crate::consensus::machine::Record;
+use crate::consensus::state_machine::Record;
 use crate::store::durable;
 use crate::store::log::Position;
-use crate::store::stream::{CHUNK_BYTES, Encoder};
+use crate::store::record_stream::{CHUNK_BYTES, Encoder};
 use prost::Message as _;
 use sealane_core::identity::{FederationId, ServerId};
 use std::fs::{self, File};

@@ -6,7 +6,7 @@ use crate::agents::session::Session;
 use crate::agents::{catalog, key};
 use crate::listener::NAMESPACE;
 use anyhow::{Context, Result};
-use sealane::demo::world::World;
+use sealane::demo::topology::World;
 use sealane::local::Site;
 use sealane_core::name::ServiceKey;
 use std::fmt;

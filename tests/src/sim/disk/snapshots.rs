@@ -4,10 +4,10 @@ use super::Disk;
 use crate::sim::network::Outbox;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::machine::Record;
 use sealane_federation::consensus::sim::{
     Header, Position, RaftLog, Records, SnapshotError, Snapshots, retention,
 };
+use sealane_federation::consensus::state_machine::Record;
 use sealane_federation::consensus::transport::Transport;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, VecDeque};

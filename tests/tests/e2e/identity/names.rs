@@ -1,7 +1,7 @@
 //! The server names that lead somewhere, and all those that do not.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::local::caller::{ALPN, Caller, Refused};
+use sealane::local::mtls_client::{ALPN, Caller, Refused};
 use sealane::local::{PodSpec, SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use sealane_trust::tls::{self, FederationPeers};

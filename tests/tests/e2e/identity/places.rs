@@ -1,7 +1,7 @@
 //! Who stands in another's place, with certificates of one's own: nothing is delivered there, and nobody is let in.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::caller::{ALPN, Caller, Refused};
+use sealane::local::mtls_client::{ALPN, Caller, Refused};
 use sealane::local::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, http, inspect, wait};
 use sealane_core::identity::SpiffeId;
 use sealane_tests::impostor::Impostor;

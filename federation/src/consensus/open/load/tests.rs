@@ -2,7 +2,7 @@
 //! `tests/released` has a directory of each version.
 
 use super::*;
-use crate::machine::Machine;
+use crate::replication::state_machine::Machine;
 use crate::store::log::LogError;
 use crate::store::log::segment::{self, Segment};
 use crate::store::log::wal::WalConfig;

@@ -1,9 +1,9 @@
 //! Replicas in one process: a key-value machine, a network in memory, directories on disk.
 
-use crate::consensus::machine::{Applied, Fatal, Record, StateMachine};
 use crate::consensus::node::NodeConfig;
 use crate::consensus::open::{Bootstrap, Config, OpenError, open};
 use crate::consensus::replica::Replica;
+use crate::consensus::state_machine::{Applied, Fatal, Record, StateMachine};
 use crate::consensus::transport::{Link, ReceiveError, Transport};
 use crate::store::log::wal::WalConfig;
 use bytes::Bytes;

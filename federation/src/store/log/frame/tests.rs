@@ -1,4 +1,4 @@
-use super::check::{check, gathered};
+use super::invariants::{check, gathered};
 use super::*;
 use proptest::prelude::*;
 

@@ -1,0 +1,167 @@
+//! Where a backup goes while it comes, and how it becomes one only when it is whole.
+
+use super::bucket::{Folder, Upload};
+use super::location::Place;
+use super::retention;
+use crate::output_file;
+use anyhow::{Context, Result, ensure};
+use hyper::body::Bytes;
+use sealane_federation::backup::MAGIC;
+use sealane_trust::clock;
+use sealane_trust::file::parent;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+
+/// A backup on its way.
+#[derive(Debug)]
+pub(super) enum Saving {
+    /// To whoever reads standard output, who sees by the exit code whether it is whole.
+    Standard,
+    /// To a file beside the one that it becomes.
+    File(NamedTempFile, PathBuf),
+    /// To a bucket, under this name.
+    Bucket(Folder, Box<Upload>, String),
+}
+
+/// Refuses to print a backup where people read.
+///
+/// # Errors
+/// When standard output is a terminal.
+pub(crate) fn spare_terminal() -> Result<()> {
+    ensure!(
+        !io::stdout().is_terminal(),
+        "a backup is no text: redirect standard output into a file, or name the file instead of `-`"
+    );
+    Ok(())
+}
+
+/// Refuses to replace a file that is no backup: it may be the root key, which people keep beside their backups.
+fn spare_other(path: &Path) -> Result<()> {
+    let mut head = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut head)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        read => {
+            read.with_context(|| format!("cannot see whether {} is a backup", path.display()))?;
+        }
+    }
+    ensure!(
+        MAGIC.starts_with(&head),
+        "{} exists and is no backup, so it is not replaced: name another file, or delete this one",
+        path.display()
+    );
+    Ok(())
+}
+
+impl Saving {
+    /// Begins.
+    ///
+    /// # Errors
+    /// When nothing can be written there.
+    pub(super) fn begin(place: &Place, federation: &str, by_metadata: bool) -> Result<Self> {
+        match place {
+            Place::Standard => {
+                spare_terminal()?;
+                Ok(Saving::Standard)
+            }
+            Place::File(path) => {
+                let path = output_file::file(path)?;
+                spare_other(&path)?;
+                let folder = parent(&path);
+                let file = NamedTempFile::new_in(folder);
+                let file = file.with_context(|| format!("cannot write into {}", folder.display()))?;
+                Ok(Saving::File(file, path))
+            }
+            Place::Bucket(bucket) => {
+                let folder = Folder::of(bucket, by_metadata)?;
+                let name = retention::name(federation, clock::now());
+                let upload = Box::new(folder.upload(&name)?);
+                Ok(Saving::Bucket(folder, upload, name))
+            }
+        }
+    }
+
+    /// Takes the next piece.
+    ///
+    /// # Errors
+    /// When it can not be written.
+    pub(super) async fn put(&mut self, piece: Bytes) -> Result<()> {
+        match self {
+            Saving::Standard => {
+                io::stdout().lock().write_all(&piece).context("cannot write to standard output")
+            }
+            Saving::File(file, path) => {
+                file.write_all(&piece).with_context(|| format!("cannot write {}", path.display()))
+            }
+            Saving::Bucket(_, upload, _) => upload.put(piece).await,
+        }
+    }
+
+    /// Makes what was written a backup. Of a bucket the oldest ones go, so that `keep` stay; gives what is there now, and what
+    /// went.
+    ///
+    /// # Errors
+    /// When it can not be written, or an old one can not be deleted.
+    pub(super) async fn finish(self, federation: &str, keep: Option<usize>) -> Result<(String, Vec<String>)> {
+        match self {
+            Saving::Standard => {
+                io::stdout().lock().flush().context("cannot write to standard output")?;
+                Ok(("-".to_owned(), Vec::new()))
+            }
+            Saving::File(file, path) => {
+                let failed = || format!("cannot write {}", path.display());
+                file.as_file().sync_all().with_context(failed)?;
+                file.persist(&path).with_context(failed)?;
+                // The name is as durable as the content only once its folder is.
+                let folder = File::open(parent(&path)).with_context(failed)?;
+                folder.sync_all().with_context(failed)?;
+                Ok((path.display().to_string(), Vec::new()))
+            }
+            Saving::Bucket(folder, upload, name) => {
+                upload.finish().await?;
+                let gone = match keep {
+                    Some(keep) => folder.prune(federation, keep).await?,
+                    None => Vec::new(),
+                };
+                Ok((name, gone))
+            }
+        }
+    }
+
+    /// Leaves nothing of what was written; only standard output can not be taken back.
+    pub(super) async fn abandon(self) {
+        if let Saving::Bucket(_, upload, _) = self {
+            upload.abandon().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_is_there_once_it_is_whole_and_nothing_else_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("federation.backup");
+        let begin = |path: &Path| Saving::begin(&Place::File(path.to_owned()), "07", false);
+        let files = || std::fs::read_dir(directory.path()).unwrap().count();
+        let mut broken = begin(&path).unwrap();
+        broken.put(Bytes::from_static(b"half")).await.unwrap();
+        assert!(!path.exists());
+        broken.abandon().await;
+        assert_eq!(files(), 0);
+        let mut whole = begin(&path).unwrap();
+        whole.put(Bytes::from_static(b"whole")).await.unwrap();
+        assert_eq!(whole.finish("07", None).await.unwrap(), (path.display().to_string(), Vec::new()));
+        assert_eq!((std::fs::read(&path).unwrap(), files()), (b"whole".to_vec(), 1));
+        assert!(begin(directory.path()).is_err());
+        let refused = begin(&path).unwrap_err().to_string();
+        assert!(refused.contains("exists and is no backup"), "{refused}");
+        for replaced in [&b""[..], &[&MAGIC[..], b"an older one"].concat()] {
+            std::fs::write(&path, replaced).unwrap();
+            assert!(begin(&path).is_ok());
+        }
+    }
+}

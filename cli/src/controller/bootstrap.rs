@@ -1,0 +1,335 @@
+//! `sealane kubernetes enter`: the loop around [`decide`].
+
+mod deadline;
+
+use super::bootstrap_plan::{Beginning, Disk, Place, Step, decide};
+use super::federation_secret::{Record, Records, Written};
+use super::{EnterArgs, Member};
+use crate::backup;
+use crate::client::StatusClient;
+use crate::commands::{remove, token};
+use crate::context::Context as AdminContext;
+use crate::exit::Failure;
+use anyhow::{Context, Result, ensure};
+use deadline::Patience;
+use sealane_core::identity::FederationId;
+use sealane_core::name::ServiceAccount;
+use sealane_federation::app::{self, Directory};
+use sealane_federation::args::{Addresses, InitArgs, JoinArgs, RestoreArgs};
+use sealane_federation::backup::Backup;
+use sealane_federation::identity::pki;
+use sealane_trust::clock;
+use sealane_trust::file::{self, Access};
+use sealane_trust::grpc::causes;
+use sealane_trust::issue::{Authority, Validity};
+use sealane_trust::key::PrivateKey;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause before something that did not succeed is tried again.
+const PAUSE: Duration = Duration::from_secs(2);
+/// How long the token may be used by which this server joins.
+const TOKEN: Duration = Duration::from_secs(300);
+/// For how long no server answers where none is left.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// Makes the disk a server's of the recorded federation, and writes an administrator's context.
+///
+/// # Errors
+/// When it can not be done in time, or the disk is of another federation.
+pub async fn enter(args: EnterArgs) -> Result<()> {
+    let mut patience = Patience::begin();
+    let enter = Enter::new(args).await?;
+    while let Some(record) = patience.within(enter.run()).await? {
+        let restored = match patience.besides(enter.download(&record)).await {
+            Ok(backup) => patience.within(enter.restore(&record, backup)).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = restored {
+            let federation = record.federation;
+            tracing::warn!(%federation, error = causes(error.as_ref()), "cannot restore the federation yet");
+            sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+struct Enter {
+    args: EnterArgs,
+    me: Member,
+    place: Place,
+    records: Records,
+}
+
+impl Enter {
+    async fn new(args: EnterArgs) -> Result<Self> {
+        args.at.check()?;
+        let at = args.at.place()?;
+        let me = args.at.servers[at].clone();
+        let place = if at == 0 { Place::First } else { Place::Further };
+        let records = args.at.records(args.at.client().await?);
+        Ok(Enter { args, me, place, records })
+    }
+
+    /// Goes on until the disk is ready, or gives the federation that has to be restored from the backup.
+    async fn run(&self) -> Result<Option<Record>> {
+        loop {
+            let found = self.records.read().await?;
+            let named = || format!("the Secret {}", self.args.at.secret);
+            let recorded = found.recorded().with_context(named)?;
+            // Once: whoever loses its disk later joins.
+            let asked = self.args.restore.as_ref().map(ToString::to_string);
+            let backup = asked.filter(|from| found.restored() != Some(from.as_str()));
+            let beginning = if backup.is_some() { Beginning::Backup } else { Beginning::New };
+            let decided = decide(disk(&self.args.dir)?, recorded, self.place, beginning);
+            match decided.with_context(named)? {
+                Step::Found => self.found().await?,
+                Step::Record => {
+                    let record = kept(&self.args.dir)?;
+                    match self.records.write(found, &record).await? {
+                        Written::Done => {
+                            tracing::info!(federation = %record.federation, "recorded the federation in the Secret");
+                        }
+                        Written::Overtaken => sleep(PAUSE).await,
+                    }
+                }
+                Step::Wait if backup.is_some() && self.place == Place::First => {
+                    tracing::info!(
+                        secret = self.args.at.secret,
+                        "waiting until you restore the Secret from its copy: the root key in it is needed to restore the backup"
+                    );
+                    sleep(PAUSE).await;
+                }
+                Step::Wait => {
+                    tracing::info!(
+                        secret = self.args.at.secret,
+                        "waiting until the first server has recorded the federation in the Secret"
+                    );
+                    sleep(PAUSE).await;
+                }
+                Step::Restore(federation) => {
+                    let record = found.record.context("it was recorded a moment ago")?;
+                    match self.is_lost(&record).await {
+                        Ok(true) => return Ok(Some(record)),
+                        Ok(false) => {}
+                        Err(error) => {
+                            tracing::warn!(%federation, error = causes(error.as_ref()), "cannot restore the federation yet");
+                            sleep(PAUSE).await;
+                        }
+                    }
+                }
+                Step::Join(federation) => {
+                    let record = found.record.context("it was recorded a moment ago")?;
+                    if let Err(error) = self.join(&record).await {
+                        tracing::warn!(%federation, error = causes(error.as_ref()), "cannot join the federation yet");
+                        sleep(PAUSE).await;
+                    }
+                }
+                Step::GoOn if backup.is_some() || !found.is_marked() => {
+                    let record = found.record.clone().context("it was recorded a moment ago")?;
+                    let found = match &backup {
+                        Some(from) => found.with_restored(from),
+                        None => found,
+                    };
+                    if self.records.write(found, &record).await? == Written::Overtaken {
+                        sleep(PAUSE).await;
+                    }
+                }
+                Step::GoOn => {
+                    let record = found.record.context("it was recorded a moment ago")?;
+                    self.ready(&record)?;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    /// Makes a federation on the empty disk. Nobody knows of it before it is recorded.
+    async fn found(&self) -> Result<()> {
+        clear(&self.args.dir)?;
+        clear(&self.args.admin_out)?;
+        let (dir, admin_out) = (self.args.dir.clone(), self.args.admin_out.clone());
+        let trust_domain = self.args.trust_domain.clone();
+        app::init(InitArgs { dir, addresses: self.addresses(), trust_domain, admin_out }).await
+    }
+
+    async fn join(&self, record: &Record) -> Result<()> {
+        self.join_by(self.administrator(record)?).await
+    }
+
+    /// Joins by a token of its own making: who may read the root's key may admit servers.
+    async fn join_by(&self, mut context: AdminContext) -> Result<()> {
+        let others = self.args.at.servers.iter().filter(|m| m.pod != self.me.pod);
+        context.prefer(&others.map(|m| m.address.clone()).collect::<Vec<_>>());
+        self.forget_former_self(&context).await?;
+        let token = token::for_server(&context, TOKEN).await?;
+        clear(&self.args.dir)?;
+        let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
+        let token_file = directory.path().join("token");
+        file::write(&token_file, token.to_text().as_bytes(), Access::Private)?;
+        app::join(JoinArgs { dir: self.args.dir.clone(), token_file, addresses: self.addresses() }).await
+    }
+
+    /// Whether no server of the federation is left. Those that are left know more than any backup, so this one joins them.
+    async fn is_lost(&self, record: &Record) -> Result<bool> {
+        let context = self.administrator(record)?;
+        if is_anybody_left(&context).await {
+            tracing::warn!(
+                "joining the servers of the federation that are left, instead of restoring the backup"
+            );
+            self.join_by(context).await?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    async fn download(&self, record: &Record) -> Result<Backup> {
+        let from = self.args.restore.as_ref().context("no backup is named")?;
+        backup::read(from, self.args.credentials, Some(record.federation)).await
+    }
+
+    /// Begins with the backup.
+    async fn restore(&self, record: &Record, backup: Backup) -> Result<()> {
+        let from = self.args.restore.as_ref().context("no backup is named")?;
+        if self.records.read().await?.restored() == Some(from.to_string().as_str()) {
+            // Another server found its disk meanwhile, and says so there before it answers.
+            return Ok(());
+        }
+        ensure!(
+            backup.federation() == record.federation,
+            "the backup is of the federation {}, but the Secret {} records the federation {}",
+            backup.federation(),
+            self.args.at.secret,
+            record.federation
+        );
+        clear(&self.args.dir)?;
+        clear(&self.args.admin_out)?;
+        let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
+        let root_key = directory.path().join("root.key");
+        record.root.key().write_file(&root_key)?;
+        let (dir, admin_out) = (self.args.dir.clone(), self.args.admin_out.clone());
+        let (addresses, root_key) = (self.addresses(), Some(root_key));
+        app::restore(RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false }, backup).await
+    }
+
+    /// Takes out what this server was before its disk was lost: it would be counted as a voter for ever.
+    async fn forget_former_self(&self, context: &AdminContext) -> Result<()> {
+        let servers = StatusClient::new(context.clone()).consistent(true).servers().await?.servers;
+        let mine = |address: &Option<String>| address.as_ref() == Some(&self.me.address);
+        for former in servers.iter().filter(|s| mine(&s.address)) {
+            tracing::warn!(
+                server = former.id,
+                "removing the server that had this address before, because its disk was lost"
+            );
+            remove::take_out(context, former.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Every server holds the root's key, so that any of them admits one whose disk was lost.
+    fn ready(&self, record: &Record) -> Result<()> {
+        let key = self.args.dir.join("pki").join("root.key");
+        if !key.exists() {
+            record.root.key().write_file(&key)?;
+        }
+        self.write_admin(record)?;
+        tracing::info!(federation = %record.federation, "the disk belongs to a server of the recorded federation");
+        Ok(())
+    }
+
+    /// The administrator's context, written anew.
+    fn administrator(&self, record: &Record) -> Result<AdminContext> {
+        self.write_admin(record)?;
+        Ok(AdminContext::load(&self.args.admin_out)?.without_proxy())
+    }
+
+    fn write_admin(&self, record: &Record) -> Result<()> {
+        let out = &self.args.admin_out;
+        clear(out)?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(out);
+        made.with_context(|| format!("cannot create {}", out.display()))?;
+        let validity = Validity::starting(clock::now(), pki::ADMIN_VALIDITY);
+        let issuer = record.root.intermediate(PrivateKey::generate()?, "Sealane administrators", validity)?;
+        pki::write_admin(&issuer, out, &ServiceAccount::parse("kubernetes")?)?;
+        let (federation, trust_domain) = (record.federation.to_string(), record.root.trust_domain());
+        AdminContext::write_file(out, &federation, trust_domain, self.args.at.reaches())
+    }
+
+    fn addresses(&self) -> Addresses {
+        Addresses { address: self.me.address.clone(), status_address: self.me.status_address.clone() }
+    }
+}
+
+/// Whether a server of the federation answers, whatever it says. All pods may have started just now.
+async fn is_anybody_left(context: &AdminContext) -> bool {
+    let client = StatusClient::new(context.clone());
+    let end = Instant::now() + SILENCE;
+    loop {
+        match client.servers().await {
+            Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_))) => {}
+            _ => return true,
+        }
+        if Instant::now() >= end {
+            return false;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// A disk that can not be read is no empty one.
+fn has_server(dir: &Path) -> Result<bool> {
+    dir.join("server.json").try_exists().with_context(|| format!("cannot read {}", dir.display()))
+}
+
+fn disk(dir: &Path) -> Result<Disk> {
+    if !has_server(dir)? {
+        return Ok(Disk::NoServer);
+    }
+    Ok(Disk::Server(Directory::load(dir)?.identity.federation))
+}
+
+/// What a disk says of its federation, with the root's key that the founding server has.
+fn kept(dir: &Path) -> Result<Record> {
+    let federation: FederationId = Directory::load(dir)?.identity.federation;
+    let pki = dir.join("pki");
+    let key = file::read_private(&pki.join("root.key"), pki::MAX_FILE).with_context(|| {
+        format!(
+            "the Secret has no record of a federation, and this server of the federation {federation} cannot write it, \
+             because its disk does not have the root's key: restore the Secret from its copy"
+        )
+    })?;
+    let root = Authority::load(&file::read(&pki.join("root.pem"), pki::MAX_FILE)?, &key)?;
+    Ok(Record { federation, root })
+}
+
+/// Removes a directory that holds no server: what is there was left by a try that was interrupted.
+fn clear(dir: &Path) -> Result<()> {
+    ensure!(!has_server(dir)?, "{} contains a server", dir.display());
+    match std::fs::remove_dir_all(dir) {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("cannot remove {}", dir.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_was_interrupted_is_cleared() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path().join("server");
+        clear(&dir).unwrap();
+        std::fs::create_dir_all(dir.join("store")).unwrap();
+        assert_eq!(disk(&dir).unwrap(), Disk::NoServer);
+        clear(&dir).unwrap();
+        assert!(!dir.exists());
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(dir.join("server.json"), "{}").unwrap();
+        assert!(clear(&dir).is_err() && dir.join("server.json").exists());
+    }
+}

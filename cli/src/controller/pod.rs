@@ -1,0 +1,121 @@
+//! Which of a federation's servers a pod is, and where the federation is recorded.
+
+use super::federation_secret::Records;
+use crate::context::Reach;
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use kube::Client;
+use sealane_agent::args::Kubernetes;
+use sealane_core::name::Namespace;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// The pod of one server.
+#[derive(Debug, Clone, Args)]
+pub struct PodArgs {
+    /// The name of the Secret that records the federation. The Secret must exist; it is empty at first.
+    #[arg(long, value_name = "NAME")]
+    pub secret: String,
+    /// The namespace of the Secret.
+    #[arg(long, env = "POD_NAMESPACE", default_value = "sealane-system")]
+    pub namespace: Namespace,
+    /// The name of this pod, which must be one of those given with --server.
+    #[arg(long, env = "POD_NAME")]
+    pub pod: String,
+    /// A server of the federation: the name of its pod, the address of its gRPC API and the address of its status API.
+    /// Repeat the option for every server; the first one creates the federation.
+    #[arg(long = "server", value_name = "POD=HOST:PORT,HOST:PORT", required = true)]
+    pub servers: Vec<Member>,
+    /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
+    #[arg(long)]
+    pub kubeconfig: Option<PathBuf>,
+    /// The context of the kubeconfig file to use [default: its current context].
+    #[arg(long, requires = "kubeconfig")]
+    pub kube_context: Option<String>,
+}
+
+/// One server of the federation, by the name of its pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// The pod.
+    pub pod: String,
+    /// HOST:PORT of gRPC.
+    pub address: String,
+    /// HOST:PORT of the status API.
+    pub status_address: String,
+}
+
+impl PodArgs {
+    /// Which of the servers this pod is.
+    pub(super) fn place(&self) -> Result<usize> {
+        let at = self.servers.iter().position(|m| m.pod == self.pod);
+        at.with_context(|| format!("--pod {} is not one of the pods given with --server", self.pod))
+    }
+
+    /// Refuses servers that can not be told apart.
+    pub(super) fn check(&self) -> Result<()> {
+        for (index, member) in self.servers.iter().enumerate() {
+            let twice =
+                self.servers[..index].iter().any(|m| m.address == member.address || m.pod == member.pod);
+            ensure!(!twice, "--server {}: another server has the same name or the same address", member.pod);
+        }
+        Ok(())
+    }
+
+    /// Where the servers are.
+    pub(super) fn reaches(&self) -> Vec<Reach> {
+        let reach = |m: &Member| Reach { grpc: m.address.clone(), status: m.status_address.clone() };
+        self.servers.iter().map(reach).collect()
+    }
+
+    /// A client of the API server.
+    pub(super) async fn client(&self) -> Result<Client> {
+        let kubernetes = Kubernetes {
+            kubeconfig: self.kubeconfig.clone(),
+            context: self.kube_context.clone(),
+            namespace: self.namespace.clone(),
+            replica: self.pod.clone(),
+        };
+        Ok(sealane_agent::kubernetes::client(&kubernetes).await?)
+    }
+
+    /// The place of the federation's record.
+    pub(super) fn records(&self, client: Client) -> Records {
+        Records::new(client, self.namespace.as_str(), &self.secret)
+    }
+}
+
+impl FromStr for Member {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let bad = || format!("{text:?} is not POD=HOST:PORT,HOST:PORT");
+        let (pod, addresses) = text.split_once('=').ok_or_else(bad)?;
+        let (address, status_address) = addresses.split_once(',').ok_or_else(bad)?;
+        if pod.is_empty() {
+            return Err(bad());
+        }
+        let address = sealane_federation::args::host_port(address)?;
+        let status_address = sealane_federation::args::host_port(status_address)?;
+        Ok(Member { pod: pod.to_owned(), address, status_address })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_a_pod_and_two_addresses() {
+        let member = "fed-0=fed-0.fed.ns.svc:7443,[fd00::1]:7444".parse::<Member>().unwrap();
+        let expected = Member {
+            pod: "fed-0".to_owned(),
+            address: "fed-0.fed.ns.svc:7443".to_owned(),
+            status_address: "[fd00::1]:7444".to_owned(),
+        };
+        assert_eq!(member, expected);
+        for bad in ["", "fed-0", "fed-0=a:1", "=a:1,b:2", "fed-0=a,b:2", "fed-0=0.0.0.0:1,b:2"] {
+            assert!(bad.parse::<Member>().is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Admissions: objects in the servers' namespace that let clusters join with tokens of their own issuers.
+//!
+//! Law: an object that is gone ends the right to join, and nothing else; only `removed: true` removes a cluster. What somebody
+//! did by `sealane cluster add` without an object stays. What is to be done ([`decide`]) is a function of the object and of what
+//! the servers say.
+
+mod decide;
+
+use crate::client::StatusClient;
+use crate::commands::admin;
+use crate::context::Context as AdminContext;
+use crate::exit::Failure;
+use crate::install::cluster_add::AGENT;
+use crate::k8s::in_time;
+use anyhow::{Context, Result};
+use decide::{REMOVED, RETURNED, Spec, Step, Wanted, decide, too_early};
+use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
+use kube::{Api, Client};
+use sealane_agent::desired::{Condition, Draft};
+use sealane_agent::object::{Object, spec_with_nulls};
+use sealane_core::name::Namespace;
+use sealane_federation::rest::types::{Added, Clusters};
+use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
+use sealane_proto::federation::v1::{AddClusterRequest, EndAdmissionRequest, RemoveClusterRequest};
+use sealane_trust::bundle::RootHash;
+use sealane_trust::clock;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// When what was refused is tried again, though its object did not change: something else may have.
+const AGAIN: Duration = Duration::from_secs(60);
+
+/// The objects, and what was refused lately.
+pub(super) struct Admissions {
+    objects: Api<Object>,
+    refused: BTreeMap<String, Refused>,
+}
+
+/// What the servers refused.
+struct Refused {
+    generation: Option<i64>,
+    why: String,
+    at: Instant,
+}
+
+impl Admissions {
+    pub(super) fn new(client: Client, namespace: &Namespace) -> Self {
+        let kind = GroupVersionKind::gvk("sealane.dev", "v1alpha1", "Admission");
+        let resource = ApiResource::from_gvk_with_plural(&kind, "admissions");
+        let objects = Api::namespaced_with(client, namespace.as_str(), &resource);
+        Admissions { objects, refused: BTreeMap::new() }
+    }
+
+    /// Brings the servers, which have this command version, to what the objects say, and the objects' status to what came of it.
+    pub(super) async fn follow(&mut self, context: &AdminContext, version: u32) -> Result<()> {
+        let Some(all) = self.list().await? else { return Ok(()) };
+        let all: Vec<Wanted> = all.into_iter().map(|wanted| wanted.told_by(context.federation())).collect();
+        let client = StatusClient::new(context.clone()).consistent(true);
+        let mut known = client.clusters().await?;
+        let mut changed = false;
+        self.refused.retain(|name, _| all.iter().any(|wanted| wanted.name == *name));
+        for wanted in &all {
+            changed |= self.apply((context, version), wanted, &known).await?;
+        }
+        for gone in known.added.iter().filter(|a| a.declared && !all.iter().any(|w| w.name == a.name)) {
+            end(context, &gone.name).await?;
+        }
+        if changed {
+            known = client.clusters().await?;
+        }
+        let servers = client.servers().await?.servers;
+        let servers: Vec<String> = servers.into_iter().filter_map(|server| server.address).collect();
+        for wanted in &all {
+            self.say(context, wanted, &known, &servers).await?;
+        }
+        Ok(())
+    }
+
+    /// The objects; `None` where the cluster does not know their kind. That says nothing about any of them.
+    async fn list(&self) -> Result<Option<Vec<Wanted>>> {
+        let listed = match in_time(self.objects.list(&ListParams::default())).await? {
+            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
+            listed => listed.context("cannot list the Admissions")?,
+        };
+        Ok(Some(listed.items.into_iter().filter_map(wanted).collect()))
+    }
+
+    /// Does what one object asks for, and says whether anything changed.
+    async fn apply(
+        &mut self,
+        (context, version): (&AdminContext, u32),
+        wanted: &Wanted,
+        known: &Clusters,
+    ) -> Result<bool> {
+        let (added, is_member) = find(known, &wanted.name);
+        let step = decide(wanted, added, is_member, epoch(known));
+        if step == Step::Keep {
+            self.refused.remove(&wanted.name);
+            return Ok(false);
+        }
+        let lately = self.refused.get(&wanted.name);
+        let is_known = |r: &Refused| r.generation == wanted.generation && r.at.elapsed() < AGAIN;
+        if lately.is_some_and(is_known) {
+            return Ok(false);
+        }
+        let done = match step {
+            Step::Remove => remove(context, &wanted.name).await,
+            _ => match wanted.spec.mistake.clone().or_else(|| too_early(version)) {
+                Some(why) => Err(Failure::Refused(why).into()),
+                None => add(context, &wanted.name, &wanted.spec).await,
+            },
+        };
+        self.refused.remove(&wanted.name);
+        match done {
+            Ok(()) => Ok(true),
+            Err(error) => match error.downcast_ref::<Failure>() {
+                Some(Failure::Refused(why) | Failure::NotFound(why)) => {
+                    let refused =
+                        Refused { generation: wanted.generation, why: why.clone(), at: Instant::now() };
+                    self.refused.insert(wanted.name.clone(), refused);
+                    Ok(false)
+                }
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// Writes the object's status, where it says something else.
+    async fn say(
+        &self,
+        context: &AdminContext,
+        wanted: &Wanted,
+        known: &Clusters,
+        servers: &[String],
+    ) -> Result<()> {
+        let refused = self.refused.get(&wanted.name).map(|refused| refused.why.as_str());
+        let (added, _) = find(known, &wanted.name);
+        let draft = draft(wanted, refused, added.is_some(), epoch(known));
+        let condition = draft.stamp(&wanted.conditions, wanted.generation, clock::now());
+        let root = context.roots().first().map(|root| RootHash::of(root).to_string());
+        let status = json!({
+            "federation": context.federation(),
+            "root": root,
+            "servers": servers,
+            "trustDomain": added.map(|added| &added.trust_domain),
+            "epoch": epoch(known),
+            "conditions": [condition],
+        });
+        if says(&wanted.status, &status) {
+            return Ok(());
+        }
+        let patch = Patch::Merge(json!({ "status": status }));
+        let parameters = PatchParams::default();
+        match in_time(self.objects.patch_status(&wanted.name, &parameters, &patch)).await? {
+            // Deleted a moment ago.
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            patched => {
+                patched
+                    .with_context(|| format!("cannot write the status of the Admission {}", wanted.name))?;
+                Ok(())
+            }
+        }
+    }
+}
+
+/// What an object says. One that cannot be read is there all the same, and asks for nothing that could be done.
+fn wanted(object: Object) -> Option<Wanted> {
+    let mut stored = object.data["spec"].clone();
+    // The API server fills in the default subject, also where kubectl dropped a null.
+    if let Some(fields) = stored.as_object_mut() {
+        fields.retain(|name, value| name != "subject" || *value != AGENT);
+    }
+    let spec = Spec::parse(&spec_with_nulls(&object.metadata, stored));
+    let name = object.metadata.name?;
+    let status = object.data["status"].clone();
+    let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
+    Some(Wanted { name, generation: object.metadata.generation, spec, conditions, status })
+}
+
+/// What the servers know of a cluster: whether it was added, and whether it is a member.
+fn find<'a>(known: &'a Clusters, name: &str) -> (Option<&'a Added>, bool) {
+    let is_member = known.clusters.iter().any(|cluster| cluster.name == name);
+    (known.added.iter().find(|added| added.name == name), is_member)
+}
+
+/// What changes when the servers are restored from a backup: the generation of their revisions.
+fn epoch(known: &Clusters) -> &str {
+    let revision = known.freshness.revision.as_str();
+    revision.split_once('.').map_or(revision, |(generation, _)| generation)
+}
+
+/// Whether a status has all that it should; a field without a value may be missing.
+fn says(status: &Value, expected: &Value) -> bool {
+    let mut fields = expected.as_object().into_iter().flatten();
+    fields.all(|(name, value)| status[name.as_str()] == *value)
+}
+
+fn draft(wanted: &Wanted, refused: Option<&str>, is_added: bool, epoch: &str) -> Draft {
+    let name = &wanted.name;
+    match refused {
+        Some(why) => Draft::new("Accepted", "False", "Refused", why.to_owned()),
+        None if wanted.spec.removed => {
+            let message = format!("cluster {name} is not in the federation, and cannot join");
+            Draft::new("Accepted", "False", REMOVED, message)
+        }
+        None if !is_added => {
+            let message = format!(
+                "somebody removed cluster {name} with `sealane cluster remove`. To let it join again, delete this object and \
+                 create it anew"
+            );
+            Draft::new("Accepted", "False", REMOVED, message)
+        }
+        None if wanted.came_back(epoch) => {
+            let message = format!(
+                "somebody removed cluster {name}, but the servers were restored from a backup that still has it. Remove it again: \
+                 `sealane cluster remove {name}`. If it is to stay, delete this object and create it anew"
+            );
+            Draft::new("Accepted", "False", RETURNED, message)
+        }
+        None => {
+            let message = format!("cluster {name} may join with tokens of its issuer");
+            Draft::new("Accepted", "True", "Accepted", message)
+        }
+    }
+}
+
+async fn add(context: &AdminContext, name: &str, spec: &Spec) -> Result<()> {
+    let url = spec.issuer.clone().unwrap_or_default();
+    let issuer = match &spec.jwks {
+        Some(jwks) => Issuer::Keys(GivenKeys { name: url, jwks: jwks.clone().into_bytes() }),
+        None => Issuer::Discovery(Discovery { url, authorities: Vec::new() }),
+    };
+    let request = AddClusterRequest {
+        key: admin::key()?,
+        name: name.to_owned(),
+        trust_domain: String::new(),
+        exports: spec.exports.clone(),
+        imports: spec.imports.clone(),
+        subject: spec.subject().to_owned(),
+        issuer: Some(issuer),
+        declared: true,
+    };
+    let mut client = admin::connect(context)?;
+    admin::write(context, async || client.add_cluster(request.clone()).await.map(drop)).await?;
+    tracing::info!(cluster = name, "a cluster may join, as its Admission says");
+    Ok(())
+}
+
+async fn remove(context: &AdminContext, name: &str) -> Result<()> {
+    let request = RemoveClusterRequest { key: admin::key()?, name: name.to_owned() };
+    let mut client = admin::connect(context)?;
+    admin::write(context, async || client.remove_cluster(request.clone()).await.map(drop)).await?;
+    tracing::info!(cluster = name, "removed a cluster, as its Admission says");
+    Ok(())
+}
+
+async fn end(context: &AdminContext, name: &str) -> Result<()> {
+    let request = EndAdmissionRequest { key: admin::key()?, name: name.to_owned() };
+    let mut client = admin::connect(context)?;
+    admin::write(context, async || client.end_admission(request.clone()).await.map(drop)).await?;
+    tracing::info!(cluster = name, "a cluster may not join any more, because its Admission is gone");
+    Ok(())
+}

@@ -1,0 +1,247 @@
+//! Whether a new cluster has the same pod addresses as another one of its network. Probes between their gateways pass all the
+//! same, and calls fail: they go from pod to pod.
+//!
+//! It is looked for twice: before anything changes, by what the cluster's nodes say and what the servers know of the others; and
+//! at the end, by the servers' problems, because two clusters may enter a network at the same time.
+
+use super::step;
+use crate::k8s::hub::Servers;
+use crate::k8s::tools::Cluster;
+use anyhow::{Result, bail};
+use sealane_core::cidr::{self, Cidr};
+use sealane_core::name::NetworkName;
+use sealane_core::problem::Code;
+use sealane_core::text::one_line;
+use sealane_federation::rest::types::{Cluster as Member, Problem, Standing};
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long it may take until the servers know the addresses: agents tell them every ten seconds.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// The pause between two looks.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// A line for each node: the network that it names, if any, and its ranges.
+const NODES: &str = r#"--output=jsonpath={range .items[*]}{.metadata.annotations.sealane\.dev/network}={.spec.podCIDRs[*]}{"\n"}{end}"#;
+/// The addresses of all pods.
+const PODS: &str = "--output=jsonpath={.items[*].status.podIPs[*].ip}";
+
+/// Refuses to bring a cluster into a network in which another one has the same pod addresses.
+pub(super) async fn ensure_none(
+    servers: Servers<'_>,
+    cluster: &Cluster,
+    name: &str,
+    network: &str,
+) -> Result<()> {
+    let same = foresee(servers, cluster, name, network);
+    let Some((other, range)) =
+        step("compare the pod addresses with those of the network's other clusters", same).await?
+    else {
+        return Ok(());
+    };
+    // Without the option, the release would keep the network that it has.
+    let own = if name == network { "ANOTHER-NAME" } else { name };
+    bail!(
+        "pods of {name} have the same addresses as pods of {other} ({range}), which is in the network {network}. Calls between \
+         them would fail, or reach a wrong pod. Nothing was changed. Leave {name} out of that network, so that gateways carry \
+         these calls: run the command with `--network {own}`, and without cluster.network in the files of --values"
+    )
+}
+
+/// A cluster of the network that has the same pod addresses, and which these are.
+async fn foresee(
+    servers: Servers<'_>,
+    cluster: &Cluster,
+    name: &str,
+    network: &str,
+) -> Result<Option<(String, Cidr)>> {
+    let mut members = servers.clusters().await?.clusters;
+    if neighbours(&members, name, network).is_empty() {
+        return Ok(None);
+    }
+    let nodes = cluster.kubectl(&["get", "nodes", NODES], b"").await?;
+    let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", PODS], b"").await?;
+    let own = ranges(&nodes, &pods, network);
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let others = neighbours(&members, name, network);
+        let same = shared(&own, &others);
+        if same.is_some()
+            || own.is_empty()
+            || !others.into_iter().any(may_yet_tell)
+            || Instant::now() >= deadline
+        {
+            return Ok(same);
+        }
+        sleep(LOOK).await;
+        members = servers.clusters().await?.clusters;
+    }
+}
+
+/// The clusters of a network that a cluster is about to enter. None if it is there already: then the command breaks nothing.
+fn neighbours<'a>(members: &'a [Member], name: &str, network: &str) -> Vec<&'a Member> {
+    let all: Vec<&Member> = members.iter().filter(|member| member.network == network).collect();
+    if all.iter().any(|member| member.name == name) { Vec::new() } else { all }
+}
+
+/// Whether a Kubernetes cluster has not told its addresses: its agent may have started a moment ago.
+fn may_yet_tell(member: &Member) -> bool {
+    member.pod_ranges.is_empty() && member.uid.is_some() && member.standing == Standing::Live
+}
+
+/// The ranges that the cluster's agent would tell, from what kubectl prints for [`NODES`] and [`PODS`]. Not every network plugin
+/// takes addresses from the nodes' ranges, so only a range counts in which a pod is.
+fn ranges(nodes: &str, pods: &str, network: &str) -> Vec<Cidr> {
+    let nodes = nodes.lines().filter_map(|line| line.rsplit_once('='));
+    let own = nodes.filter(|(named, _)| named.is_empty() || *named == network);
+    let mut ranges = parsed(own.flat_map(|(_, ranges)| ranges.split_whitespace()));
+    let pods: Vec<IpAddr> = pods.split_whitespace().filter_map(|address| address.parse().ok()).collect();
+    ranges.retain(|range| pods.iter().any(|address| range.contains(*address)));
+    ranges
+}
+
+fn parsed<'a>(ranges: impl Iterator<Item = &'a str>) -> Vec<Cidr> {
+    cidr::merge(ranges.filter_map(|range| range.parse().ok()))
+}
+
+fn shared(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
+    others.iter().find_map(|other| {
+        let range = cidr::shared(own, &parsed(other.pod_ranges.iter().map(String::as_str)))?;
+        Some((other.name.clone(), range))
+    })
+}
+
+/// What the servers say of it, and what to do; `None` where they find nothing. `stated` is the network that the cluster is to
+/// have.
+pub(super) async fn find(
+    servers: Servers<'_>,
+    name: &str,
+    stated: Option<&NetworkName>,
+) -> Result<Option<String>> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let members = servers.clusters().await?.clusters;
+        if let Some(network) = network(&members, name, stated) {
+            if network.len() < 2 {
+                return Ok(None);
+            }
+            if let Some(problem) = of(&servers.problems().await?, &network, name) {
+                return Ok(Some(told(problem)));
+            }
+        }
+        if Instant::now() >= deadline {
+            return Ok(None);
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// The clusters of its network, itself among them. `None` as long as the servers do not know the cluster, or know it in another
+/// network than it is to have.
+fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) -> Option<Vec<&'a str>> {
+    let own = members.iter().find(|member| member.name == name)?;
+    if stated.is_some_and(|stated| own.network != stated.as_str()) {
+        return None;
+    }
+    let same = members.iter().filter(|member| member.network == own.network);
+    Some(same.map(|member| member.name.as_str()).collect())
+}
+
+/// The problem between a cluster and another one of its network. Of two clusters, the one that joined later has it. That may be
+/// the other one, if this one was a member already; then the message names this one.
+fn of<'a>(problems: &'a [Problem], network: &[&str], name: &str) -> Option<&'a Problem> {
+    let names = |message: &str| {
+        message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').any(|word| word == name)
+    };
+    problems.iter().find(|problem| {
+        let has_it = problem.subject.name.as_str();
+        problem.code == Code::PodAddressesOverlap.as_str()
+            && network.contains(&has_it)
+            && (has_it == name || names(&problem.message))
+    })
+}
+
+fn told(problem: &Problem) -> String {
+    let Problem { message, next_step, .. } = problem;
+    one_line(format!("{message}, so calls between them fail. Next step: {next_step}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::install::lanes::tests::member;
+    use serde_json::json;
+
+    fn in_network(name: &str, network: &str) -> Member {
+        Member { network: network.to_owned(), ..member(name, &[]) }
+    }
+
+    #[test]
+    fn only_clusters_of_the_same_network_matter_once_the_servers_know_it() {
+        let members = [in_network("east", "flat"), in_network("west", "flat"), in_network("north", "north")];
+        let flat = NetworkName::parse("flat").unwrap();
+        assert_eq!(network(&members, "west", Some(&flat)), Some(vec!["east", "west"]));
+        assert_eq!(network(&members, "north", None), Some(vec!["north"]));
+        assert_eq!(network(&members, "north", Some(&flat)), None, "its agent has not said it yet");
+        assert_eq!(network(&members, "south", None), None);
+    }
+
+    #[test]
+    fn the_problem_is_told_with_its_next_step_to_the_clusters_that_have_it() {
+        let problem = |code: &str, cluster: &str| -> Problem {
+            let message = format!("pods of {cluster} have the same addresses as pods of east");
+            let problem = json!({
+                "code": code, "severity": "error", "subject": {"kind": "cluster", "name": cluster, "cluster": null},
+                "since": null, "affects": "calls", "message": message, "next_step": "change it", "docs": "",
+            });
+            serde_json::from_value(problem).unwrap()
+        };
+        let overlap = Code::PodAddressesOverlap.as_str();
+        let others = [problem("gateway-down", "west"), problem(overlap, "north")];
+        let network = ["east", "west", "south"];
+        assert_eq!(of(&others, &network, "west"), None);
+        let found = [problem("gateway-down", "west"), problem(overlap, "west")];
+        let expected = "pods of west have the same addresses as pods of east, so calls between them fail. Next step: change it";
+        for name in ["west", "east"] {
+            assert_eq!(of(&found, &network, name).map(told).as_deref(), Some(expected), "{name}");
+        }
+        assert_eq!(of(&found, &network, "south"), None, "two others have the same addresses");
+    }
+
+    #[test]
+    fn equal_addresses_are_found_before_a_cluster_enters_a_network() {
+        let with = |name: &str, network: &str, range: &str| Member {
+            pod_ranges: vec![range.to_owned()],
+            ..in_network(name, network)
+        };
+        let members = [
+            with("north", "flat", "10.1.0.0/16"),
+            with("east", "flat", "10.244.0.0/16"),
+            with("west", "west", "10.244.3.0/24"),
+        ];
+        let enter = |name: &str, network: &str, range: &str| {
+            let same = shared(&[range.parse().unwrap()], &neighbours(&members, name, network));
+            same.map(|(other, range)| format!("{other} {range}"))
+        };
+        for name in ["west", "new"] {
+            assert_eq!(enter(name, "flat", "10.244.3.0/24").as_deref(), Some("east 10.244.3.0/24"));
+        }
+        assert_eq!(enter("new", "flat", "10.2.0.0/16"), None);
+        assert_eq!(enter("new", "other", "10.244.3.0/24"), None);
+        assert_eq!(enter("east", "flat", "10.244.0.0/16"), None, "it is there already");
+
+        let silent = Member { uid: Some("u".to_owned()), ..in_network("east", "flat") };
+        assert!(may_yet_tell(&silent) && !may_yet_tell(&in_network("hosts", "flat")));
+        assert!(!may_yet_tell(&Member { pod_ranges: vec!["10.1.0.0/16".to_owned()], ..silent }));
+    }
+
+    #[test]
+    fn ranges_of_nodes_count_where_pods_of_the_network_are() {
+        let nodes =
+            "=10.244.0.0/24 fd00:1::/64\nflat=10.244.1.0/24\nother=10.244.2.0/24\n=10.244.9.0/24\n=\n";
+        let found = ranges(nodes, "10.244.1.7 10.244.2.7 192.0.2.1", "flat");
+        assert_eq!(found, ["10.244.0.0/23".parse::<Cidr>().unwrap()]);
+        assert!(ranges(nodes, "192.0.2.1", "flat").is_empty(), "the network plugin has other addresses");
+    }
+}

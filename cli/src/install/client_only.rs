@@ -1,0 +1,95 @@
+//! Clusters that only call others: whether a cluster is one of them, and why. What decides is [`of`].
+
+use super::expose::GATEWAYS;
+use crate::k8s::hub::Servers;
+use crate::k8s::tools::Cluster;
+use anyhow::Result;
+use sealane_agent::gateways::ADDRESS;
+use sealane_core::state::Grant;
+use serde::Serialize;
+use serde_json::Value;
+use std::fmt;
+
+/// The agent's StatefulSet.
+pub(super) const AGENT: &str = "sealane-agent";
+
+/// Why other clusters cannot call a cluster, although it has gateways.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Uncalled {
+    /// Its gateways have no address outside the cluster, and will get none.
+    NoAddress,
+    /// The federation lets it export nothing.
+    NoExports,
+}
+
+impl fmt::Display for Uncalled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Uncalled::NoAddress => {
+                "No cluster of another network can call it, because its gateways have no address outside the cluster: \
+                 their Service has the type ClusterIP, and cluster.gatewayAddresses is empty"
+            }
+            Uncalled::NoExports => {
+                "No other cluster can call it, because it may export no service: --exports allows no namespace"
+            }
+        })
+    }
+}
+
+/// Finds it out; `None` where others can call the cluster, or should be able to.
+pub(super) async fn find(servers: Servers<'_>, cluster: &Cluster, name: &str) -> Result<Option<Uncalled>> {
+    let service = cluster.get(&["service", GATEWAYS]).await?;
+    let agent = cluster.get(&["statefulset", AGENT]).await?;
+    let added = servers.clusters().await?.added.into_iter().find(|added| added.name == name);
+    let exports = added.map(|added| Grant { namespaces: added.exports });
+    Ok(of(&service, &agent, exports.as_ref()))
+}
+
+/// By the Service of the gateways, the agent's StatefulSet, and what the cluster may export.
+fn of(service: &Value, agent: &Value, exports: Option<&Grant>) -> Option<Uncalled> {
+    if exports.is_some_and(Grant::is_empty) {
+        return Some(Uncalled::NoExports);
+    }
+    let annotation = service["metadata"]["annotations"][ADDRESS].as_str().unwrap_or_default();
+    let containers = agent["spec"]["template"]["spec"]["containers"].as_array();
+    let mut arguments = containers.into_iter().flatten().filter_map(|c| c["args"].as_array()).flatten();
+    let is_address = |argument: &Value| {
+        argument.as_str().is_some_and(|text| text == "--gateway" || text.starts_with("--gateway="))
+    };
+    let has_address =
+        service["spec"]["type"] != "ClusterIP" || !annotation.trim().is_empty() || arguments.any(is_address);
+    (!has_address).then_some(Uncalled::NoAddress)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_cluster_is_uncalled_without_an_address_or_without_exports() {
+        let service = |kind: &str, address: Option<&str>| {
+            let annotations = address.map(|address| json!({ ADDRESS: address }));
+            json!({"metadata": {"annotations": annotations}, "spec": {"type": kind}})
+        };
+        let agent = |more: &str| {
+            let containers = json!([{"args": ["agent", "run", more]}]);
+            json!({"spec": {"template": {"spec": {"containers": containers}}}})
+        };
+        let (bare, told) = (agent("--linger=10s"), agent("--gateway=gw.example.org:15443"));
+        let usual = Grant::exports();
+        let of = |service: Value, agent: &Value| super::of(&service, agent, Some(&usual));
+        assert_eq!(of(service("ClusterIP", None), &bare), Some(Uncalled::NoAddress));
+        assert_eq!(of(service("ClusterIP", Some(" ")), &bare), Some(Uncalled::NoAddress));
+        assert_eq!(of(service("ClusterIP", Some("gw.example.org")), &bare), None);
+        assert_eq!(of(service("ClusterIP", None), &told), None);
+        // An address that is not there yet is waited for.
+        assert_eq!(of(service("LoadBalancer", None), &bare), None);
+        assert_eq!(of(service("NodePort", None), &bare), None);
+
+        let none = Grant { namespaces: vec!["!*".to_owned()] };
+        let found = super::of(&service("LoadBalancer", None), &bare, Some(&none));
+        assert_eq!(found, Some(Uncalled::NoExports));
+    }
+}

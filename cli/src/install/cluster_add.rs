@@ -1,0 +1,361 @@
+//! `sealane cluster add`.
+
+use crate::client::StatusClient;
+use crate::commands::admin;
+use crate::context::Context as AdminContext;
+use crate::install::{self, Common};
+use crate::k8s::hub::{Hub, OTHER_VERSION, Servers};
+use crate::options::pattern;
+use crate::output::{self, Format};
+use anyhow::{Context, Result, ensure};
+use clap::{ArgGroup, Args};
+use sealane_core::identity::FederationId;
+use sealane_core::name::{ClusterName, IssuerName, NetworkName, Subject, TrustDomain};
+use sealane_core::text::encoding::decode;
+use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
+use sealane_proto::federation::v1::{AddClusterReply, AddClusterRequest};
+use sealane_trust::bundle::RootHash;
+use sealane_trust::{oidc, pem};
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// Whom a cluster's tokens speak for, if nobody says it: its agent.
+pub(crate) const AGENT: &str = "system:serviceaccount:sealane-system:sealane-agent";
+
+/// The examples of `--help`.
+pub const HELP: &str = "\
+Examples:
+  sealane cluster add east --kube-context east --federation-context hub
+  sealane cluster add west --kube-context west --federation-context hub --network flat --values west.yaml
+  sealane cluster add west --kube-context west --federation-context hub --dry-run > west-manifests.yaml
+  kubectl --context east get --raw /openid/v1/jwks | sealane cluster add east --jwks - > east-values.yaml
+  sealane cluster add east --oidc-issuer https://oidc.example.org/id/east --oidc-ca east-ca.pem
+  sealane cluster add edge --jwks edge.json --oidc-issuer https://kubernetes.default.svc --exports 'edge-*' --imports shop
+  helm install sealane-cluster charts/sealane-cluster --namespace sealane-system --values east-values.yaml
+
+With --kube-context, the command also installs Sealane in the cluster. It runs helm and kubectl, with your kubeconfig. \
+If the cluster has Sealane already, its values stay, and only what has changed is changed.
+
+With --oidc-issuer and without --jwks, the servers fetch the keys from the issuer (GET \
+URL/.well-known/openid-configuration), and again when the issuer changes them. For that they must be able to reach the \
+URL. Otherwise they use the keys that they are given, until the cluster is added again.
+
+The cluster's tokens must have the federation's id as their only audience, be valid for at most a day, and be signed \
+with RS256, ES256 or ES384. If --oidc-issuer is given, they must name that issuer.";
+
+/// `sealane cluster add`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("keys").required(true).multiple(true).args(["oidc_issuer", "jwks", "kube_context"]))]
+pub struct AddArgs {
+    /// The cluster's name in the federation.
+    pub name: ClusterName,
+    /// The kubeconfig context of the cluster. With it, the command also installs the CRDs, the agent and gateways in the
+    /// cluster, and waits until they work. If you give no issuer, it reads the issuer's keys from the cluster;
+    /// for EKS, which rotates them, the servers fetch them from the cluster's issuer.
+    #[arg(long, value_name = "CONTEXT")]
+    pub kube_context: Option<String>,
+    /// The issuer that the cluster's tokens name. Without --jwks this must be an https URL where the servers can fetch
+    /// the issuer's keys.
+    #[arg(long, value_name = "URL")]
+    pub oidc_issuer: Option<IssuerName>,
+    /// A PEM file with the certificate authorities that the servers trust when they fetch the issuer's keys; `-` reads
+    /// standard input [default: the authorities that the servers' machines trust].
+    #[arg(long, value_name = "FILE", conflicts_with = "jwks")]
+    pub oidc_ca: Option<PathBuf>,
+    /// A file with the issuer's keys, as `kubectl get --raw /openid/v1/jwks` prints them; `-` reads standard input.
+    #[arg(long, value_name = "FILE")]
+    pub jwks: Option<PathBuf>,
+    /// The subject that the cluster's tokens must have: the ServiceAccount of its agent.
+    #[arg(long, default_value = AGENT)]
+    pub subject: Subject,
+    /// The cluster's trust domain [default: NAME.FEDERATION-TRUST-DOMAIN, or for a member the one that it has].
+    #[arg(long)]
+    pub trust_domain: Option<TrustDomain>,
+    /// A pattern for the namespaces from which the cluster may export services: `*` stands for any characters, and a
+    /// pattern with `!` in front excludes namespaces. Repeat the option for several patterns [default: `*`, `!kube-*`
+    /// and `!sealane-system`, or for a member what it already has].
+    #[arg(long, value_name = "PATTERN", value_parser = pattern)]
+    pub exports: Vec<String>,
+    /// A pattern for the namespaces into which the cluster may import services. Repeat the option for several patterns
+    /// [default: `*`, or for a member what it already has].
+    #[arg(long, value_name = "PATTERN", value_parser = pattern)]
+    pub imports: Vec<String>,
+    /// The name of the network that the cluster's pods are in, if they reach the pods of other clusters directly: the
+    /// same name in each of these clusters. No two of them may have pods with equal addresses: calls would end at the wrong
+    /// pods, and fail. The command refuses the cluster if it finds that [default: a network of its own, or for a member the one
+    /// that it has].
+    #[arg(long, value_name = "NAME", requires = "kube_context")]
+    pub network: Option<NetworkName>,
+    /// How it is installed.
+    #[command(flatten)]
+    pub common: Common,
+}
+
+/// What the cluster's agent has to know. None of it is a secret.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Added {
+    pub(crate) cluster: String,
+    pub(crate) federation: String,
+    pub(crate) root: String,
+    pub(crate) servers: Vec<String>,
+    pub(crate) trust_domain: String,
+}
+
+/// Adds a cluster.
+///
+/// # Errors
+/// When a file can not be used, or the write is refused.
+pub async fn run(servers: Servers<'_>, args: &AddArgs, format: Format) -> Result<()> {
+    if let Some(context) = &args.kube_context {
+        return install::cluster(servers, context, args, format).await;
+    }
+    let added = admit(servers, args, issuer(args)?).await?;
+    output::print(format, &added, |added| values(added, args.common.dry_run))
+}
+
+/// Allows a cluster to join by tokens of this issuer.
+pub(crate) async fn admit(servers: Servers<'_>, args: &AddArgs, issuer: Issuer) -> Result<Added> {
+    if args.common.dry_run {
+        return expected(servers, args, &issuer).await;
+    }
+    match servers {
+        Servers::Dialled(context) => add(context, args, issuer).await,
+        Servers::Kubernetes(hub) => add_in_pod(hub, args, &issuer, false).await,
+    }
+}
+
+/// What the servers would answer, without a change.
+pub(crate) async fn expected(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<Added> {
+    match servers {
+        Servers::Dialled(context) => foresee(context, args).await,
+        Servers::Kubernetes(hub) => add_in_pod(hub, args, issuer, true).await,
+    }
+}
+
+/// The same, by what the servers say of their clusters.
+async fn foresee(context: &AdminContext, args: &AddArgs) -> Result<Added> {
+    let client = StatusClient::new(context.clone());
+    let clusters = client.clusters().await?;
+    let cluster = args.name.to_string();
+    let member = clusters.clusters.iter().find(|c| c.name == cluster).map(|c| c.trust_domain.clone());
+    let known =
+        member.or_else(|| clusters.added.iter().find(|a| a.name == cluster).map(|a| a.trust_domain.clone()));
+    let given = args.trust_domain.as_ref().map(ToString::to_string);
+    let trust_domain = given.or(known).unwrap_or_else(|| format!("{cluster}.{}", context.trust_domain()));
+    let servers = client.servers().await?.servers.into_iter().filter_map(|server| server.address).collect();
+    let root = RootHash::of(context.roots().first().context("roots.pem is empty")?).to_string();
+    Ok(Added { cluster, federation: context.federation().to_owned(), root, servers, trust_domain })
+}
+
+async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<Added> {
+    let request = AddClusterRequest {
+        key: admin::key()?,
+        name: args.name.to_string(),
+        trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
+        exports: args.exports.clone(),
+        imports: args.imports.clone(),
+        subject: args.subject.to_string(),
+        issuer: Some(issuer),
+        declared: false,
+    };
+    let mut client = admin::connect(context)?;
+    let reply =
+        admin::write(context, async || Ok(client.add_cluster(request.clone()).await?.into_inner())).await?;
+    added(context, &args.name, reply)
+}
+
+/// Adds it in a server's pod, or only asks there; the pod gets by its standard input what files of this machine hold.
+async fn add_in_pod(hub: &Hub, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<Added> {
+    let (words, input) = words(args, issuer, dry_run);
+    let said = hub.sealane(&words, &input).await?;
+    serde_json::from_str(&said).context(OTHER_VERSION)
+}
+
+/// The command in a server's pod, and its input.
+fn words(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
+    let mut words = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
+    words.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
+    words.extend(args.trust_domain.iter().map(|domain| format!("--trust-domain={domain}")));
+    words.extend(args.exports.iter().map(|pattern| format!("--exports={pattern}")));
+    words.extend(args.imports.iter().map(|pattern| format!("--imports={pattern}")));
+    let name = match issuer {
+        Issuer::Keys(given) => &given.name,
+        Issuer::Discovery(discovery) => &discovery.url,
+    };
+    words.extend((!name.is_empty()).then(|| format!("--oidc-issuer={name}")));
+    words.extend(dry_run.then(|| "--dry-run".to_owned()));
+    let input = match issuer {
+        Issuer::Keys(given) => {
+            words.push("--jwks=-".to_owned());
+            given.jwks.clone()
+        }
+        Issuer::Discovery(discovery) if discovery.authorities.is_empty() => Vec::new(),
+        Issuer::Discovery(discovery) => {
+            words.push("--oidc-ca=-".to_owned());
+            discovery
+                .authorities
+                .iter()
+                .flat_map(|der| pem::encode("CERTIFICATE", der).into_bytes())
+                .collect()
+        }
+    };
+    (words, input)
+}
+
+/// The issuer that the command line names.
+pub(crate) fn issuer(args: &AddArgs) -> Result<Issuer> {
+    let name = args.oidc_issuer.as_ref().map(ToString::to_string).unwrap_or_default();
+    let Some(path) = &args.jwks else {
+        let authorities = match &args.oidc_ca {
+            Some(path) => authorities(path).with_context(|| format!("--oidc-ca {}", path.display()))?,
+            None => Vec::new(),
+        };
+        return Ok(Issuer::Discovery(Discovery { url: name, authorities }));
+    };
+    let jwks = read(path, oidc::MAX_DOCUMENT).with_context(|| format!("--jwks {}", path.display()))?;
+    oidc::keys(&jwks).with_context(|| format!("--jwks {}", path.display()))?;
+    Ok(Issuer::Keys(GivenKeys { name, jwks }))
+}
+
+fn authorities(path: &Path) -> Result<Vec<Vec<u8>>> {
+    let found = pem::certificates(&read(path, pem::MAX_PEM)?)?;
+    Ok(found.iter().map(|authority| authority.to_vec()).collect())
+}
+
+/// One byte more than is taken, so that what is too large is called that.
+fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
+    let limit = most as u64 + 1;
+    let mut bytes = Vec::new();
+    if path == Path::new("-") {
+        std::io::stdin().take(limit).read_to_end(&mut bytes)?;
+    } else {
+        std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    }
+    Ok(if bytes.len() > most { bytes } else { decode(&bytes).into_bytes() })
+}
+
+/// A root that we do not trust is not passed on.
+fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<Added> {
+    let root = RootHash(
+        reply.root_hash.as_slice().try_into().context("the server's answer has no root certificate")?,
+    );
+    ensure!(
+        context.roots().iter().any(|known| RootHash::of(known) == root),
+        "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"
+    );
+    let federation = FederationId(
+        reply.federation.as_slice().try_into().context("the server's answer has no federation id")?,
+    );
+    ensure!(
+        federation.to_string() == context.federation(),
+        "the server belongs to the federation {federation}, but the context belongs to {}",
+        context.federation()
+    );
+    Ok(Added {
+        cluster: name.to_string(),
+        federation: federation.to_string(),
+        root: root.to_string(),
+        servers: reply.servers,
+        trust_domain: reply.trust_domain,
+    })
+}
+
+/// As values for the chart.
+fn values(added: &Added, dry_run: bool) -> String {
+    let may = if dry_run { "was not changed. It could join" } else { "may join" };
+    let mut text = format!(
+        "# Cluster {} {may}, with the trust domain {}. These are values for the chart sealane-cluster; none of them \
+         is secret.\njoin:\n  method: serviceAccount\n  cluster: {}\n  federation: {:?}\n  root: {:?}\n  servers:\n",
+        added.cluster, added.trust_domain, added.cluster, added.federation, added.root
+    );
+    for server in &added.servers {
+        text.push_str(&format!("    - {server:?}\n"));
+    }
+    text.pop();
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: AddArgs,
+    }
+
+    #[test]
+    fn keys_come_from_a_file_or_from_an_issuer() {
+        let parse =
+            |more: &[&str]| Line::try_parse_from(["add", "east"].iter().chain(more)).map(|line| line.args);
+        assert!(parse(&[]).is_err());
+        assert!(parse(&["--jwks", "f", "--oidc-ca", "c"]).is_err());
+        assert!(parse(&["--jwks", "f", "--oidc-issuer", "https://a"]).is_ok());
+        // The cluster itself has them too. Without access to it nothing is installed.
+        assert!(parse(&["--kube-context", "east", "--network", "flat"]).is_ok());
+        assert!(parse(&["--jwks", "f", "--network", "flat"]).is_err());
+        assert!(parse(&["--jwks", "f", "--values", "v"]).is_err());
+        let args = parse(&["--oidc-issuer", "https://a.example"]).unwrap();
+        assert_eq!(args.subject.as_str(), "system:serviceaccount:sealane-system:sealane-agent");
+        let expected = Discovery { url: "https://a.example".to_owned(), authorities: Vec::new() };
+        assert_eq!(issuer(&args).unwrap(), Issuer::Discovery(expected));
+    }
+
+    #[test]
+    fn a_server_s_pod_is_told_the_same_without_files_of_this_machine() {
+        let parse = |more: &[&str]| Line::try_parse_from(["add", "east"].iter().chain(more)).unwrap().args;
+        let keys = Issuer::Keys(GivenKeys { name: String::new(), jwks: b"keys".to_vec() });
+        let args = parse(&["--jwks", "east.json", "--exports", "!kube-*", "--trust-domain", "a.test"]);
+        let (told, input) = words(&args, &keys, false);
+        assert_eq!(input, b"keys");
+        let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
+        let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
+        assert_eq!(told, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
+        // It is understood there.
+        let line = std::iter::once("sealane").chain(told.iter().map(String::as_str));
+        assert!(crate::args::Args::try_parse_from(line).is_ok());
+
+        let args = parse(&["--oidc-issuer", "https://a.example", "--oidc-ca", "ca.pem"]);
+        let discovery = Discovery { url: "https://a.example".to_owned(), authorities: vec![vec![1, 2, 3]] };
+        let (told, input) = words(&args, &Issuer::Discovery(discovery), false);
+        assert!(told.ends_with(&["--oidc-issuer=https://a.example".to_owned(), "--oidc-ca=-".to_owned()]));
+        assert!(input.starts_with(b"-----BEGIN CERTIFICATE-----\nAQID\n"));
+        assert!(words(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
+
+        // An issuer that was detected in the cluster.
+        let detected = Discovery { url: "https://b.example".to_owned(), authorities: Vec::new() };
+        let (told, _) = words(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);
+        assert_eq!(told.last().unwrap(), "--oidc-issuer=https://b.example");
+    }
+
+    #[test]
+    fn a_file_that_holds_no_keys_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("jwks.json");
+        std::fs::write(&path, "{}").unwrap();
+        let path = path.to_string_lossy().into_owned();
+        let line = Line::try_parse_from(["add", "east", "--jwks", &path]).unwrap();
+        let said = format!("{:#}", issuer(&line.args).unwrap_err());
+        assert!(said.starts_with(&format!("--jwks {path}: this is not a set of keys")), "{said}");
+    }
+
+    #[test]
+    fn what_is_printed_are_values_of_the_chart() {
+        let added = Added {
+            cluster: "east".to_owned(),
+            federation: "07".repeat(16),
+            root: "08".repeat(32),
+            servers: vec!["[fd00::1]:7443".to_owned(), "b:7443".to_owned()],
+            trust_domain: "east.fed".to_owned(),
+        };
+        let parsed: serde_json::Value = serde_saphyr::from_str(&values(&added, false)).unwrap();
+        let join = serde_json::json!({
+            "method": "serviceAccount", "cluster": "east", "federation": "07".repeat(16), "root": "08".repeat(32),
+            "servers": ["[fd00::1]:7443", "b:7443"],
+        });
+        assert_eq!(parsed, serde_json::json!({ "join": join }));
+    }
+}

@@ -1,0 +1,284 @@
+//! Where clusters elsewhere reach what runs in this one. Servers tell their addresses to each other, so these are found before
+//! anything is installed. Those of gateways are found by the agent.
+
+use super::platform::Platform;
+use super::release::Release;
+use crate::k8s::tools::Cluster;
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a load balancer may take.
+const BALANCED: Duration = Duration::from_secs(300);
+/// How often it is looked for.
+const LOOK: Duration = Duration::from_secs(2);
+/// The most nodes whose addresses are told.
+const NODES: usize = 3;
+/// Whose nodes have no load balancer in front of them.
+const WITHOUT_BALANCER: [&str; 3] = ["", "kind", "k3s"];
+
+/// The ports of the first server at a node, gRPC and status; those of the next are ten further.
+const SERVER_AT_NODE: (u16, u16) = (30_443, 30_444);
+/// The ports of a server behind a load balancer of its own.
+const SERVER: (u16, u16) = (7443, 7444);
+
+/// The port of the gateways at a node.
+const GATEWAY_AT_NODE: u16 = 31_443;
+/// Their Service.
+pub(super) const GATEWAYS: &str = "sealane-gateway";
+
+/// How clusters elsewhere reach what is installed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Expose {
+    /// Through load balancers that the cluster's cloud makes.
+    LoadBalancer,
+    /// At ports of the cluster's nodes.
+    NodePort,
+    /// As the files of --values say.
+    None,
+}
+
+/// The nodes of a cluster, as far as others dial them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Nodes {
+    hosts: Vec<String>,
+    balanced: bool,
+}
+
+impl Nodes {
+    pub(super) async fn of(cluster: &Cluster) -> Result<Self> {
+        let nodes = Self::read(&cluster.get(&["nodes"]).await?);
+        ensure!(
+            !nodes.hosts.is_empty(),
+            "no node of the cluster is ready and has an address. If the cluster starts nodes on demand, give --expose \
+             load-balancer"
+        );
+        Ok(nodes)
+    }
+
+    fn read(list: &Value) -> Self {
+        let nodes: &[Value] = list["items"].as_array().map_or(&[], Vec::as_slice);
+        let provider = |node: &Value| {
+            node["spec"]["providerID"].as_str().and_then(|id| id.split("://").next()).unwrap_or("").to_owned()
+        };
+        let is_ready = |node: &&Value| {
+            let conditions = node["status"]["conditions"].as_array();
+            conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
+        };
+        Nodes {
+            hosts: nodes.iter().filter(is_ready).filter_map(address).collect(),
+            balanced: nodes.iter().any(|node| !WITHOUT_BALANCER.contains(&provider(node).as_str())),
+        }
+    }
+
+    /// What suits them where nobody says it.
+    fn usual(&self) -> Expose {
+        if self.balanced { Expose::LoadBalancer } else { Expose::NodePort }
+    }
+
+    /// By which hosts a port of all nodes is told.
+    pub(super) fn hosts(&self) -> &[String] {
+        &self.hosts[..self.hosts.len().min(NODES)]
+    }
+}
+
+/// How to expose something if the user does not say. A managed cluster may have no node yet.
+pub(super) async fn default_expose(cluster: &Cluster, platform: &Platform) -> Result<Expose> {
+    if platform.is_managed || platform.aws.is_some() {
+        return Ok(Expose::LoadBalancer);
+    }
+    Ok(Nodes::of(cluster).await?.usual())
+}
+
+/// Where a node is dialled: from outside if it says so.
+fn address(node: &Value) -> Option<String> {
+    let addresses = node["status"]["addresses"].as_array()?;
+    let of = |kind: &str| addresses.iter().find(|a| a["type"] == kind).and_then(|a| a["address"].as_str());
+    of("ExternalIP").or_else(|| of("InternalIP")).map(host)
+}
+
+/// A host as it stands before a port.
+fn host(address: &str) -> String {
+    if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
+}
+
+/// Values for servers that are reached this way, at these hosts: those of nodes, or one of a load balancer for each server.
+pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
+    let places = || (0..u16::from(count)).zip(hosts.iter().cycle());
+    let address = |host: &String, (grpc, status): (u16, u16)| {
+        let [grpc, status] = [grpc, status].map(|port| format!("{host}:{port}"));
+        json!({"grpc": grpc, "status": status})
+    };
+    let at_node = |n: u16| (SERVER_AT_NODE.0 + 10 * n, SERVER_AT_NODE.1 + 10 * n);
+    match expose {
+        Expose::None => json!({"servers": {"replicas": count}}),
+        Expose::LoadBalancer => json!({
+            "servers": {
+                "replicas": count,
+                "addresses": places().map(|(_, host)| address(host, SERVER)).collect::<Vec<_>>(),
+            },
+            "external": {"enabled": true, "type": "LoadBalancer"},
+        }),
+        Expose::NodePort => {
+            let ports = (0..u16::from(count)).map(at_node);
+            let ports = ports.map(|(grpc, status)| json!({"grpc": grpc, "status": status}));
+            json!({
+                "servers": {
+                    "replicas": count,
+                    "addresses": places().map(|(n, host)| address(host, at_node(n))).collect::<Vec<_>>(),
+                },
+                "external": {"enabled": true, "type": "NodePort", "nodePorts": ports.collect::<Vec<_>>()},
+            })
+        }
+    }
+}
+
+/// Values for gateways that are reached this way. The agent finds out where that is, and follows it: nodes and load balancers
+/// change.
+pub(super) fn gateway(expose: Expose) -> Value {
+    let service = match expose {
+        Expose::NodePort => json!({"type": "NodePort", "nodePort": GATEWAY_AT_NODE}),
+        Expose::LoadBalancer | Expose::None => json!({"type": "LoadBalancer"}),
+    };
+    json!({"cluster": {"gatewayAddresses": []}, "gateway": {"enabled": true, "service": service}})
+}
+
+/// Waits until the load balancer of the gateways has an address, where they have one.
+pub(super) async fn balanced_gateways(cluster: &Cluster) -> Result<()> {
+    let service = cluster.get(&["service", GATEWAYS]).await?;
+    if service["spec"]["type"] == "LoadBalancer" {
+        balancer(cluster, GATEWAYS).await?;
+    }
+    Ok(())
+}
+
+/// Names that stand for the hosts of load balancers that are not there yet.
+pub(super) fn pending(count: u8) -> Vec<String> {
+    (0..count).map(|n| format!("pending-{n}.invalid")).collect()
+}
+
+/// Makes the Services of a release that load balancers stand before, and gives the hosts by which these are dialled. The
+/// release takes the Services over when it is installed.
+pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Vec<String>> {
+    let services = load_balancer_services(&release.render(values).await?, release.chart)?;
+    for service in &services {
+        // By the name that Helm has there: it goes on with what is its own.
+        release.cluster.apply("helm", service).await?;
+    }
+    let mut hosts = Vec::new();
+    for service in &services {
+        let name = service["metadata"]["name"].as_str().context("a Service without a name")?;
+        hosts.push(balancer(release.cluster, name).await?);
+    }
+    Ok(hosts)
+}
+
+/// The Services of a render that get a load balancer, marked as Helm marks what belongs to a release.
+pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Vec<Value>> {
+    let mut found = Vec::new();
+    for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
+        let mut object: Value = serde_saphyr::from_str(document.trim_start_matches("---\n"))
+            .context("cannot read what helm rendered")?;
+        if object["spec"]["type"] == "LoadBalancer" {
+            let marks = &mut object["metadata"]["annotations"];
+            marks["meta.helm.sh/release-name"] = json!(release);
+            marks["meta.helm.sh/release-namespace"] = json!(crate::k8s::tools::NAMESPACE);
+            found.push(object);
+        }
+    }
+    Ok(found)
+}
+
+/// The host of a Service's load balancer, once it has one.
+async fn balancer(cluster: &Cluster, name: &str) -> Result<String> {
+    let deadline = Instant::now() + BALANCED;
+    loop {
+        let service = cluster.get(&["service", name]).await?;
+        let ingress = &service["status"]["loadBalancer"]["ingress"][0];
+        if let Some(found) = ingress["ip"].as_str().or_else(|| ingress["hostname"].as_str()) {
+            return Ok(host(found));
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "no load balancer gave the Service {name} an address within {} s. If the cluster has no load balancers, use \
+             --expose node-port",
+            BALANCED.as_secs()
+        );
+        sleep(LOOK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(provider: &str, ready: &str, addresses: &[(&str, &str)]) -> Value {
+        let addresses: Vec<Value> =
+            addresses.iter().map(|(kind, address)| json!({"type": kind, "address": address})).collect();
+        json!({
+            "spec": {"providerID": provider},
+            "status": {"conditions": [{"type": "Ready", "status": ready}], "addresses": addresses},
+        })
+    }
+
+    #[test]
+    fn nodes_say_how_others_reach_their_cluster() {
+        let internal = ("InternalIP", "10.0.0.1");
+        let own = json!({"items": [
+            node("kind://docker/east/east", "True", &[("Hostname", "east"), internal]),
+            node("", "False", &[("InternalIP", "10.0.0.2")]),
+            node("", "True", &[("InternalIP", "10.0.0.3"), ("ExternalIP", "fd00::3")]),
+        ]});
+        let nodes = Nodes::read(&own);
+        assert_eq!(
+            (nodes.usual(), nodes.hosts()),
+            (Expose::NodePort, &["10.0.0.1", "[fd00::3]"].map(str::to_owned)[..])
+        );
+        let cloud = json!({"items": [node("aws:///eu-west-1a/i-1", "True", &[internal])]});
+        assert_eq!(Nodes::read(&cloud).usual(), Expose::LoadBalancer);
+        assert!(Nodes::read(&json!({"items": []})).hosts().is_empty());
+    }
+
+    #[test]
+    fn every_server_has_an_address_of_its_own() {
+        let hosts = ["10.0.0.1", "10.0.0.2"].map(str::to_owned);
+        let values = servers(Expose::NodePort, &hosts, 3);
+        let grpc = |values: &Value| {
+            let addresses = values["servers"]["addresses"].as_array().unwrap().iter();
+            addresses.map(|a| a["grpc"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(grpc(&values), ["10.0.0.1:30443", "10.0.0.2:30453", "10.0.0.1:30463"]);
+        assert_eq!(values["external"]["nodePorts"][2], json!({"grpc": 30463, "status": 30464}));
+        let values = servers(Expose::LoadBalancer, &pending(3), 3);
+        assert_eq!(grpc(&values)[2], "pending-2.invalid:7443");
+        assert_eq!(values["servers"]["addresses"][0]["status"], "pending-0.invalid:7444");
+        assert_eq!(servers(Expose::None, &[], 1), json!({"servers": {"replicas": 1}}));
+    }
+
+    #[test]
+    fn where_gateways_are_reached_is_left_to_the_agent() {
+        let values = |service: Value| {
+            let gateway = json!({"enabled": true, "service": service});
+            json!({"cluster": {"gatewayAddresses": []}, "gateway": gateway})
+        };
+        let at_nodes = values(json!({"type": "NodePort", "nodePort": 31443}));
+        assert_eq!(gateway(Expose::NodePort), at_nodes);
+        assert_eq!(gateway(Expose::LoadBalancer), values(json!({"type": "LoadBalancer"})));
+    }
+
+    #[test]
+    fn only_services_that_get_a_load_balancer_are_made_before() {
+        let rendered = "---\n# Source: a\napiVersion: v1\nkind: Service\nmetadata:\n  name: a\nspec:\n  type: LoadBalancer\n\
+                        ---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  type: ClusterIP\n\
+                        ---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: c\n";
+        let found = load_balancer_services(rendered, "sealane-cluster").unwrap();
+        assert_eq!(found.len(), 1);
+        let marks = json!({
+            "meta.helm.sh/release-name": "sealane-cluster",
+            "meta.helm.sh/release-namespace": "sealane-system",
+        });
+        assert_eq!(found[0]["metadata"], json!({"name": "a", "annotations": marks}));
+    }
+}

@@ -1,0 +1,223 @@
+//! Which member of the federation a cluster is already. Whoever mistakes a context is told before anything changes.
+
+use super::client_only::AGENT;
+use crate::k8s::hub::Servers;
+use crate::k8s::tools::{Cluster, Refused};
+use anyhow::{Result, bail, ensure};
+use sealane_agent::desired::{MANAGED_BY, MANAGER};
+use sealane_core::name::ClusterName;
+use sealane_federation::rest::types::Cluster as Member;
+use serde_json::Value;
+
+/// The kind of the properties by which a cluster says what it is.
+const KIND: &str = "clusterproperties.about.k8s.io";
+/// The property that names a cluster in its ClusterSet.
+const NAME: &str = "cluster.clusterset.k8s.io";
+/// The property that names its ClusterSet, which is its federation.
+const FEDERATION: &str = "clusterset.k8s.io";
+
+/// The argument by which its agent was told the federation. One that was removed from there keeps the identity that it had.
+const JOINS: &str = "--join-federation=";
+
+/// What a cluster says of itself.
+#[derive(Debug)]
+struct Identity {
+    /// The UID of its namespace kube-system, by which the servers know it.
+    uid: String,
+    /// The name that its ClusterProperty gives it.
+    name: Option<String>,
+    /// The federation that its ClusterProperty names, or else its agent.
+    federation: Option<String>,
+    /// Whether somebody else than Sealane wrote that ClusterProperty.
+    is_claimed: bool,
+}
+
+/// What a cluster says of itself, and what the servers say of their federation.
+#[derive(Debug)]
+pub(super) struct Standing {
+    own: Identity,
+    federation: String,
+    members: Vec<Member>,
+}
+
+impl Standing {
+    /// Asks the cluster and the servers.
+    pub(super) async fn of(servers: Servers<'_>, cluster: &Cluster) -> Result<Self> {
+        let uid = cluster.uid().await?;
+        let name = property(cluster, NAME).await?;
+        let (federation, is_claimed) = match found(cluster, &[KIND, FEDERATION]).await? {
+            Some(property) => (value(&property), property["metadata"]["labels"][MANAGED_BY] != MANAGER),
+            None => (found(cluster, &["statefulset", AGENT]).await?.as_ref().and_then(joins), false),
+        };
+        let own = Identity { uid, name, federation, is_claimed };
+        Ok(Standing {
+            own,
+            federation: servers.federation().await?,
+            members: servers.clusters().await?.clusters,
+        })
+    }
+
+    /// Refuses a member of another federation, a member under another name, and a name that another cluster has.
+    pub(super) fn ensure_free(&self, cluster: &Cluster, name: &ClusterName) -> Result<()> {
+        ensure_ours(cluster.name(), &self.own, &self.federation)?;
+        judge(name.as_ref(), cluster.name(), &self.own, &self.members)
+    }
+}
+
+/// The federation that a cluster is a member of, as far as it says so.
+pub(super) async fn federation(cluster: &Cluster) -> Result<Option<String>> {
+    property(cluster, FEDERATION).await
+}
+
+/// What a property of the cluster says.
+async fn property(cluster: &Cluster, name: &str) -> Result<Option<String>> {
+    Ok(found(cluster, &[KIND, name]).await?.as_ref().and_then(value))
+}
+
+fn value(property: &Value) -> Option<String> {
+    property["spec"]["value"].as_str().map(str::to_owned)
+}
+
+/// An object, if there is one. A cluster that never was a member may not even know its kind.
+pub(super) async fn found(cluster: &Cluster, words: &[&str]) -> Result<Option<Value>> {
+    match cluster.get(words).await {
+        Ok(object) => Ok(Some(object)),
+        Err(error) if error.downcast_ref::<Refused>().is_some_and(|refused| is_absent(&refused.said)) => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The federation that an agent joins, by its StatefulSet; `None` where it joins by a token that is a secret.
+fn joins(agent: &Value) -> Option<String> {
+    let containers = agent["spec"]["template"]["spec"]["containers"].as_array()?;
+    let mut arguments = containers.iter().filter_map(|container| container["args"].as_array()).flatten();
+    arguments.find_map(|argument| argument.as_str()?.strip_prefix(JOINS).map(str::to_owned))
+}
+
+/// Whether kubectl says that there is no such object, or no such kind.
+fn is_absent(said: &str) -> bool {
+    said.contains("(NotFound)") || said.contains("the server doesn't have a resource type")
+}
+
+/// Refuses a cluster whose agent serves another federation: it would leave that one without a word. An agent refuses to join
+/// from the ClusterSet of another product.
+fn ensure_ours(context: &str, own: &Identity, federation: &str) -> Result<()> {
+    let Some(other) = own.federation.as_deref().filter(|other| *other != federation) else { return Ok(()) };
+    ensure!(
+        !own.is_claimed,
+        "the cluster of the context {context} belongs to the ClusterSet {other}, which is not one of Sealane's. Leave that \
+         ClusterSet, and delete what names it, if that stays: `kubectl --context {context} delete {KIND} {FEDERATION}`"
+    );
+    let name = own.name.as_deref().unwrap_or("NAME");
+    bail!(
+        "the cluster of the context {context} belongs to the federation {other}, and the servers that you ask are those of \
+         the federation {federation}. If you mean {other}, give the --federation-context of its servers. To move the \
+         cluster, first run `sealane cluster remove {name}` with that --federation-context, if it still is a member there, and \
+         then `sealane uninstall --kubeconfig ~/.kube/config --kube-context {context} --yes`"
+    )
+}
+
+fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Result<()> {
+    let has_uid = |member: &&Member| member.uid.as_ref() == Some(&own.uid);
+    let has_name = |member: &&Member| member.uid.is_none() && own.name.as_ref() == Some(&member.name);
+    let known = members.iter().find(has_uid).or_else(|| members.iter().find(has_name));
+    if let Some(Member { name: known, .. }) = known {
+        ensure!(
+            known == name,
+            "the cluster of the context {context} is a member already, and its name is {known}: give that name, or the \
+             context of the cluster that you mean"
+        );
+    }
+    let holder = members.iter().find(|member| member.name == name);
+    ensure!(
+        holder.and_then(|holder| holder.uid.as_ref()).is_none_or(|uid| *uid == own.uid),
+        "the member {name} is another cluster than that of the context {context}: choose another name or another context. If \
+         the other cluster is gone for good, run `sealane cluster remove {name}` first"
+    );
+    // Its agent would wait until one of both is so.
+    let called = own.name.as_deref().unwrap_or(name);
+    ensure!(
+        called == name,
+        "the cluster of the context {context} is called {called} by its ClusterProperty {NAME}: give that name, or, if nothing \
+         needs the property, run `kubectl --context {context} delete {KIND} {NAME}`"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::install::lanes::tests::member;
+    use serde_json::json;
+
+    #[test]
+    fn a_context_of_another_member_is_refused_whatever_name_it_is_given() {
+        let known =
+            |name: &str, uid: Option<&str>| Member { uid: uid.map(str::to_owned), ..member(name, &[]) };
+        let members = [known("east", Some("u-east")), known("west", Some("u-west")), known("old", None)];
+        let add = |name: &str, uid: &str, said: Option<&str>| {
+            let (uid, name_said) = (uid.to_owned(), said.map(str::to_owned));
+            let own = Identity { uid, name: name_said, federation: None, is_claimed: false };
+            judge(name, "here", &own, &members).map_err(|error| error.to_string())
+        };
+        for name in ["east", "north"] {
+            let refused = add(name, "u-west", Some("west")).unwrap_err();
+            assert!(refused.contains("context here is a member already, and its name is west"), "{refused}");
+        }
+        assert!(add("north", "u-old", Some("old")).unwrap_err().contains("its name is old"));
+        assert!(add("east", "u-new", None).unwrap_err().contains("`sealane cluster remove east`"));
+
+        for (name, uid, said) in
+            [("west", "u-west", Some("west")), ("old", "u-old", None), ("north", "u-new", None)]
+        {
+            assert_eq!(add(name, uid, said), Ok(()));
+        }
+        // Somebody else named it, or nobody cleaned up when it left a federation.
+        assert!(
+            add("north", "u-new", Some("south"))
+                .unwrap_err()
+                .contains("is called south by its ClusterProperty")
+        );
+    }
+
+    #[test]
+    fn a_member_of_another_federation_is_refused_with_the_way_out() {
+        let check = |federation: Option<&str>, is_claimed: bool| {
+            let [uid, name] = ["u-west", "west"].map(str::to_owned);
+            let own =
+                Identity { uid, name: Some(name), federation: federation.map(str::to_owned), is_claimed };
+            ensure_ours("here", &own, "07").map_err(|error| error.to_string())
+        };
+        assert_eq!((check(None, false), check(Some("07"), false)), (Ok(()), Ok(())));
+        assert_eq!(check(Some("07"), true), Ok(()), "somebody prepared the cluster");
+        let refused = check(Some("fleet"), true).unwrap_err();
+        assert!(refused.contains("ClusterSet fleet") && refused.ends_with("clusterset.k8s.io`"), "{refused}");
+        let refused = check(Some("08"), false).unwrap_err();
+        let parts = ["federation 08", "federation 07", "cluster remove west`", "--kube-context here --yes`"];
+        for part in parts {
+            assert!(refused.contains(part), "{part}: {refused}");
+        }
+    }
+
+    #[test]
+    fn an_agent_that_was_removed_still_names_its_federation() {
+        let agent = |arguments: &[&str]| {
+            let containers = json!([{"name": "other"}, {"args": arguments}]);
+            joins(&json!({"spec": {"template": {"spec": {"containers": containers}}}}))
+        };
+        let projected = ["agent", "run", "--join-cluster=west", "--join-federation=08"];
+        assert_eq!(agent(&projected).as_deref(), Some("08"));
+        assert_eq!(agent(&["agent", "run", "--join-token-file=token"]), None);
+    }
+
+    #[test]
+    fn only_what_is_not_there_counts_as_unsaid() {
+        let missing =
+            "Error from server (NotFound): clusterproperties.about.k8s.io \"clusterset.k8s.io\" not found";
+        assert!(is_absent(missing));
+        assert!(is_absent("error: the server doesn't have a resource type \"clusterproperties\""));
+        assert!(!is_absent("Error from server (Forbidden): clusterproperties.about.k8s.io is forbidden"));
+    }
+}

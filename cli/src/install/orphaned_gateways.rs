@@ -1,0 +1,51 @@
+//! Gateways that `sealane uninstall` left running. It deletes the agent and the cluster's root, and the next agent makes a new
+//! root. These gateways stay ready, but trust the former root until the kubelet brings them the new one, about a minute later.
+//! Nobody accepts their certificates meanwhile. So they are replaced.
+
+use super::client_only::AGENT;
+use super::membership::found;
+use crate::k8s::tools::{Cluster, selector};
+use anyhow::Result;
+use serde_json::Value;
+
+/// The ConfigMap by which proxies know their agent.
+const ROOTS: &str = "sealane-roots";
+
+/// The names of their pods. It must be asked before the agent is installed.
+pub(super) async fn find(cluster: &Cluster) -> Result<Vec<String>> {
+    if found(cluster, &["statefulset", AGENT]).await?.is_some() {
+        return Ok(Vec::new());
+    }
+    Ok(of(
+        &cluster.get(&["pods", &selector("gateway")]).await?,
+        found(cluster, &["configmap", ROOTS]).await?.as_ref(),
+    ))
+}
+
+/// Deletes them, once the new agent is ready. They carry no call from then on, so they get no time to drain.
+pub(super) async fn replace(cluster: &Cluster, pods: &[String]) -> Result<()> {
+    let mut words = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
+    words.extend(pods.iter().map(String::as_str));
+    cluster.kubectl(&words, b"").await.map(drop)
+}
+
+/// By the gateways' pods in a cluster without an agent, and the ConfigMap with its roots. If that is still there, somebody deleted
+/// only the agent, and the next one has the same root.
+fn of(pods: &Value, roots: Option<&Value>) -> Vec<String> {
+    let pods = pods["items"].as_array().into_iter().flatten().filter(|_| roots.is_none());
+    pods.filter_map(|pod| pod["metadata"]["name"].as_str()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn gateways_are_replaced_only_if_their_root_is_gone() {
+        let pods = json!({"items": [{"metadata": {"name": "a"}}, {"metadata": {"name": "b"}}]});
+        assert_eq!(of(&pods, None), ["a", "b"]);
+        assert!(of(&pods, Some(&json!({"data": {"roots.pem": "a root"}}))).is_empty());
+        assert!(of(&json!({"items": []}), None).is_empty(), "a first installation");
+    }
+}

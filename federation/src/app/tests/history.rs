@@ -1,0 +1,138 @@
+//! What was, what would be, and what clusters really hold.
+
+use super::harness::{Bench, Member, Session, endpoints, eventually, subscribe};
+use crate::rest::types::{Explanation, History, HistoryEntry, WhatIf};
+use sealane_core::command::CatalogChange;
+use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::name::ServiceKey;
+use sealane_proto::federation::v1 as pb;
+use serde::de::DeserializeOwned;
+
+async fn get<T: DeserializeOwned>(bench: &Bench, server: u64, path: &str) -> T {
+    let (status, body) = bench.get(server, path).await;
+    assert_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&body));
+    serde_json::from_slice(&body).unwrap()
+}
+
+fn key(service: &str) -> ServiceKey {
+    service.parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_says_when_a_cluster_holds_an_older_view() {
+    let bench = Bench::new().await;
+    let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
+    let east_session = east.publish(&bench, 1, 1, &[]).await;
+    let mut west = west.publish(&bench, 1, 2, &["shop/cart"]).await;
+    let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
+    watching.until("the import", |watching| watching.import("shop/cart").is_some()).await;
+    let revision = watching.token.revision;
+    let applied = pb::Applied { revision, ..pb::Applied::default() };
+    let kind = Some(pb::watch_request::Kind::Applied(applied));
+    watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
+    let path = "/api/v1/explain/shop/cart?from=east";
+    let held = eventually("it is known what east holds", || async {
+        west.beat(1).await;
+        get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.revision.is_some())
+    })
+    .await;
+    assert_eq!(held.current, Some(true), "{}", held.message);
+    // East's agent is gone, and west changes the service.
+    drop((watching, east_session));
+    west.write(2, &[endpoints(&key("shop/cart"), 9)]).await.unwrap();
+    let later = eventually("east's lease expires", || async {
+        west.beat(1).await;
+        get::<Explanation>(&bench, 1, path).await.held.filter(|held| held.current == Some(false))
+    })
+    .await;
+    assert_eq!(later.revision, held.revision, "{}", later.message);
+    bench.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_tells_who_changed_what_and_the_server_that_knows_most_answers() {
+    let mut bench = Bench::new().await;
+    let east = bench.member(1, "east").await;
+    let _session = east.publish(&bench, 1, 1, &["shop/cart"]).await;
+    let path = "/api/v1/history?service=shop/cart";
+    let exported = |history: &History| history.entries.iter().find(|e| e.code == "export-added").cloned();
+    let told: HistoryEntry =
+        eventually("the export is told", || async { exported(&get::<History>(&bench, 1, path).await) }).await;
+    assert_eq!((told.by.as_str(), told.subject.cluster.as_deref()), ("agent of east", Some("east")));
+    let all: History = get(&bench, 1, "/api/v1/history").await;
+    let codes: Vec<&str> = all.entries.iter().map(|entry| entry.code.as_str()).collect();
+    assert!(["token-created", "cluster-joined"].iter().all(|code| codes.contains(code)), "{all:#?}");
+    // A server that comes later was sent the state, or applied the whole log: either way the answer is whole.
+    let later = bench.grow().await;
+    let passed_on = eventually("the new server passes on what is known", || async {
+        exported(&get::<History>(&bench, later, path).await)
+    })
+    .await;
+    assert_eq!(passed_on, told);
+    // Only the first server saw its own start and election, and only the second its own start.
+    for server in [1, later] {
+        eventually("every server tells what all of them saw", || async {
+            let all: History = get(&bench, server, "/api/v1/history?since=1h").await;
+            let count = |code: &str| all.entries.iter().filter(|entry| entry.code == code).count();
+            (count("server-started") == 2 && count("leader-elected") > 0).then_some(())
+        })
+        .await;
+    }
+    bench.stop().await;
+}
+
+/// Puts a cluster into one network with the others, where its service has a pod with a sidecar.
+async fn settle(session: &mut Session, member: &Member, service: &str, n: u8) {
+    let CatalogChange::PutEndpoints { service, mut endpoints } = endpoints(&key(service), n) else {
+        panic!("not endpoints")
+    };
+    for endpoint in &mut endpoints {
+        endpoint.inbound_port = Some(15_008);
+        let id = format!("spiffe://{}.fed.test/ns/shop/sa/cart", member.name);
+        endpoint.spiffe_id = Some(id.parse().unwrap());
+    }
+    let probe = GatewayAddress { host: GatewayHost::Ip([192, 0, 2, n].into()), port: 15_443 };
+    let profile = CatalogChange::PutProfile {
+        network: "flat".parse().unwrap(),
+        locality: Locality::default(),
+        probes: vec![probe],
+    };
+    let changes = [profile, CatalogChange::PutEndpoints { service, endpoints }];
+    let written = session.write(2, &changes).await.unwrap();
+    assert_eq!(written.result.unwrap().refused, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_if_names_who_moves_and_who_loses_a_service() {
+    let bench = Bench::new().await;
+    let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
+    let mut from_east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
+    let mut from_west = west.publish(&bench, 1, 2, &["shop/pay"]).await;
+    settle(&mut from_east, &east, "shop/cart", 1).await;
+    settle(&mut from_west, &west, "shop/pay", 2).await;
+    let moved = |told: &WhatIf| -> Vec<String> {
+        let one = |c: &crate::rest::types::CallersMoved| {
+            format!("{} {} {:?} {:?} {}", c.importer, c.service, c.before, c.after, c.loses)
+        };
+        told.changes.iter().map(one).collect()
+    };
+    let told: WhatIf = get(&bench, 1, "/api/v1/what-if?cluster_down=west").await;
+    assert_eq!(moved(&told), ["east shop/pay [\"west\"] [] true"]);
+    let export = "\
+kind: Service
+metadata: {name: pay, namespace: shop}
+spec: {ports: [{name: http, port: 80}]}
+---
+kind: ServiceExport
+metadata: {name: pay, namespace: shop}
+";
+    let (status, body) = bench.post(1, "/api/v1/what-if?cluster=east&cluster_down=west", export).await;
+    assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));
+    assert_eq!(moved(&serde_json::from_slice(&body).unwrap()), ["east shop/pay [\"west\"] [\"east\"] false"]);
+    let (status, body) =
+        bench.post(1, "/api/v1/what-if", "clusters: {west: {not_exported: [shop/cart]}}").await;
+    assert_eq!(status, 404, "{}", String::from_utf8_lossy(&body));
+    let after: WhatIf = get(&bench, 1, "/api/v1/what-if?cluster_down=west").await;
+    assert_eq!(moved(&after), moved(&told), "nothing that was supposed has happened");
+    bench.stop().await;
+}

@@ -1,0 +1,97 @@
+//! Takes notes from the machine, and writes what they make. What the disk does not take is tried again, and meanwhile the notes
+//! wait in their queue.
+
+use super::entry_builder::{Entry, Ledger, Mark};
+use super::segments::Segments;
+use super::{History, Written};
+use crate::replication::change_queue::Notes;
+use crate::replication::state_machine::Machine;
+use sealane_core::identity::ServerId;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long changes of endpoints are summed,
+const MINUTE: Duration = Duration::from_secs(60);
+/// and of how many services at most.
+const SUMS: usize = 20_000;
+/// How long it waits before it tries again to write.
+const AGAIN: Duration = Duration::from_secs(5);
+
+/// Writes the history of one server.
+#[derive(Debug)]
+pub(super) struct Keeper {
+    server: ServerId,
+    history: History,
+    open: Option<(Segments, Ledger)>,
+    /// The notes that are followed.
+    notes: Option<Arc<Notes>>,
+    summed: Instant,
+    /// What the disk has not taken yet.
+    unwritten: Option<(Vec<Entry>, Mark)>,
+    /// When it last refused.
+    refused: Option<Instant>,
+}
+
+impl Keeper {
+    /// Has written nothing yet.
+    pub(super) fn new(server: ServerId, history: History) -> Self {
+        let (open, notes, unwritten, refused) = (None, None, None, None);
+        Keeper { server, history, open, notes, summed: Instant::now(), unwritten, refused }
+    }
+
+    /// Writes what a machine changed since the last round. While the server itself has no room on its disk nothing is written.
+    pub(super) fn round(&mut self, machine: &Machine, has_room: bool, is_last: bool) {
+        let is_early = self.refused.is_some_and(|at| at.elapsed() < AGAIN) && !is_last;
+        if is_early || !has_room {
+            return;
+        }
+        match self.write(machine, is_last) {
+            Ok(()) if self.refused.take().is_some() => {
+                tracing::info!("the history of changes is written again");
+            }
+            Ok(()) => {}
+            Err(error) => {
+                if self.refused.replace(Instant::now()).is_none() {
+                    let directory = self.history.0.directory.display();
+                    tracing::warn!(%directory, %error, "cannot write the history of changes: the server goes on, and `sealane \
+                                                        history` may miss what changes now");
+                }
+            }
+        }
+    }
+
+    fn write(&mut self, machine: &Machine, is_last: bool) -> io::Result<()> {
+        if self.open.is_none() {
+            let (segments, mark) = Segments::open(&self.history.0.directory)?;
+            self.open = Some((segments, Ledger::new(self.server, mark)));
+        }
+        let Some((segments, ledger)) = &mut self.open else { return Ok(()) };
+        if self.unwritten.is_none() {
+            let notes = machine.notes();
+            let former = self.notes.replace(notes.clone()).filter(|former| !Arc::ptr_eq(former, &notes));
+            former.into_iter().for_each(|former| ledger.take(former.take()));
+            ledger.take(notes.take());
+            ledger.reach(&machine.state);
+            ledger.add(std::mem::take(&mut *self.history.seen()));
+            let is_time = is_last || self.summed.elapsed() >= MINUTE || ledger.sums() >= SUMS;
+            if is_time {
+                self.summed = Instant::now();
+            }
+            self.unwritten = ledger.lines(is_time);
+        }
+        if let Some((entries, mark)) = &self.unwritten {
+            segments.append(entries, *mark)?;
+            let (complete_since, kept_since) = segments.since(*mark);
+            let complete_since = Some(complete_since);
+            *self.history.written() = Written {
+                segments: segments.all(),
+                observed: segments.observed(),
+                complete_since,
+                kept_since,
+            };
+            self.unwritten = None;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,228 @@
+//! Warnings about certificates that end soon, or have ended: which, when, and what to do.
+
+use crate::identity::pki::Pki;
+use sealane_core::identity::ServerId;
+use sealane_core::name::ClusterName;
+use sealane_core::problem::{Certificates, Health, Server};
+use sealane_core::state::{Cluster, State};
+use sealane_core::time::Millis;
+use sealane_trust::CertificateDer;
+use sealane_trust::clock::{self, rfc3339};
+use sealane_trust::issue::Validity;
+use sealane_trust::verify::last_renewal;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// How long before its end a server's issuer is named.
+const ISSUER: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// The servers by what each says of itself, and which of them is this one.
+type Servers<'a> = (ServerId, &'a BTreeMap<ServerId, Server>);
+
+/// All that is to say now.
+pub(crate) fn warnings(pki: &Pki, state: &State, (me, servers): Servers<'_>, now: Millis) -> Vec<String> {
+    let late = late_of_agents(pki, servers);
+    let agents = state.clusters.values().filter_map(|cluster| {
+        let added = state.admissions.contains_key(&cluster.name);
+        of_agent(&cluster.name, (cluster.certificate.not_after, now, late), added)
+    });
+    let roots = state.clusters.values().filter_map(|cluster| of_root(&cluster.name, roots_of(cluster), now));
+    let others = servers.iter().filter(|(id, _)| **id != me);
+    let others =
+        others.filter_map(|(id, server)| Some(of_other(*id, server.health.as_ref()?, now))).flatten();
+    of_server(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
+}
+
+/// What the state does not say of certificates.
+pub(crate) fn ends_of(pki: &Pki, state: &State, servers: &BTreeMap<ServerId, Server>) -> Certificates {
+    let last =
+        |cluster: &Arc<Cluster>| Some((cluster.id, roots_of(cluster).map(|root| root.not_after).max()?));
+    Certificates {
+        valid_ms: clock::millis(late_of_agents(pki, servers) * 4),
+        root: pki.bundle.roots().first().and_then(Validity::of).map(|root| root.not_after),
+        clusters: state.clusters.values().filter_map(last).collect(),
+    }
+}
+
+/// When the roots are valid that a cluster published.
+fn roots_of(cluster: &Cluster) -> impl Iterator<Item = Validity> {
+    let roots = cluster.bundle.iter().flat_map(|bundle| &bundle.roots);
+    roots.filter_map(|root| Validity::of(&CertificateDer::from(root.as_slice())))
+}
+
+/// What is renewed at half of its life is late by then, however short that is.
+fn late(pki: &Pki) -> Duration {
+    pki.ttl / 4
+}
+
+/// An agent's certificate may be from any server, and lasts for as long as that one issues them: the shortest time counts.
+fn late_of_agents(pki: &Pki, servers: &BTreeMap<ServerId, Server>) -> Duration {
+    let said = servers.values().filter_map(|server| late_of(server.health.as_ref()?));
+    said.fold(late(pki), Duration::min)
+}
+
+/// The same of another server; older ones do not say for how long they issue certificates.
+fn late_of(health: &Health) -> Option<Duration> {
+    Some(Duration::from_millis(health.certificate_ttl_ms) / 4).filter(|late| !late.is_zero())
+}
+
+/// What is to say of another server's certificates.
+fn of_other(id: ServerId, health: &Health, now: Millis) -> impl Iterator<Item = String> + use<> {
+    let own = ends(health.certificate, now, late_of(health).unwrap_or_default());
+    let own = own
+        .map(|ends| format!("the certificate of server {id} {ends} and was not renewed: its log says why"));
+    let issuer = ends(health.issuer, now, ISSUER).map(|ends| {
+        format!("the issuer's certificate of server {id} {ends}: remove the server, and let it join again")
+    });
+    own.into_iter().chain(issuer)
+}
+
+/// What is to say of this server's own certificates, and of the federation's root.
+pub(crate) fn of_server(pki: &Pki, now: Millis) -> Vec<String> {
+    let (leaf, issuer) = (pki.identity.current().not_after, pki.issuer.not_after());
+    let own = ends(leaf, now, late(pki));
+    let own =
+        own.map(|ends| format!("this server's certificate {ends} and was not renewed: its log says why"));
+    let root = pki.bundle.roots().first().and_then(Validity::of);
+    let root = root.and_then(|root| ends(root.not_after, now, 365 * DAY)).map(|ends| {
+        format!("the federation's root certificate {ends}, and all that it signed with it: make a new federation before that")
+    });
+    let issuer = ends(issuer, now, ISSUER).map(|ends| {
+        format!("the issuer's certificate of this server {ends}: remove the server, and let it join again")
+    });
+    own.into_iter().chain(root).chain(issuer).collect()
+}
+
+/// Of a cluster's roots the one counts that ends last: another one may just be exchanged.
+fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Millis) -> Option<String> {
+    let last = roots.max_by_key(|root| root.not_after).filter(|root| root.is_ending(now))?;
+    let ends = ends(last.not_after, now, Duration::MAX)?;
+    Some(format!(
+        "the root certificate of cluster {name} {ends}: run `sealane agent rotate-root` where its agent runs, or renew the \
+         authority that the agent has from --root-dir"
+    ))
+}
+
+/// When a certificate ends that has less than this left, or has ended.
+fn ends(end: Millis, now: Millis, left: Duration) -> Option<String> {
+    match u128::from(end.since(now)) {
+        0 => Some(format!("expired on {}", rfc3339(end))),
+        ms if ms < left.as_millis() => Some(format!("expires on {}", rfc3339(end))),
+        _ => None,
+    }
+}
+
+/// `added`: the cluster joins again by tokens of its issuer.
+fn of_agent(name: &ClusterName, (end, now, late): (Millis, Millis, Duration), added: bool) -> Option<String> {
+    let ends = ends(end, now, late)?;
+    let last = last_renewal(end);
+    let way_out = if end > now {
+        "its agent has not renewed it, and says why in its log".to_owned()
+    } else if added {
+        "its agent gets a new one by a token of the cluster's issuer, once it runs and reaches a server"
+            .to_owned()
+    } else if last > now {
+        format!("its agent renews it, if it runs and reaches a server by {}", rfc3339(last))
+    } else {
+        format!(
+            "its agent cannot renew it any more. To admit the cluster again, run `sealane token create --cluster {name}`, and \
+             give the token to the agent as its join token; the agent must have kept its --dir (on Kubernetes, its Secrets)"
+        )
+    };
+    Some(format!("the certificate of cluster {name}'s agent {ends}: {way_out}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const END: Millis = Millis(1_795_219_200_000);
+
+    #[test]
+    fn a_server_names_its_own_certificate_once_that_should_have_been_renewed() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::found(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
+        let svid = pki.identity.current();
+        assert_eq!(of_server(&pki, svid.half_life()), Vec::<String>::new());
+        let [said] = &of_server(&pki, Millis(svid.not_after.0 - 1))[..] else { panic!("not that one alone") };
+        let end = rfc3339(svid.not_after);
+        let expected =
+            format!("this server's certificate expires on {end} and was not renewed: its log says why");
+        assert_eq!(*said, expected);
+    }
+
+    #[test]
+    fn every_answer_names_a_server_whose_certificate_was_not_renewed() {
+        let hours = |hours: u64| hours * 3_600_000;
+        let issuer = END.plus(hours(24 * 365));
+        let health = Health { certificate: END, issuer, certificate_ttl_ms: hours(12), ..Health::default() };
+        let said =
+            |health: &Health, left| of_other(ServerId(3), health, Millis(END.0 - left)).collect::<Vec<_>>();
+        assert_eq!(said(&health, hours(12)), Vec::<String>::new(), "it was issued just now");
+        assert_eq!(
+            said(&health, hours(2)),
+            [
+                "the certificate of server 3 expires on 2026-11-21T00:00:00Z and was not renewed: its log says why"
+            ]
+        );
+        let old = Health { issuer: END, certificate: issuer, ..health };
+        assert!(said(&old, hours(24))[0].starts_with("the issuer's certificate of server 3 expires on"));
+    }
+
+    #[test]
+    fn a_certificate_from_a_server_with_a_shorter_time_is_not_late_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        // It issues for a week, and server 2 for half a day.
+        let pki = Pki::found(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
+        let half_a_day = 12 * 3_600_000;
+        let health = Health { certificate_ttl_ms: half_a_day, ..Health::default() };
+        let other = Server { heard_ms: Some(0), health: Some(health) };
+        let said = |servers: &[(ServerId, Server)], left| {
+            let late = late_of_agents(&pki, &servers.iter().cloned().collect());
+            of_agent(&"west".parse().unwrap(), (END, Millis(END.0 - left), late), false)
+        };
+        assert!(said(&[], half_a_day).is_some(), "this server alone would take it for late");
+        let both = [(ServerId(2), other)];
+        assert_eq!(said(&both, half_a_day), None);
+        assert!(said(&both, half_a_day / 5).is_some());
+    }
+
+    #[test]
+    fn a_clusters_root_is_named_while_no_later_one_is_published() {
+        let until = |end: Millis| Validity { not_before: Millis(0), not_after: end };
+        let days = |days: u64| Millis(days * 24 * 3_600_000);
+        let said = |roots: &[Validity], now| of_root(&"west".parse().unwrap(), roots.iter().copied(), now);
+        let now = Millis(END.0 - days(89).0);
+        let warning = said(&[until(END)], now).unwrap();
+        assert!(
+            warning.starts_with("the root certificate of cluster west expires on 2026-11-21"),
+            "{warning}"
+        );
+        assert_eq!(said(&[until(END)], Millis(END.0 - days(91).0)), None);
+        assert_eq!(said(&[until(END), until(END.plus(days(400).0))], now), None);
+        assert_eq!(said(&[], now), None);
+    }
+
+    #[test]
+    fn what_has_ended_is_called_expired_with_its_date_and_the_way_out() {
+        let said = |now, added| of_agent(&"west".parse().unwrap(), (END, now, DAY), added);
+        let after = |days: u64| END.plus(days * 24 * 3_600_000);
+        assert_eq!(said(Millis(END.0 - 24 * 3_600_000), false), None);
+        let soon = said(Millis(END.0 - 1), false).unwrap();
+        assert!(soon.starts_with("the certificate of cluster west's agent expires on 2026-11-21"), "{soon}");
+        for (now, added, way_out) in [
+            (END, false, "renews it, if it runs and reaches a server by 2026-12-21T00:00:00Z"),
+            (after(29), false, "renews it, if it runs and reaches a server by 2026-12-21T00:00:00Z"),
+            (after(40), false, "run `sealane token create --cluster west`"),
+            (after(40), true, "by a token of the cluster's issuer"),
+        ] {
+            let said = said(now, added).unwrap();
+            assert!(
+                said.contains("agent expired on 2026-11-21T00:00:00Z: ") && said.contains(way_out),
+                "{said}"
+            );
+        }
+    }
+}

@@ -1,0 +1,178 @@
+use super::{broken, causes, failures, held, missing};
+use crate::consensus::state_machine::StateMachine;
+use crate::replication::state_machine::Machine;
+use crate::rest::types::{CallSide, Cause, FailureReason};
+use sealane_core::command::{Action, AdminAction, Command, admin_key};
+use sealane_core::identity::{ClusterId, FederationId, Principal};
+use sealane_core::name::TrustDomain;
+use sealane_core::problem::{Code, Problem, Seen, Severity, Subject};
+use sealane_core::state::{Cluster, Grant, Lease, Limits, State, TokenScope};
+use sealane_core::summary::{Failure, Reason, Side, Summary};
+use sealane_core::time::{Millis, Revision};
+use sealane_proto::Wire;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A federation of these clusters.
+fn members(names: &[&str]) -> State {
+    let mut machine = Machine::restore(std::iter::empty()).unwrap();
+    let mut index = 0;
+    let mut apply = |principal: Option<Principal>, action: Action| {
+        index += 1;
+        let command = Command { min_version: 1, at: Millis(index), principal, action };
+        machine.apply(index, 1, &command.encode()).unwrap();
+    };
+    let trust_domain = TrustDomain::parse("fed").unwrap();
+    apply(None, Action::Found { federation: FederationId([1; 16]), trust_domain, limits: Limits::default() });
+    for (n, name) in (1u8..).zip(names) {
+        let scope = TokenScope::Cluster {
+            name: name.parse().unwrap(),
+            trust_domain: TrustDomain::parse(&format!("{name}.fed")).unwrap(),
+            exports: Grant::all(),
+            imports: Grant::all(),
+        };
+        let action = AdminAction::CreateToken { hash: [n; 32], scope, expires: Millis(1 << 40) };
+        let (admin, key) = (Principal::Admin("ada".parse().unwrap()), admin_key(Millis(1), [n; 10]));
+        apply(Some(admin), Action::Admin { key, action });
+        apply(None, Action::Join { token: [n; 32], key: [n; 32], not_after: Millis(1 << 40) });
+    }
+    machine.state
+}
+
+fn cluster(state: &State, name: &str) -> Cluster {
+    (**state.cluster_named(&name.parse().unwrap()).unwrap()).clone()
+}
+
+fn at(index: u64) -> Revision {
+    Revision { generation: 1, index }
+}
+
+#[test]
+fn an_old_view_is_never_passed_off_as_the_one_that_was_explained() {
+    let mut east = cluster(&members(&["east"]), "east");
+    let now = Millis(600_000);
+    east.lease = Lease::Live { since: Millis(0) };
+    let of = |east: &Cluster, applied, changed, settled| {
+        held(east, Some(at(applied)), (at(changed), at(settled)), now).current
+    };
+    assert_eq!([of(&east, 60, 58, 70), of(&east, 50, 58, 58)], [Some(true), None]);
+    east.lease = Lease::Lapsed { since: Millis(300_000) };
+    assert_eq!([of(&east, 60, 58, 70), of(&east, 60, 58, 60)], [None, Some(true)]);
+    let old = held(&east, Some(at(50)), (at(58), at(58)), now);
+    assert_eq!((old.revision.as_deref(), old.current), (Some("1.50"), Some(false)));
+    let said = "cluster east holds revision 1.50, and its proxies go by that: the service changed at revision 1.58, but its \
+                agent has been silent for 5 minutes";
+    assert_eq!(old.message, said);
+    let unknown = held(&east, None, (at(58), at(58)), now);
+    assert_eq!((unknown.revision, unknown.current), (None, None));
+}
+
+fn failure(side: Side, other: &str, last_ms: u64) -> Failure {
+    Failure {
+        service: "shop/cart".parse().unwrap(),
+        side,
+        cluster: Some(other.parse().unwrap()),
+        reason: Reason::ApplicationRefused,
+        place: "10.1.2.3:8080".to_owned(),
+        said: "the application refused at 10.1.2.3:8080".to_owned(),
+        count: 3,
+        last_ms,
+        first_ms: 60_000,
+    }
+}
+
+#[test]
+fn failures_are_told_from_both_ends_and_of_this_caller_alone() {
+    let state = members(&["east", "west", "north"]);
+    let seen = |failures: Vec<Failure>| {
+        let summary = Summary { failures, ..Summary::default() };
+        Seen { summary: Some((Arc::new(summary), 1_000)), ..Seen::default() }
+    };
+    let mut other = failure(Side::Calling, "west", 5);
+    other.service = "shop/pay".parse().unwrap();
+    let clusters = BTreeMap::from([
+        (ClusterId(1), seen(vec![other, failure(Side::Calling, "west", 500)])),
+        (ClusterId(2), seen(vec![failure(Side::Called, "north", 1), failure(Side::Called, "east", 200)])),
+        (ClusterId(3), seen(vec![failure(Side::Calling, "west", 1)])),
+        (ClusterId(9), seen(vec![failure(Side::Called, "east", 1)])),
+    ]);
+    let told = failures(&state, &"shop/cart".parse().unwrap(), &cluster(&state, "east"), &clusters);
+    let shown: Vec<_> = told.iter().map(|f| (f.cluster.as_str(), f.side, f.reason, f.last_ms)).collect();
+    let refused = FailureReason::ApplicationRefused;
+    assert_eq!(
+        shown,
+        [("east", CallSide::Calling, refused, 1_500), ("west", CallSide::Called, refused, 1_200)]
+    );
+}
+
+#[test]
+fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
+    let (state, key) = (members(&["east", "west"]), "shop/cart".parse().unwrap());
+    let is_named = |refused_ms| {
+        let seen = |failure| Seen {
+            summary: Some((Arc::new(Summary { failures: vec![failure], ..Summary::default() }), 0)),
+            ..Seen::default()
+        };
+        let vague = Failure { reason: Reason::FarEnd, ..failure(Side::Calling, "west", 500) };
+        let refused = failure(Side::Called, "east", refused_ms);
+        let clusters = BTreeMap::from([(ClusterId(1), seen(vague)), (ClusterId(2), seen(refused))]);
+        let problem = Problem {
+            code: Code::ApplicationRefuses,
+            severity: Severity::Error,
+            subject: Subject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap())),
+            since: None,
+            affects: String::new(),
+            message: String::new(),
+            next_step: String::new(),
+        };
+        !broken(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters)).is_empty()
+    };
+    assert_eq!([is_named(15_000), is_named(25_000)], [true, false]);
+}
+
+#[test]
+fn a_service_without_a_way_to_it_is_told_with_the_problems_of_its_own_exporters() {
+    let problem = |code, subject| {
+        let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
+        Problem { code, severity: Severity::Error, subject, since: None, affects, message, next_step }
+    };
+    let idle = |service: &str| problem(Code::NoEndpoints, Subject::Service(service.parse().unwrap(), None));
+    let cut = |cluster: &str| problem(Code::GatewayUnreachable, Subject::Cluster(cluster.parse().unwrap()));
+    let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
+    let told = missing(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
+    let told: Vec<_> = told.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
+    assert_eq!(told, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
+}
+
+#[test]
+fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_cause() {
+    let places = [
+        ("east", "flat", "10.244.0.0/16"),
+        ("west", "flat", "10.244.3.0/24"),
+        ("north", "flat", "10.1.0.0/16"),
+        ("south", "south", "10.244.0.0/16"),
+    ];
+    let mut state = members(&places.map(|(name, ..)| name));
+    let (mut seen, mut names) = (BTreeMap::new(), Vec::new());
+    for (name, network, range) in places {
+        let placed = Cluster { network: network.parse().unwrap(), ..cluster(&state, name) };
+        let summary = Summary { pod_ranges: vec![range.parse().unwrap()], ..Summary::default() };
+        seen.insert(placed.id, Seen { summary: Some((Arc::new(summary), 1_000)), ..Seen::default() });
+        names.push(placed.name.clone());
+        state.clusters.insert(placed.id, Arc::new(placed));
+    }
+    let from = |importer: &str| causes(&state, &cluster(&state, importer), names.iter(), &seen);
+    // The one that joined later is to change, whichever of them calls.
+    let cause = |exporter: &str| {
+        Cause {
+        cluster: exporter.to_owned(),
+        code: "pod-addresses-overlap".to_owned(),
+        message: "pods of west have the same addresses as pods of east (10.244.3.0/24), though all are in the network flat"
+            .to_owned(),
+        next_step: "make west a network of its own, so that gateways carry these calls: start its agent with `--network west`"
+            .to_owned(),
+    }
+    };
+    assert_eq!([from("east"), from("west")], [[cause("west")], [cause("east")]]);
+    assert!(from("north").is_empty() && from("south").is_empty());
+}

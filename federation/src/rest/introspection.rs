@@ -1,0 +1,38 @@
+//! `/log` and `/metrics`: what the server that answers tells of itself. Other servers have their own.
+
+use super::auth::Administrator;
+use super::{Refused, types};
+use crate::context::Serving;
+use crate::context::scrape;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use sealane_core::text::visible;
+use serde::Deserialize;
+
+/// How much of the log.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Lines {
+    /// How many lines at most; all 2,000 that are kept where none is given.
+    lines: Option<usize>,
+}
+
+/// The last lines that this server logged. Only for administrators.
+#[utoipa::path(get, path = "/api/v1/log", params(Lines),
+    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = types::ApiError)))]
+pub(super) async fn log(
+    Administrator(by): Administrator,
+    asked: Result<Query<Lines>, QueryRejection>,
+) -> Result<String, Refused> {
+    let Query(Lines { lines }) = asked.map_err(|_| Refused::invalid("lines: must be a whole number"))?;
+    tracing::info!(admin = by, "an administrator reads the log of this server");
+    let last = sealane_log::last(lines.unwrap_or(sealane_log::KEPT));
+    Ok(visible(last.into_iter().map(|line| line + "\n").collect()))
+}
+
+/// What this server counts and measures, as Prometheus reads it.
+#[utoipa::path(get, path = "/api/v1/metrics",
+    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = types::ApiError)))]
+pub(super) async fn metrics(State(serving): State<Serving>) -> String {
+    scrape(&serving)
+}

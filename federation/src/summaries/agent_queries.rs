@@ -1,0 +1,210 @@
+//! Questions to the agents that are connected to this server, and where their answers go.
+//!
+//! Law: an answer has a bounded length, and goes only to the question that was put to this connection. Nothing here waits.
+
+use super::local_cache::Key;
+use sealane_core::identity::ClusterId;
+use sealane_proto::summary::v1::{Answer, Ask};
+use std::collections::BTreeMap;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tonic::Status;
+
+/// Questions that one cluster answers at a time.
+const AT_ONCE: usize = 4;
+/// Parts of one answer.
+const PARTS: usize = 256;
+/// Bytes of one answer: the last 2,000 lines of a log fit.
+const BYTES: usize = 8 << 20;
+
+/// A part of an answer, or why no further one comes.
+pub(super) type Part = Result<Answer, Status>;
+
+/// Why a question was not put.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AskError {
+    /// Others ask just now.
+    #[error("too many questions are being answered just now: ask again in a moment")]
+    Busy,
+    /// No server that answers has a connection of such an agent.
+    #[error(
+        "no agent of this cluster is connected that answers questions: either the agent is not connected to a server, or \
+         it, or the server that it is connected to, is of an older version. `sealane status` shows whether its server is away"
+    )]
+    NoAgent,
+}
+
+/// How much of one answer came.
+#[derive(Debug, Default)]
+pub(super) struct Bounds {
+    parts: usize,
+    bytes: usize,
+}
+
+impl Bounds {
+    /// The part, if it is not too much.
+    pub(super) fn take(&mut self, part: Answer) -> Part {
+        self.parts += 1;
+        self.bytes = self.bytes.saturating_add(prost::Message::encoded_len(&part));
+        if self.parts > PARTS || self.bytes > BYTES {
+            let most = BYTES >> 20;
+            return Err(Status::resource_exhausted(format!(
+                "the answer is longer than {most} MiB, or in too many parts"
+            )));
+        }
+        Ok(part)
+    }
+}
+
+#[derive(Debug)]
+struct Open {
+    to: Key,
+    /// The number that the asker gave it.
+    number: u64,
+    bounds: Bounds,
+    parts: mpsc::Sender<Part>,
+}
+
+/// The agents that take questions, and the questions that are open.
+#[derive(Debug, Default)]
+pub(super) struct Asking {
+    agents: BTreeMap<Key, mpsc::Sender<Ask>>,
+    open: BTreeMap<u64, Open>,
+    last: u64,
+}
+
+impl Asking {
+    /// The agent at the other end of this connection takes questions.
+    pub(super) fn connected(&mut self, key: Key) -> mpsc::Receiver<Ask> {
+        let (asks, taken) = mpsc::channel(AT_ONCE);
+        self.agents.insert(key, asks);
+        taken
+    }
+
+    /// The connection ended, and with it the questions that were put over it.
+    pub(super) fn gone(&mut self, key: Key) {
+        self.agents.remove(&key);
+        self.open.retain(|_, open| {
+            if open.to == key {
+                let why = Status::unavailable("the agent's connection ended before the whole answer came");
+                // Who asked may be gone too.
+                let _ = open.parts.try_send(Err(why));
+            }
+            open.to != key
+        });
+    }
+
+    /// Which connections of a cluster's agent take questions.
+    pub(super) fn agents(&self, cluster: ClusterId) -> Vec<Key> {
+        self.agents.range((cluster, 0)..=(cluster, u64::MAX)).map(|(key, _)| *key).collect()
+    }
+
+    /// Puts a question. Gives the number to forget it by, and its answer.
+    pub(super) fn ask(&mut self, to: Key, mut ask: Ask) -> Result<(u64, mpsc::Receiver<Part>), AskError> {
+        let agent = self.agents.get(&to).ok_or(AskError::NoAgent)?;
+        if self.open.values().filter(|open| open.to.0 == to.0).count() >= AT_ONCE {
+            return Err(AskError::Busy);
+        }
+        let number = std::mem::replace(&mut ask.number, self.last + 1);
+        agent.try_send(ask).map_err(|error| match error {
+            TrySendError::Full(_) => AskError::Busy,
+            TrySendError::Closed(_) => AskError::NoAgent,
+        })?;
+        self.last += 1;
+        // All parts fit, and one more that says why there are no others.
+        let (parts, answer) = mpsc::channel(PARTS + 1);
+        self.open.insert(self.last, Open { to, number, bounds: Bounds::default(), parts });
+        Ok((self.last, answer))
+    }
+
+    /// An agent answers. What nobody asked, or nobody waits for any more, is dropped.
+    pub(super) fn answered(&mut self, by: Key, mut answer: Answer) {
+        let asked = answer.number;
+        let Some(open) = self.open.get_mut(&asked).filter(|open| open.to == by) else { return };
+        answer.number = open.number;
+        let part = open.bounds.take(answer);
+        let more = part.as_ref().is_ok_and(|part| part.more);
+        if open.parts.try_send(part).is_err() || !more {
+            self.open.remove(&asked);
+        }
+    }
+
+    /// Nobody waits for the answer any more.
+    pub(super) fn forget(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_proto::summary::v1::answer::Kind;
+    use tonic::Code;
+
+    const EAST: Key = (ClusterId(1), 7);
+    const WEST: Key = (ClusterId(2), 8);
+
+    fn ask(number: u64) -> Ask {
+        Ask { number, ..Ask::default() }
+    }
+
+    fn answer(number: u64, more: bool, text: &str) -> Answer {
+        Answer { number, more, kind: Some(Kind::Refused(text.to_owned())) }
+    }
+
+    #[test]
+    fn an_answer_goes_in_parts_to_who_asked_with_the_number_that_they_gave() {
+        let mut asking = Asking::default();
+        let mut east = asking.connected(EAST);
+        let _west = asking.connected(WEST);
+        let (_, mut one) = asking.ask(EAST, ask(40)).unwrap();
+        let (_, mut two) = asking.ask(EAST, ask(40)).unwrap();
+        let (first, second) = (east.try_recv().unwrap().number, east.try_recv().unwrap().number);
+        asking.answered(WEST, answer(first, false, "from another cluster"));
+        asking.answered(EAST, answer(second, false, "two"));
+        asking.answered(EAST, answer(first, true, "one"));
+        asking.answered(EAST, answer(first, false, "and more"));
+        asking.answered(EAST, answer(first, false, "after its end"));
+        assert_eq!(one.try_recv().unwrap().unwrap(), answer(40, true, "one"));
+        assert_eq!(one.try_recv().unwrap().unwrap(), answer(40, false, "and more"));
+        assert!(one.try_recv().is_err());
+        assert_eq!(two.try_recv().unwrap().unwrap(), answer(40, false, "two"));
+    }
+
+    #[test]
+    fn few_questions_are_open_at_a_time_and_they_end_with_the_connection() {
+        let mut asking = Asking::default();
+        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AskError::NoAgent);
+        let mut east = asking.connected(EAST);
+        let mut open: Vec<_> = (0..AT_ONCE).map(|_| asking.ask(EAST, ask(1)).unwrap()).collect();
+        while east.try_recv().is_ok() {}
+        assert_eq!(asking.ask(EAST, ask(1)).unwrap_err(), AskError::Busy);
+        let (forgotten, _) = open.remove(0);
+        asking.forget(forgotten);
+        assert!(asking.ask(EAST, ask(1)).is_ok());
+        asking.gone(EAST);
+        let (_, parts) = &mut open[0];
+        assert_eq!(parts.try_recv().unwrap().unwrap_err().code(), Code::Unavailable);
+        assert_eq!((asking.agents(EAST.0), asking.open.len()), (Vec::new(), 0));
+    }
+
+    #[test]
+    fn an_answer_that_does_not_end_is_cut_off() {
+        let mut asking = Asking::default();
+        let mut east = asking.connected(EAST);
+        let (_, mut parts) = asking.ask(EAST, ask(1)).unwrap();
+        let number = east.try_recv().unwrap().number;
+        let long = "x".repeat(BYTES / 2);
+        (0..3).for_each(|_| asking.answered(EAST, answer(number, true, &long)));
+        assert!(parts.try_recv().unwrap().is_ok());
+        assert_eq!(parts.try_recv().unwrap().unwrap_err().code(), Code::ResourceExhausted);
+        let (_, mut parts) = asking.ask(EAST, ask(1)).unwrap();
+        let number = east.try_recv().unwrap().number;
+        (0..=PARTS).for_each(|_| asking.answered(EAST, answer(number, true, "")));
+        let mut came = 0;
+        while parts.try_recv().unwrap().is_ok() {
+            came += 1;
+        }
+        assert_eq!(came, PARTS);
+    }
+}

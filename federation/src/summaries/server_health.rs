@@ -1,0 +1,167 @@
+//! How a server fares, as it says so itself.
+
+use crate::consensus::status::RaftStatus;
+use crate::identity::pki::Pki;
+use sealane_core::problem::Health;
+use sealane_core::time::Millis;
+use sealane_proto::servers::v1 as pb;
+use sealane_trust::clock;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the system may take to say how full a disk is. One that hangs is no reason for nobody to get an answer.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// How far one clock is ahead of another, in milliseconds.
+pub(super) fn ahead(clock: Millis, of: Millis) -> i64 {
+    let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+    signed(clock.since(of)) - signed(of.since(clock))
+}
+
+/// What this server says of itself.
+pub(super) fn own(
+    raft: &RaftStatus,
+    pki: &Pki,
+    clock_ms: Option<i64>,
+    disk: Space,
+    pages_closed: Option<String>,
+) -> Health {
+    Health {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        clock_ms,
+        disk_free: disk.free,
+        disk_size: disk.size,
+        disk_full: raft.full.clone(),
+        certificate: pki.identity.current().not_after,
+        issuer: pki.issuer.not_after(),
+        stalled: raft.is_stalled(),
+        certificate_ttl_ms: clock::millis(pki.ttl),
+        pages_closed,
+    }
+}
+
+pub(super) fn to_wire(health: Health) -> pb::ServerHealth {
+    pb::ServerHealth {
+        version: health.version,
+        clock_ms: health.clock_ms,
+        disk_free: health.disk_free,
+        disk_size: health.disk_size,
+        disk_full: health.disk_full.unwrap_or_default(),
+        certificate_not_after_ms: health.certificate.0,
+        issuer_not_after_ms: health.issuer.0,
+        stalled: health.stalled,
+        certificate_ttl_ms: health.certificate_ttl_ms,
+        pages_closed: health.pages_closed.unwrap_or_default(),
+    }
+}
+
+pub(super) fn from_wire(health: pb::ServerHealth) -> Health {
+    Health {
+        version: health.version,
+        clock_ms: health.clock_ms,
+        disk_free: health.disk_free,
+        disk_size: health.disk_size,
+        disk_full: Some(health.disk_full).filter(|why| !why.is_empty()),
+        certificate: Millis(health.certificate_not_after_ms),
+        issuer: Millis(health.issuer_not_after_ms),
+        stalled: health.stalled,
+        certificate_ttl_ms: health.certificate_ttl_ms,
+        pages_closed: Some(health.pages_closed).filter(|why| !why.is_empty()),
+    }
+}
+
+/// Bytes of a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Space {
+    /// That this process can still write.
+    free: u64,
+    /// All.
+    size: u64,
+}
+
+/// The disk of the server's log, looked at by one thread at a time.
+#[derive(Debug, Clone)]
+pub(super) struct Disk(Arc<Looked>);
+
+#[derive(Debug)]
+struct Looked {
+    path: PathBuf,
+    last: Mutex<Space>,
+    looking: AtomicBool,
+}
+
+impl Disk {
+    /// The disk that has this path.
+    pub(super) fn of(path: PathBuf) -> Self {
+        Disk(Arc::new(Looked { path, last: Mutex::default(), looking: AtomicBool::new(false) }))
+    }
+
+    /// How much space there is, or was when the disk last answered.
+    pub(super) async fn space(&self) -> Space {
+        if !self.0.looking.swap(true, Ordering::AcqRel) {
+            let disk = self.0.clone();
+            let look = tokio::task::spawn_blocking(move || disk.look());
+            // Where it takes longer it goes on, and what it finds is there for the next one who asks.
+            let _ = timeout(LOOK, look).await;
+        }
+        *self.0.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Looked {
+    fn look(&self) {
+        match rustix::fs::statvfs(&self.path) {
+            Ok(found) => {
+                let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+                let space = Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) };
+                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
+            }
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "cannot find out how full the disk is");
+            }
+        }
+        self.looking.store(false, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_difference_of_clocks_has_a_sign() {
+        assert_eq!(ahead(Millis(5_000), Millis(3_000)), 2_000);
+        assert_eq!(ahead(Millis(3_000), Millis(5_000)), -2_000);
+        assert_eq!(ahead(Millis(u64::MAX), Millis(0)), i64::MAX);
+    }
+
+    #[test]
+    fn what_a_server_says_of_itself_arrives_whole() {
+        let health = Health {
+            version: "1.2.3".to_owned(),
+            clock_ms: Some(-7),
+            disk_free: 1,
+            disk_size: 2,
+            disk_full: Some("it waits".to_owned()),
+            certificate: Millis(3),
+            issuer: Millis(4),
+            stalled: true,
+            certificate_ttl_ms: 5,
+            pages_closed: Some("no key".to_owned()),
+        };
+        assert_eq!(from_wire(to_wire(health.clone())), health);
+        let well = Health { disk_full: None, pages_closed: None, ..health };
+        assert_eq!(from_wire(to_wire(well.clone())), well);
+    }
+
+    #[tokio::test]
+    async fn a_disk_has_a_size_and_one_that_is_not_there_has_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = Disk::of(dir.path().to_owned()).space().await;
+        assert!(space.size > 0 && space.free <= space.size, "{space:?}");
+        assert_eq!(Disk::of(dir.path().join("none")).space().await, Space::default());
+    }
+}

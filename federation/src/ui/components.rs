@@ -1,0 +1,213 @@
+//! Small parts that several pages are made of.
+
+use super::api_client::Refusal;
+use maud::{Markup, html};
+use sealane_core::time::Millis;
+use sealane_trust::clock::{self, spoken};
+use std::fmt::Write;
+
+/// How something is, worst first. Each has a word beside its colour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Health {
+    Bad,
+    Warning,
+    Notice,
+    Well,
+}
+
+impl Health {
+    /// The class that gives the colour.
+    pub(super) const fn class(self) -> &'static str {
+        match self {
+            Health::Bad => "bad",
+            Health::Warning => "warning",
+            Health::Notice => "notice",
+            Health::Well => "well",
+        }
+    }
+
+    /// The sign that tells it without a colour.
+    pub(super) const fn sign(self) -> &'static str {
+        match self {
+            Health::Bad => "×",
+            Health::Warning => "!",
+            Health::Notice => "·",
+            Health::Well => "✓",
+        }
+    }
+}
+
+/// A word with the colour of a health.
+pub(super) fn mark(health: Health, word: &str) -> Markup {
+    html! { span class={ "mark " (health.class()) } { (word) } }
+}
+
+/// A part of a URL, whatever it is made of.
+pub(super) fn encoded(text: &str) -> String {
+    let mut url = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            url.push(char::from(byte));
+        } else {
+            // Infallible: a String takes everything.
+            let _ = write!(url, "%{byte:02X}");
+        }
+    }
+    url
+}
+
+/// The parameters that are given, as a URL ends with them.
+pub(super) fn query<'a>(given: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
+    let given = given.into_iter().filter_map(|(name, value)| Some((name, value.filter(|v| !v.is_empty())?)));
+    let pairs: Vec<String> = given.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
+    if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
+}
+
+/// What somebody typed, without what they did not mean.
+pub(super) fn typed(text: Option<&String>) -> &str {
+    text.map_or("", |text| text.trim())
+}
+
+/// Where the page of a service is; `service` is NAMESPACE/NAME.
+pub(super) fn service_url(service: &str) -> String {
+    let (namespace, name) = service.split_once('/').unwrap_or((service, ""));
+    format!("/ui/services/{}/{}", encoded(namespace), encoded(name))
+}
+
+/// A link to a cluster's page.
+pub(super) fn cluster(name: &str) -> Markup {
+    html! { a href={ "/ui/clusters/" (encoded(name)) } { (name) } }
+}
+
+/// A link to a service's page.
+pub(super) fn service(name: &str) -> Markup {
+    html! { a href=(service_url(name)) { (name) } }
+}
+
+/// Links with commas between them.
+pub(super) fn several(links: impl IntoIterator<Item = Markup>) -> Markup {
+    html! { @for (place, link) in links.into_iter().enumerate() { @if place > 0 { ", " } (link) } }
+}
+
+/// An instant, with how far it is from now.
+pub(super) fn instant(text: &str, now: Millis) -> Markup {
+    let distance = clock::parse(text).map(|at| match at.since(now) {
+        0 => format!("{} ago", spoken(now.since(at) / 1000)),
+        ahead => format!("in {}", spoken(ahead / 1000)),
+    });
+    let whole = text.split_once('.').map_or(text.trim_end_matches('Z'), |(whole, _)| whole).replace('T', " ");
+    html! {
+        time datetime=(text) {
+            @if let Some(distance) = distance { (distance) " " }
+            span.at { (whole) @if text.ends_with('Z') { " UTC" } }
+        }
+    }
+}
+
+/// A span of milliseconds that ended now.
+pub(super) fn ago(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "–".to_owned(), |ms| format!("{} ago", spoken(ms / 1000)))
+}
+
+/// Microseconds as people compare them.
+pub(super) fn waited(us: Option<u64>) -> String {
+    match us {
+        None => "–".to_owned(),
+        Some(us @ 0..1_000) => format!("{us} µs"),
+        Some(us @ 1_000..10_000) => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
+        Some(us @ 10_000..1_000_000) => format!("{} ms", us / 1_000),
+        Some(us) => format!("{}.{} s", us / 1_000_000, us % 1_000_000 / 100_000),
+    }
+}
+
+/// Bytes as people compare them.
+pub(super) fn bytes(bytes: u64) -> String {
+    match bytes {
+        0..1_024 => format!("{bytes} B"),
+        1_024..1_048_576 => format!("{} KiB", bytes >> 10),
+        1_048_576..1_073_741_824 => format!("{} MiB", bytes >> 20),
+        _ => format!("{} GiB", bytes >> 30),
+    }
+}
+
+/// `1 cluster`, `3 clusters`.
+pub(super) fn count(n: usize, one: &str) -> String {
+    if n == 1 { format!("1 {one}") } else { format!("{n} {one}s") }
+}
+
+/// Renders our own markup, in which commands and identifiers stand between backticks: a problem's next step, or built-in
+/// documentation. Never pass it a message, which may quote users' text.
+pub(super) fn prose(text: &str) -> Markup {
+    html! {
+        @for (place, part) in text.split('`').enumerate() {
+            @if place % 2 == 1 && part.starts_with("sealane ") { code.command { (part) } }
+            @else if place % 2 == 1 { code { (part) } }
+            @else { (part) }
+        }
+    }
+}
+
+/// A command to be copied. What is put into it is quoted for a shell.
+pub(super) fn command(words: &[&str]) -> Markup {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
+    let word = |word: &&str| match !word.is_empty() && word.chars().all(plain) {
+        true => (*word).to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    let line: Vec<String> = words.iter().map(word).collect();
+    html! { code.command { (line.join(" ")) } }
+}
+
+/// Said in the place of a part of a page that is not known.
+pub(super) fn lacking(what: &str, refusal: &Refusal) -> Markup {
+    html! { p.note { (what) " cannot be shown: " (refusal.message) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_holds_any_name() {
+        assert_eq!(encoded("a-1.b/../<é"), "a-1.b%2F..%2F%3C%C3%A9");
+        assert_eq!(service_url("shop/cart?x"), "/ui/services/shop/cart%3Fx");
+        assert_eq!(query([("q", Some("a&b")), ("from", None), ("page", Some(""))]), "?q=a%26b");
+        assert_eq!(query([("q", None)]), "");
+    }
+
+    #[test]
+    fn a_command_is_one_whatever_stands_in_it() {
+        let said = command(&["sealane", "clusters", "a; rm -r 'b'"]).into_string();
+        let quoted = "sealane clusters 'a; rm -r '\\''b'\\'''";
+        assert_eq!(said, format!("<code class=\"command\">{quoted}</code>"));
+    }
+
+    #[test]
+    fn commands_in_a_sentence_can_be_copied() {
+        let said = prose("run `sealane status`, then read `a<b`").into_string();
+        let expected = "run <code class=\"command\">sealane status</code>, then read <code>a&lt;b</code>";
+        assert_eq!(said, expected);
+    }
+
+    #[test]
+    fn an_instant_is_told_with_its_distance() {
+        let now = clock::parse("2026-11-21T12:00:00Z").unwrap();
+        let said = |text| instant(text, now).into_string();
+        assert!(
+            said("2026-11-21T11:40:34.567Z")
+                .contains("19 minutes ago <span class=\"at\">2026-11-21 11:40:34 UTC<")
+        );
+        assert!(said("2026-11-24T12:00:00Z").contains("in 3 days "));
+        assert!(said("<b>").contains("&lt;b&gt;"));
+    }
+
+    #[test]
+    fn sizes_and_spans_are_short() {
+        assert_eq!(
+            [999, 1_500, 20_000, 2_340_000].map(|us| waited(Some(us))),
+            ["999 µs", "1.5 ms", "20 ms", "2.3 s"]
+        );
+        assert_eq!([5, 2_048, 3 << 20, 5 << 30].map(bytes), ["5 B", "2 KiB", "3 MiB", "5 GiB"]);
+        assert_eq!((count(1, "cluster"), count(0, "cluster")), ("1 cluster".into(), "0 clusters".into()));
+    }
+}
