@@ -3,11 +3,7 @@
 mod examples;
 mod unused_globals;
 
-use crate::app::AppArgs;
-use crate::app::call::CallArgs;
-use crate::app::sniff::OverhearArgs;
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
-use crate::capture::CaptureArgs;
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
 use crate::commands::history::HistoryArgs;
@@ -22,9 +18,7 @@ use crate::commands::watch::Watch;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
 use crate::controller::KubernetesCommand;
-use crate::demo::DemoArgs;
 use crate::dns::DnsCommand;
-use crate::exit;
 use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
 use crate::options::{GlobalArgs, ServiceFrom};
@@ -32,8 +26,14 @@ use crate::uninstall::UninstallArgs;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
+use sealane_capture::CaptureArgs;
+use sealane_client::exit;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::problem::Code;
+use sealane_demo::DemoArgs;
+use sealane_demo::echo_app::AppArgs;
+use sealane_demo::echo_app::call::CallArgs;
+use sealane_demo::echo_app::sniff::OverhearArgs;
 use sealane_log::LogArgs;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -376,7 +376,7 @@ fn server_id(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::Format;
+    use sealane_client::output::Format;
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -12,11 +12,11 @@ mod writer;
 
 pub use location::{Bucket, Cloud, Place};
 
-use crate::client::StatusClient;
-use crate::context::Context as AdminContext;
-use crate::output::{self, Format};
 use anyhow::{Context, Error, Result, bail, ensure};
 use clap::Args;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_federation::app;
 use sealane_federation::backup::{Backup, Passing};

@@ -1,6 +1,5 @@
 //! The operator's commands, one subject a file.
 
-pub mod admin;
 pub mod check;
 pub mod clusters;
 pub mod confirm;

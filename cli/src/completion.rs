@@ -6,14 +6,14 @@
 
 mod candidates;
 
-use crate::client::StatusClient;
-use crate::context::{Context as AdminContext, default_directory};
-use crate::output;
 use anyhow::Result;
 use candidates::{Next, What, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
 use sealane_agent::kubernetes::kubeconfig;
+use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::output;
+use sealane_client::rest::StatusClient;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;

@@ -3,17 +3,18 @@
 mod remote;
 
 use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
-use crate::client::StatusClient;
 use crate::commands::reader::ReaderCommand;
 use crate::commands::{clusters, explain, history, services, status, what_if};
-use crate::context::{Context as AdminContext, default_directory};
 use crate::controller::{self, KubernetesCommand};
-use crate::exit::Failure;
 use crate::k8s::hub::{Hub, Servers};
 use crate::options::GlobalArgs;
-use crate::output::Format;
-use crate::{app, backup, capture, commands, completion, demo, dns, install, local, uninstall};
+use crate::{backup, commands, completion, dns, install, uninstall};
 use anyhow::{Context, Result, bail, ensure};
+use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::exit::Failure;
+use sealane_client::output::Format;
+use sealane_client::rest::StatusClient;
+use sealane_demo::{echo_app, harness};
 use std::future::Future;
 use std::path::Path;
 use std::process::ExitCode;
@@ -22,7 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Does what the command line says.
 ///
 /// # Errors
-/// When it fails; [`crate::exit::code`] gives the exit code.
+/// When it fails; [`sealane_client::exit::code`] gives the exit code.
 pub fn run(args: Args) -> Result<ExitCode> {
     let Args { global, command } = args;
     if !command.asks_servers() {
@@ -52,14 +53,14 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Federation(args) => federation(args)?,
         Command::Agent(args) => several()?.block_on(sealane_agent::run(args))?,
         Command::Proxy(args) => sealane_proxy::run(*args)?,
-        Command::App(args) => operator(app::run(args))?,
-        Command::Call(args) => operator(app::call::run(args))?,
-        Command::Overhear(args) => operator(app::sniff::run(args))?,
-        Command::Capture(args) => capture::write(&args)?,
+        Command::App(args) => operator(echo_app::run(args))?,
+        Command::Call(args) => operator(echo_app::call::run(args))?,
+        Command::Overhear(args) => operator(echo_app::sniff::run(args))?,
+        Command::Capture(args) => sealane_capture::write(&args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
         Command::Complete { words } => operator(completion::complete(&args::described(), &words))?,
-        Command::Guard { directory } => local::cleanup::stand(&directory)?,
+        Command::Guard { directory } => harness::cleanup::stand(&directory)?,
         Command::Kubernetes(KubernetesCommand::Enter(args)) => {
             several_logged("info", controller::enter(args))?
         }
@@ -72,7 +73,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Dns(command) => operator(dns::run(command, global.output))?,
         Command::Proxies(args) => operator(commands::proxies::run(&args, global.output))?,
         Command::Check(args) => return operator(commands::check::run(global, *args)),
-        Command::Demo(args) => return several_logged("warn", demo::run(args)),
+        Command::Demo(args) => return several_logged("warn", sealane_demo::run(args)),
         command => operator(administer(global, command))?,
     }
     Ok(ExitCode::SUCCESS)

@@ -15,10 +15,10 @@ pub use observed::Distribution;
 pub use plan::{Change, Method, Plan, Setting, Write};
 
 use crate::k8s::Access;
-use crate::output::{self, Format};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use plan::Part;
+use sealane_client::output::{self, Format};
 use sealane_core::name::Namespace;
 
 /// `sealane dns`.

@@ -28,11 +28,11 @@ pub(crate) use platform::Platform;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 
 use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
-use crate::output::{self, Format, say};
 use anyhow::{Context, Result, ensure};
 use aws::Metadata;
 use clap::Args;
 use release::Release;
+use sealane_client::output::{self, Format, say};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};

@@ -14,14 +14,14 @@ fn main() -> ExitCode {
             anyhow::Error::new(error).context("cannot clear the dumpable flag").as_ref(),
         );
     }
-    if let Err(error) = sealane::local::process::die_with_parent() {
+    if let Err(error) = sealane_demo::harness::process::die_with_parent() {
         return complain("sealane", error.as_ref());
     }
     match sealane::dispatch::run(Args::read()) {
         Ok(code) => code,
         Err(error) => {
             complain("sealane", error.as_ref());
-            sealane::exit::code(&error)
+            sealane_client::exit::code(&error)
         }
     }
 }

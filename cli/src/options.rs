@@ -1,7 +1,7 @@
 //! Options that several commands share.
 
-use crate::output::Format;
 use clap::Args as ClapArgs;
+use sealane_client::output::Format;
 use sealane_core::name::{ClusterName, ServiceKey};
 use std::path::PathBuf;
 

@@ -49,7 +49,7 @@ fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
     let copy =
         serde_json::to_vec(&decoded.config).map_err(io::Error::other).and_then(|json| memory_file(&json));
     copy.unwrap_or_else(|error| {
-        crate::output::say(&format!("cannot convert {} to UTF-8: {error}", path.display()));
+        sealane_client::output::say(&format!("cannot convert {} to UTF-8: {error}", path.display()));
         path.to_owned()
     })
 }

@@ -17,9 +17,9 @@ pub use restore::restore;
 pub use serve::{Listeners, Running, Settings, start, start_with};
 
 use crate::args::{Args, Command, RunArgs};
-use crate::consensus::node::NodeConfig;
-use crate::store::log::wal::WalConfig;
 use anyhow::Context;
+use sealane_federation_consensus::NodeConfig;
+use sealane_federation_consensus::WalConfig;
 use sealane_trust::acceptor;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};

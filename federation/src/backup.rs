@@ -1,6 +1,6 @@
 //! Backups: everything that the federation agreed on, in one file that the server signs which makes it.
 //!
-//! A backup is a [`stream`](crate::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
+//! A backup is a [`stream`](sealane_federation_consensus::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
 //! records comes the seal: the signature of everything before it.
 //!
 //! Law: no secret is in it. The state holds hashes of join tokens and public keys only, and the root's key stays with its owners.
@@ -11,16 +11,16 @@ mod stream_check;
 
 pub use stream_check::Passing;
 
-use crate::consensus::state_machine::{Fatal, Record, StateMachine};
 use crate::identity::pki::Pki;
 use crate::replication::memory_limit;
 use crate::replication::state_machine::Machine;
-use crate::store::record_stream::{Decoder, Encoder, Flaw};
 use prost::Message;
 use sealane_core::command::VERSION;
 use sealane_core::identity::{FederationId, Principal};
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
+use sealane_federation_consensus::state_machine::{Fatal, Record, StateMachine};
+use sealane_federation_consensus::store::record_stream::{Decoder, Encoder, Flaw};
 use sealane_proto::BACKUP;
 use sealane_proto::store::v1::{BackupHead, BackupSeal};
 use sealane_trust::CertificateDer;

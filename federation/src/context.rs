@@ -5,7 +5,6 @@ mod server_events;
 
 pub(crate) use server_events::follow_leaders;
 
-use crate::consensus::replica::Replica;
 use crate::history::History;
 use crate::identity::jwks::Issuers;
 use crate::identity::pki::Pki;
@@ -22,6 +21,7 @@ use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::state::{Cluster, State};
 use sealane_core::time::Millis;
+use sealane_federation_consensus::replica::Replica;
 use sealane_trust::issue::Validity;
 use std::ops::Deref;
 use std::sync::Arc;

@@ -17,11 +17,11 @@ mod tests;
 pub use entry_builder::Entry;
 pub(crate) use entry_builder::entry;
 
-use crate::consensus::replica::Replica;
 use crate::replication::state_machine::Machine;
 use recorder::Keeper;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_federation_consensus::replica::Replica;
 use segments::Segment;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

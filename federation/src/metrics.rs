@@ -4,7 +4,6 @@ mod gauges;
 
 pub use gauges::Watched;
 
-use crate::consensus::status::{RaftStatus, Role};
 use gauges::Gauges;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -14,6 +13,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use sealane_core::state::{Lease, State};
 use sealane_core::time::Millis;
+use sealane_federation_consensus::status::{RaftStatus, Role};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -13,7 +13,6 @@ mod channel;
 
 pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Round};
 
-use crate::consensus::replica::Replica;
 use crate::metrics::Counts;
 use crate::replication::state_machine::Machine;
 use sealane_core::compute::Computation;
@@ -21,6 +20,7 @@ use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::incremental;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
+use sealane_federation_consensus::replica::Replica;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1::watch_reply::Kind;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -21,15 +21,13 @@ mod service;
 mod status;
 mod traffic;
 mod trust;
-pub mod types;
 mod unknown_params;
 mod what_if;
 
-pub(crate) use auth::Who;
+pub(crate) use auth::{Who, ui_authenticator};
 pub use backup::BACKUPS;
 pub use openapi::document;
 
-use crate::consensus::status::RaftStatus;
 use crate::context::Serving;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
@@ -39,16 +37,17 @@ use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use sealane_api::{ApiError, ErrorCode, Freshness};
 use sealane_core::state::State as Facts;
 use sealane_core::text::visible;
 use sealane_core::time::Millis;
+use sealane_federation_consensus::status::RaftStatus;
 use sealane_trust::clock;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
-use types::{ApiError, ErrorCode, Freshness};
 
 /// How long a consistent read may wait for a leader.
 const CONSISTENT: Duration = Duration::from_secs(5);
@@ -244,9 +243,9 @@ pub(crate) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-pub(crate) fn locality(of: &sealane_core::endpoint::Locality) -> types::Locality {
+pub(crate) fn locality(of: &sealane_core::endpoint::Locality) -> sealane_api::Locality {
     let text = |name: &Option<sealane_core::name::TopologyName>| name.as_ref().map(ToString::to_string);
-    types::Locality { region: text(&of.region), zone: text(&of.zone) }
+    sealane_api::Locality { region: text(&of.region), zone: text(&of.zone) }
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ mod view_lag;
 pub(crate) use agent_connection::Connection;
 pub use agent_queries::AskError;
 
-use crate::consensus::replica::Replica;
 use crate::identity::pki::Pki;
 use crate::lease::Leasing;
 use crate::replication::peers::Peers;
@@ -30,6 +29,7 @@ use local_cache::Book;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::problem::{Seen, Server};
 use sealane_core::summary::Summary;
+use sealane_federation_consensus::replica::Replica;
 use server_health::{Disk, ahead};
 use std::collections::BTreeMap;
 use std::fmt;

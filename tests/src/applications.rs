@@ -10,7 +10,7 @@ use crate::PATIENCE;
 use crate::debian::{Program, with_libraries};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::{Lab, Launcher, PodSpec, Site, wait};
+use sealane_demo::harness::{Lab, Launcher, PodSpec, Site, wait};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -6,7 +6,7 @@
 use crate::debian::{self, Program};
 use anyhow::{Context, Result, bail, ensure};
 use data_encoding::BASE64;
-use sealane::local::Lab;
+use sealane_demo::harness::Lab;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::File;

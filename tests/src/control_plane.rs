@@ -2,7 +2,7 @@
 //! node, no pod: it is ready in about three seconds, and gone with the value.
 //!
 //! ```no_run
-//! # async fn f(lab: &sealane::local::Lab) -> anyhow::Result<()> {
+//! # async fn f(lab: &sealane_demo::harness::Lab) -> anyhow::Result<()> {
 //! use sealane_tests::control_plane::{ControlPlane, Shape};
 //! let east = ControlPlane::start(lab, Shape::new("east", 1)).await?;
 //! east.kubectl(&["create", "namespace", "shop"]).await?;
@@ -19,8 +19,8 @@ use crate::kubernetes::{GARBAGE, arguments, ask, pace};
 use crate::{in_lab, in_lab_alone, skip, tools};
 use anyhow::{Context, Result, bail, ensure};
 use program::Program;
-use sealane::local::Lab;
-use sealane::local::wait::until;
+use sealane_demo::harness::Lab;
+use sealane_demo::harness::wait::until;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 pub use archive::Archive;
-pub use sealane::local::Process;
+pub use sealane_demo::harness::Process;
 
 /// The network of a lab whose addresses control planes have.
 const NETWORK: u8 = 15;

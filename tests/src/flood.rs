@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use sealane::local::mtls_client::ALPN;
+use sealane_demo::harness::mtls_client::ALPN;
 use sealane_trust::rustls::{ClientConfig, ClientConnection, RootCertStore, version};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

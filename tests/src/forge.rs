@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
-use sealane::local::Site;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_core::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity,
 };
 use sealane_core::time::Millis;
+use sealane_demo::harness::Site;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::issue::{Authority, Leaf, Validity};
 use sealane_trust::key::PrivateKey;

@@ -3,7 +3,7 @@
 use crate::PATIENCE;
 use crate::debian::with_libraries;
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Lab, Launcher, Process, http, wait};
+use sealane_demo::harness::{Lab, Launcher, Process, http, wait};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

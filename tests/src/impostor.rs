@@ -52,7 +52,8 @@ impl Impostor {
     /// When the address does not become free.
     pub async fn at(address: SocketAddr, identity: &Identity, protocols: &[&[u8]]) -> Result<Self> {
         let bind = async || TcpListener::bind(address).await.map(Some).context("can not take the place");
-        let (listener, _) = sealane::local::wait::until("the place is free", crate::PATIENCE, bind).await?;
+        let (listener, _) =
+            sealane_demo::harness::wait::until("the place is free", crate::PATIENCE, bind).await?;
         let address = listener.local_addr()?;
         let heard = Arc::<Mutex<Heard>>::default();
         let protocols: Vec<Vec<u8>> = protocols.iter().map(|name| name.to_vec()).collect();

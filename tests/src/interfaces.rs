@@ -9,7 +9,7 @@ mod running;
 mod sources;
 
 use anyhow::{Context, Result};
-use sealane::local::{Lab, wait};
+use sealane_demo::harness::{Lab, wait};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 

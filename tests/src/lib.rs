@@ -34,7 +34,7 @@ pub mod tunnels;
 pub mod uplink;
 
 use anyhow::Result;
-use sealane::local::{Federation, Lab, PodSpec, Site, SiteSpec};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec};
 use std::io::Write;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
@@ -105,7 +105,7 @@ async fn with_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) -> Result<()> {
     let lab = Lab::new(binary::path()?, &std::env::temp_dir(), "info")?;
     let result = test(&lab).await;
     if result.is_err() {
-        sealane::demo::show_logs(&lab);
+        sealane_demo::show_logs(&lab);
     }
     result
 }
@@ -181,7 +181,7 @@ impl Pair {
     /// When it is not in time.
     pub async fn answered(&self, by: &str) -> Result<Duration> {
         let what = format!("shop/echo is answered by {by}");
-        sealane::local::wait::until_true(&what, PATIENCE, async || {
+        sealane_demo::harness::wait::until_true(&what, PATIENCE, async || {
             Ok(call(&self.east, "echo").await?.name == by)
         })
         .await
@@ -192,6 +192,6 @@ impl Pair {
 ///
 /// # Errors
 /// When there is no good answer.
-pub async fn call(site: &Site, service: &str) -> Result<sealane::app::Greeting> {
-    sealane::demo::topology::World::call(site, service).await
+pub async fn call(site: &Site, service: &str) -> Result<sealane_demo::echo_app::Greeting> {
+    sealane_demo::topology::World::call(site, service).await
 }

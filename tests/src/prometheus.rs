@@ -3,7 +3,7 @@
 use crate::charts::path;
 use crate::{PATIENCE, debian};
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Launcher, Process, Site, http, wait};
+use sealane_demo::harness::{Federation, Lab, Launcher, Process, Site, http, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

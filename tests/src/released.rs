@@ -6,8 +6,8 @@
 
 use crate::PATIENCE;
 use anyhow::{Context, Result, ensure};
-use sealane::commands::admin;
-use sealane::local::{Block, Federation, Lab, Pod, PodSpec, Process, Site, SiteSpec, wait};
+use sealane_client::admin;
+use sealane_demo::harness::{Block, Federation, Lab, Pod, PodSpec, Process, Site, SiteSpec, wait};
 use sealane_proto::federation::v1::AddClusterRequest;
 use sealane_proto::federation::v1::add_cluster_request::{GivenKeys, Issuer};
 use serde_json::Value;
@@ -242,7 +242,7 @@ pub async fn write(program: PathBuf, folder: &Path) -> Result<()> {
     let lab = &Lab::at(block().await?, program, &std::env::temp_dir(), "info", &[])?;
     let written = run(lab, folder).await;
     if written.is_err() {
-        sealane::demo::show_logs(lab);
+        sealane_demo::show_logs(lab);
     }
     written
 }

@@ -1,7 +1,7 @@
 //! Libraries to preload, compiled from `tests/shim` where they are needed.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::Lab;
+use sealane_demo::harness::Lab;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;

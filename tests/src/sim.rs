@@ -25,7 +25,7 @@ mod trace;
 mod world;
 
 pub use check::Violation;
-pub use sealane_federation::consensus::sim::Fault;
+pub use sealane_federation_consensus::sim::Fault;
 pub use sweep::sweep;
 
 use std::fmt;

@@ -3,7 +3,7 @@ One CRD of files/, or nothing where it should not be installed.
 Takes a dict: root (the chart's scope), file, install (auto, always or never).
 
 The schema's age is the pair of the labels release-version and crd-schema-revision; a CRD without them counts as the
-oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/kubernetes/crds.rs).
+oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/controller/crds.rs).
 */}}
 {{- define "sealane-crds.crd" -}}
 {{- $root := .root -}}

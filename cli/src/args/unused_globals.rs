@@ -13,7 +13,7 @@ pub(super) fn none() -> [Arg; 4] {
         .long("output")
         .short('o')
         .hide(true)
-        .value_parser(|_: &str| Err::<crate::output::Format, _>(REFUSAL));
+        .value_parser(|_: &str| Err::<sealane_client::output::Format, _>(REFUSAL));
     [context, federation, output, consistent]
 }
 

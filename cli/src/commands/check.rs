@@ -7,13 +7,13 @@ mod federation;
 mod host;
 mod report;
 
-use crate::client::StatusClient;
-use crate::context::{Context as AdminContext, default_directory};
 use crate::k8s::Access;
 use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
 use clap::Args;
 use report::Report;
+use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_trust::egress::Target;
 use std::net::SocketAddr;

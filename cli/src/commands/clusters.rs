@@ -1,10 +1,10 @@
 //! `sealane clusters`.
 
-use crate::client::StatusClient;
-use crate::output::{self, Format, ago, or_dash};
 use anyhow::Result;
+use sealane_api::{Added, Cluster, OneCluster};
+use sealane_client::output::{self, Format, ago, or_dash};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
-use sealane_federation::rest::types::{Added, Cluster, OneCluster};
 use std::time::Duration;
 
 /// All clusters, a line each.
@@ -169,7 +169,7 @@ fn text(c: &Cluster) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use sealane_federation::rest::types::{Gateway, Lease, LeaseState, Locality, Standing};
+    use sealane_api::{Gateway, Lease, LeaseState, Locality, Standing};
 
     pub(in crate::commands) fn cluster(
         standing: Standing,

@@ -1,9 +1,9 @@
 //! `sealane cluster confirm-lapses` and `sealane server raise-version`.
 
-use super::admin;
-use crate::context::Context as AdminContext;
-use crate::output::{self, Format};
 use anyhow::Result;
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
 use sealane_proto::federation::v1::{ConfirmLapsesRequest, RaiseVersionRequest};
 use serde::Serialize;
 

@@ -4,16 +4,16 @@
 
 mod redact;
 
-use crate::client::StatusClient;
-use crate::context::Reach;
-use crate::exit::Failure;
-use crate::output::{self, Format};
 use crate::output_file;
 use anyhow::{Context, Result};
 use clap::Args;
 use futures::stream::{self, StreamExt};
+use sealane_api::ask::{AnswerPart, LogQuestion, Question};
+use sealane_client::credentials::Reach;
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::ask::{AnswerPart, LogQuestion, Question};
 use sealane_trust::clock;
 use sealane_trust::file::{self, Access};
 use serde::Serialize;
@@ -289,7 +289,7 @@ const FULL: &str = "the file has 128 MiB of logs and metrics already: choose clu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::ask::LogPart;
+    use sealane_api::ask::LogPart;
     use serde_json::json;
 
     fn empty() -> Diagnosis {

@@ -1,13 +1,13 @@
 //! `sealane explain`: every candidate, chosen or not, and why; the evidence on each exporter; and what its policies do to
 //! callers.
 
-use crate::client::StatusClient;
-use crate::exit::Failure;
 use crate::options::ServiceFrom;
-use crate::output::{self, Format, ago, or_dash};
 use anyhow::Result;
+use sealane_api::{CallSide, Cause, Decision, DecisionOutcome, Explanation, SeenFailure};
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format, ago, or_dash};
+use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::{CallSide, Cause, Decision, DecisionOutcome, Explanation, SeenFailure};
 use std::time::Duration;
 
 /// Explains a service as one cluster sees it.

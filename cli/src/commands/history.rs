@@ -1,16 +1,16 @@
 //! `sealane history`: what changed, when, and by whom.
 
 use super::token::span;
-use crate::client::StatusClient;
-use crate::exit::Failure;
-use crate::output::{self, Format};
 use anyhow::Result;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
+use sealane_api::{History, HistoryEntry};
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::{one_line, visible};
-use sealane_federation::rest::types::{History, HistoryEntry};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -239,7 +239,7 @@ fn ago(text: &str, now: &Zoned) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::{Freshness, HistorySubject};
+    use sealane_api::{Freshness, HistorySubject};
 
     fn zone() -> TimeZone {
         TimeZone::fixed(jiff::tz::offset(1))

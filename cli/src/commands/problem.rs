@@ -1,8 +1,8 @@
 //! `sealane problem`: what a code of `sealane status` means, and how to solve it. The text is built in, for when no server answers.
 
-use crate::output::{self, Format};
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use sealane_client::output::{self, Format};
 use sealane_core::problem::{Code, Part};
 use serde::Serialize;
 

@@ -4,12 +4,12 @@
 //! `kubectl` says what runs; what follows from that is pure.
 
 use super::watch::Watch;
-use crate::exit::Failure;
 use crate::k8s::tools::{Cluster, NAMESPACE};
-use crate::output::{self, Format, or_dash, quoted};
 use anyhow::{Context, Result};
 use clap::Args;
 use sealane_agent::inject;
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format, or_dash, quoted};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

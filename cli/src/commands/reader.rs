@@ -1,12 +1,12 @@
 //! `sealane reader create`: a context for a colleague who may read everything and change nothing. The key is made here, and the
 //! servers see only its request.
 
-use super::admin;
-use crate::context::{Context as AdminContext, Reach};
 use crate::k8s::hub::{OTHER_VERSION, Servers};
-use crate::output::{self, Format};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use sealane_client::admin;
+use sealane_client::credentials::{Context as AdminContext, Reach};
+use sealane_client::output::{self, Format};
 use sealane_core::name::{ServiceAccount, TrustDomain};
 use sealane_core::time::Millis;
 use sealane_proto::federation::v1::CreateReaderRequest;

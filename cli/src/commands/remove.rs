@@ -1,13 +1,13 @@
 //! `sealane cluster remove` and `sealane server remove`.
 
-use super::admin;
-use crate::client::StatusClient;
-use crate::context::{Context as AdminContext, Reach};
 use crate::k8s::hub::Servers;
-use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
+use sealane_api::{Cluster, Standing};
+use sealane_client::admin;
+use sealane_client::credentials::{Context as AdminContext, Reach};
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
-use sealane_federation::rest::types::{Cluster, Standing};
 use sealane_proto::federation::v1::{RemoveClusterRequest, RemoveServerRequest};
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
@@ -133,7 +133,7 @@ fn said(removed: &RemovedServer) -> String {
 mod tests {
     use super::super::clusters::tests::cluster;
     use super::*;
-    use sealane_federation::rest::types::LeaseState;
+    use sealane_api::LeaseState;
 
     #[test]
     fn only_what_is_live_is_asked_about_and_only_a_yes_removes_it() {

@@ -1,14 +1,12 @@
 //! `sealane services` and `sealane endpoints`.
 
-use crate::client::StatusClient;
 use crate::options::ServiceFrom;
-use crate::output::{self, Format, or_dash};
 use anyhow::Result;
+use sealane_api::{Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Service};
+use sealane_client::output::{self, Format, or_dash};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::ServiceKey;
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::{
-    Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Service,
-};
 
 /// All services, a line each.
 ///
@@ -127,7 +125,7 @@ fn candidate(c: &Candidate) -> [String; 6] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::{Locality, Tier};
+    use sealane_api::{Locality, Tier};
 
     #[test]
     fn exports_are_numbered_from_the_oldest() {

@@ -2,16 +2,16 @@
 
 use super::token::span;
 use super::watch::Watch;
-use crate::client::{SILENT, StatusClient};
-use crate::context::Reach;
-use crate::exit::Failure;
-use crate::output::{self, Format, ago, or_dash};
-use crate::problems::Problems;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use futures::stream::{FuturesUnordered, StreamExt};
+use sealane_api::{Freshness, Server, ServerRole, Servers, Severity, Status};
+use sealane_client::credentials::Reach;
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format, ago, or_dash};
+use sealane_client::problems::Problems;
+use sealane_client::rest::{SILENT, StatusClient};
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::{Freshness, Server, ServerRole, Servers, Severity, Status};
 use sealane_trust::clock;
 use serde::Serialize;
 use std::time::Duration;
@@ -234,7 +234,7 @@ pub(super) fn freshness(freshness: &Freshness) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::{Problem, ProblemSubject};
+    use sealane_api::{Problem, ProblemSubject};
 
     fn glance(severity: Option<Severity>) -> Glance {
         let subject = ProblemSubject { kind: "cluster".to_owned(), name: "west".to_owned(), cluster: None };

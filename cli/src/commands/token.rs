@@ -1,11 +1,11 @@
 //! `sealane token create`: the secret is made here, and the servers see only its hash.
 
-use super::admin;
-use crate::context::Context as AdminContext;
 use crate::options::pattern;
-use crate::output::{self, Format};
 use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;

@@ -6,17 +6,17 @@ mod plan;
 mod version;
 
 use super::watch::Watch;
-use crate::client::StatusClient;
-use crate::context::Reach;
 use crate::k8s::hub::Servers;
-use crate::output::{self, Format};
 use anyhow::{Context, Result};
 use clap::Args;
 use futures::future::join_all;
 use plan::{Federation, Part, Plan, Runs, Step};
+use sealane_api::{Cluster, Server};
+use sealane_client::credentials::Reach;
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::command::VERSION;
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::{Cluster, Server};
 use std::time::Duration;
 use tokio::time::timeout;
 use version::Version;
@@ -84,7 +84,7 @@ fn server(name: String, version: Option<String>) -> Runs {
 
 /// What the agent of a cluster said last, if it is heard.
 fn agent(cluster: &Cluster) -> Runs {
-    let view = cluster.view.as_ref().filter(|_| crate::client::is_live(cluster));
+    let view = cluster.view.as_ref().filter(|_| sealane_client::rest::is_live(cluster));
     Runs {
         name: cluster.name.clone(),
         version: view.and_then(|view| view.version.clone()),
@@ -138,7 +138,7 @@ fn sentence(step: &Step) -> String {
 mod tests {
     use super::*;
     use crate::commands::clusters::tests::cluster;
-    use sealane_federation::rest::types::{AppliedView, LeaseState, Standing};
+    use sealane_api::{AppliedView, LeaseState, Standing};
 
     #[test]
     fn a_cluster_that_is_not_heard_has_no_version() {

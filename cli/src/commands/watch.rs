@@ -1,8 +1,8 @@
 //! `--watch`: the same question again and again, and the newest answer in view.
 
-use crate::output;
 use anyhow::Result;
 use clap::Args;
+use sealane_client::output;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ pub struct Watch {
 
 impl Watch {
     /// Shows an answer: once, or as often as the option says.
-    pub(super) async fn show(self, mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
+    pub(crate) async fn show(self, mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
         if self.watch { repeat(show).await } else { show().await }
     }
 }

@@ -1,13 +1,13 @@
 //! `sealane what-if`: who would go where, and who would lose a service, if facts were different.
 
-use crate::client::StatusClient;
 use crate::k8s::hub::Hub;
-use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
+use sealane_api::{CallersMoved, WhatIf};
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::encoding::decode_strict;
-use sealane_federation::rest::types::{CallersMoved, WhatIf};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -111,7 +111,7 @@ fn row(moved: &CallersMoved) -> [String; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::Freshness;
+    use sealane_api::Freshness;
 
     #[test]
     fn who_moves_and_who_loses_a_service_is_told_apart() {

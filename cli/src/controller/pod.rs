@@ -1,11 +1,11 @@
 //! Which of a federation's servers a pod is, and where the federation is recorded.
 
 use super::federation_secret::Records;
-use crate::context::Reach;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
 use sealane_agent::args::Kubernetes;
+use sealane_client::credentials::Reach;
 use sealane_core::name::Namespace;
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -7,12 +7,12 @@ mod admissions;
 mod backup_identity;
 
 use super::{Member, PodArgs};
-use crate::client::StatusClient;
-use crate::context::{Context as AdminContext, Reach};
 use admissions::Admissions;
 use anyhow::Result;
 use clap::Args;
 use kube::Client;
+use sealane_client::credentials::{Context as AdminContext, Reach};
+use sealane_client::rest::StatusClient;
 use sealane_trust::grpc::causes;
 use std::path::PathBuf;
 use std::time::Duration;

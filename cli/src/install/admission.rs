@@ -12,9 +12,9 @@ use crate::k8s::hub::{Hub, Servers};
 use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Result, bail, ensure};
 use sealane_agent::desired::MANAGED_BY;
+use sealane_api::Clusters;
 use sealane_core::name::ClusterName;
 use sealane_core::state::Grant;
-use sealane_federation::rest::types::Clusters;
 use sealane_proto::federation::v1::add_cluster_request::Issuer;
 use serde_json::{Value, json};
 
@@ -201,7 +201,7 @@ mod tests {
     use crate::install::lanes::tests::member;
     use anyhow::anyhow;
     use clap::Parser;
-    use sealane_federation::rest::types::{Added, Freshness};
+    use sealane_api::{Added, Freshness};
     use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys};
 
     #[derive(Debug, Parser)]

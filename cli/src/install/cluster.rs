@@ -14,8 +14,9 @@ use super::{
 use crate::install::cluster_add::{self, AddArgs, Added};
 use crate::k8s::hub::Servers;
 use crate::k8s::tools::Cluster;
-use crate::output::{self, Format};
+use crate::k8s::tools::selector;
 use anyhow::{Context, Result, bail};
+use sealane_client::output::{self, Format};
 use sealane_core::name::NetworkName;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_trust::oidc;
@@ -116,7 +117,7 @@ async fn start_gateways(
     args: &AddArgs,
     registration_timeout: Duration,
 ) -> Result<(Vec<String>, Option<Uncalled>)> {
-    if rollout::workloads(cluster, &rollout::selector("gateway")).await?.is_empty() {
+    if rollout::workloads(cluster, &selector("gateway")).await?.is_empty() {
         return Ok((Vec::new(), None));
     }
     step("start the gateways", rollout::ready(cluster, "gateway", registration_timeout)).await?;

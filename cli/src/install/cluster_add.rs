@@ -1,14 +1,14 @@
 //! `sealane cluster add`.
 
-use crate::client::StatusClient;
-use crate::commands::admin;
-use crate::context::Context as AdminContext;
-use crate::install::{self, Common};
+use super::Common;
 use crate::k8s::hub::{Hub, OTHER_VERSION, Servers};
 use crate::options::pattern;
-use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, IssuerName, NetworkName, Subject, TrustDomain};
 use sealane_core::text::encoding::decode;
@@ -108,7 +108,7 @@ pub(crate) struct Added {
 /// When a file can not be used, or the write is refused.
 pub async fn run(servers: Servers<'_>, args: &AddArgs, format: Format) -> Result<()> {
     if let Some(context) = &args.kube_context {
-        return install::cluster(servers, context, args, format).await;
+        return super::cluster(servers, context, args, format).await;
     }
     let added = admit(servers, args, issuer(args)?).await?;
     output::print(format, &added, |added| values(added, args.common.dry_run))

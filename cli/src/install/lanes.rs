@@ -9,7 +9,7 @@ use super::client_only::Uncalled;
 use crate::k8s::hub::Servers;
 use crate::k8s::tools::Cluster;
 use anyhow::{Context, Result, bail};
-use sealane_federation::rest::types::{Cluster as Member, LaneVerdict, Standing};
+use sealane_api::{Cluster as Member, LaneVerdict, Standing};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

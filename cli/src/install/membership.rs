@@ -5,8 +5,8 @@ use crate::k8s::hub::Servers;
 use crate::k8s::tools::{Cluster, Refused};
 use anyhow::{Result, bail, ensure};
 use sealane_agent::desired::{MANAGED_BY, MANAGER};
+use sealane_api::Cluster as Member;
 use sealane_core::name::ClusterName;
-use sealane_federation::rest::types::Cluster as Member;
 use serde_json::Value;
 
 /// The kind of the properties by which a cluster says what it is.

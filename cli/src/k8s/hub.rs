@@ -1,13 +1,13 @@
 //! The servers of a federation that run on Kubernetes, asked from outside: the command runs in one of their pods, where an
 //! administrator's context is. So no key leaves that cluster, and whoever may `kubectl exec` there is an administrator.
 
-use crate::client::StatusClient;
-use crate::context::Context as AdminContext;
-use crate::exit::Failure;
 use crate::k8s::tools::{Cluster, NAMESPACE, PATIENCE, Refused, selector};
-use crate::output::say;
 use anyhow::{Context, Result, anyhow};
-use sealane_federation::rest::types::{Cluster as Member, Clusters, Problem, Status};
+use sealane_api::{Cluster as Member, Clusters, Problem, Status};
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::exit::Failure;
+use sealane_client::output::say;
+use sealane_client::rest::StatusClient;
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::process::Child;

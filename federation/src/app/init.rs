@@ -5,9 +5,6 @@
 
 use super::data_dir::{Directory, Identity, make_empty};
 use crate::args::InitArgs;
-use crate::consensus::open::{Bootstrap, Config, open};
-use crate::consensus::replica::Replica;
-use crate::consensus::transport::{Link, Transport};
 use crate::identity::pki::Pki;
 use crate::replication::memory_limit;
 use crate::replication::state_machine::Machine;
@@ -17,6 +14,9 @@ use sealane_core::command::{Action, Reply};
 use sealane_core::identity::{FederationId, Principal, ServerId};
 use sealane_core::name::ServiceAccount;
 use sealane_core::state::Limits;
+use sealane_federation_consensus::open::{Bootstrap, Config, open};
+use sealane_federation_consensus::replica::Replica;
+use sealane_federation_consensus::transport::{Link, Transport};
 use sealane_proto::peer::v1::RaftMessage;
 use sealane_trust::clock;
 use sealane_trust::file::{self, Access};

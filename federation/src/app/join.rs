@@ -6,10 +6,10 @@
 use super::data_dir::{Directory, Identity, STORAGE, make_empty};
 use super::init::open_alone;
 use crate::args::JoinArgs;
-use crate::consensus::open::Bootstrap;
 use crate::identity::pki::Pki;
 use anyhow::{Context, bail};
 use sealane_core::identity::ServerId;
+use sealane_federation_consensus::open::Bootstrap;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::federation::v1::{JoinReply, JoinRequest, JoinedServer, join_reply::Joined};
 use sealane_trust::CertificateDer;

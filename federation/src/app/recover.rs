@@ -2,10 +2,10 @@
 
 use super::data_dir::Directory;
 use crate::args::RecoverArgs;
-use crate::consensus::open::Config;
-use crate::consensus::recover::{Skipped, force_new_cluster};
 use crate::replication::state_machine::Machine;
 use anyhow::bail;
+use sealane_federation_consensus::open::Config;
+use sealane_federation_consensus::recover::{Skipped, force_new_cluster};
 
 /// Recovers.
 ///

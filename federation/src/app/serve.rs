@@ -2,10 +2,6 @@
 
 use super::data_dir::Directory;
 use super::{membership, metrics_listener};
-use crate::consensus::node::NodeConfig;
-use crate::consensus::open::{Bootstrap, Config, open};
-use crate::consensus::replica::Replica;
-use crate::consensus::transport::grpc::GrpcTransport;
 use crate::context::{self, Serving};
 use crate::history::History;
 use crate::identity::jwks::Issuers;
@@ -18,13 +14,16 @@ use crate::replication::state_machine::Machine;
 use crate::replication::writer::Writer;
 use crate::rest;
 use crate::rpc;
-use crate::store::log::wal::WalConfig;
 use crate::summaries::problem_cache::Found;
 use crate::summaries::{Summaries, SummariesParts};
-use crate::ui;
 use crate::web;
 use sealane_core::identity::Principal;
 use sealane_core::state::State;
+use sealane_federation_consensus::NodeConfig;
+use sealane_federation_consensus::WalConfig;
+use sealane_federation_consensus::open::{Bootstrap, Config, open};
+use sealane_federation_consensus::replica::Replica;
+use sealane_federation_consensus::transport::grpc::GrpcTransport;
 use sealane_proto::federation::v1::admin_server::AdminServer;
 use sealane_proto::federation::v1::catalog_server::CatalogServer;
 use sealane_proto::federation::v1::discovery_server::DiscoveryServer;
@@ -160,7 +159,8 @@ pub async fn start_with(
     let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
     let (tasks, stop, revocations) = (TaskTracker::new(), CancellationToken::new(), Revocations::none());
-    let router = ui::router(serving.clone(), rest::router(serving.clone()));
+    let router =
+        sealane_federation_ui::router(rest::ui_authenticator(serving.clone()), rest::router(serving.clone()));
     let web =
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
     let web_address = web.as_ref().and_then(web::Web::address);

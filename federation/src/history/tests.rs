@@ -1,7 +1,6 @@
 use super::entry_builder::{Entry, GAP, Ledger, Mark};
 use super::segments::{Segments, read};
 use super::{History, Query};
-use crate::consensus::state_machine::StateMachine;
 use crate::replication::change_queue::{Note, Notes, Taken};
 use crate::replication::state_machine::Machine;
 use sealane_core::command::{Action, Command};
@@ -10,6 +9,7 @@ use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
 use sealane_core::state::{Limits, State};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use std::fs;
 use std::path::Path;

@@ -2,7 +2,6 @@
 //! in a batch every 250 ms; the leader proposes what the leases say.
 
 use super::{Action, BEAT, Leases, Pulse};
-use crate::consensus::replica::Replica;
 use crate::replication::peers::Peers;
 use crate::replication::state_machine::Machine;
 use crate::replication::writer::Writer;
@@ -10,6 +9,7 @@ use crate::replication::writer::clock::{Reading, by_now, middle};
 use sealane_core::command::{Action as Command, VERSION};
 use sealane_core::identity::{ClusterId, ServerId, SessionId};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::replica::Replica;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use sealane_proto::{Wire, trouble, types};

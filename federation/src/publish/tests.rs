@@ -1,5 +1,4 @@
 use super::*;
-use crate::consensus::state_machine::StateMachine;
 use sealane_core::command::{Action, AdminAction, CatalogChange, Command};
 use sealane_core::compute::compute;
 use sealane_core::identity::{FederationId, InstanceId, Principal, SessionId};
@@ -8,6 +7,7 @@ use sealane_core::service::{Export, Invalid};
 use sealane_core::state::{Grant, Limits, TokenScope};
 use sealane_core::time::Millis;
 use sealane_core::view::ViewItem;
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 

@@ -3,11 +3,11 @@
 //! Law: commands keep their order as far as the leader's log, because a session's writes are numbered and one that
 //! overtakes another is refused. What was never sent is told from what may be applied yet.
 
-use crate::consensus::transport::grpc::Dial;
 use crate::replication::writer::{WriteError, Written};
 use bytes::Bytes;
 use sealane_core::command::Reply;
 use sealane_core::identity::ServerId;
+use sealane_federation_consensus::transport::grpc::Dial;
 use sealane_proto::Wire;
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::forwarded::Kind;

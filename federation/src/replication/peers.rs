@@ -1,9 +1,9 @@
 //! Channels to the other servers: mTLS, each bound to the identity of the server that is meant.
 
-use crate::consensus::replica::Replica;
 use crate::replication::state_machine::Machine;
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::time::Millis;
+use sealane_federation_consensus::replica::Replica;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::grpc::{ChannelError, DialOptions, channel, time_of};
 use sealane_trust::tls::{ALPN_H2, FederationPeers, Identity, client_config};

@@ -4,12 +4,12 @@
 //! recomputes nothing but that. The journal is no part of the state: a restored machine begins with an empty one, and
 //! whoever followed the former sees that it is another. The notes for the [`crate::history`] are kept in the same way.
 
-use crate::consensus::state_machine::{Applied, Fatal, Record, StateMachine};
 use crate::replication::change_queue::Notes;
 use sealane_core::command::{Action, AdminAction, Command, Reply};
 use sealane_core::events::Events;
 use sealane_core::state::{self, State};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::state_machine::{Applied, Fatal, Record, StateMachine};
 use sealane_proto::{Wire, key};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -224,6 +224,9 @@ impl StateMachine for Machine {
         self.state.part(now);
     }
 }
+
+#[cfg(test)]
+mod released_tests;
 
 #[cfg(test)]
 mod tests {

@@ -6,9 +6,6 @@
 
 pub mod clock;
 
-use crate::consensus::error::ProposeError;
-use crate::consensus::replica::Replica;
-use crate::consensus::transport::grpc::Dial;
 use crate::metrics::{Metrics, Outcome};
 use crate::replication::forward::Forwarder;
 use crate::replication::peers::Peers;
@@ -18,6 +15,9 @@ use clock::Clock;
 use sealane_core::command::{Action, Command, Reply};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::error::ProposeError;
+use sealane_federation_consensus::replica::Replica;
+use sealane_federation_consensus::transport::grpc::Dial;
 use sealane_proto::Wire;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,8 +2,6 @@
 
 use super::Refused;
 use super::auth::Administrator;
-use super::types::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
-use super::types::{self, ErrorCode};
 use crate::context::Serving;
 use crate::summaries::AskError;
 use axum::body::Body;
@@ -14,6 +12,9 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::StreamExt;
+use sealane_api as api;
+use sealane_api::ErrorCode;
+use sealane_api::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::state::Lease;
@@ -49,7 +50,7 @@ const SEE: &str = "see /api/v1/openapi.json";
     params(("cluster" = String, Path, description = "The cluster's name")),
     responses((status = 200, body = AnswerPart, content_type = "application/x-ndjson",
                description = "The parts of the answer, one on each line"),
-              (status = "4XX", body = types::ApiError), (status = 503, body = types::ApiError)))]
+              (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn ask(
     Administrator(by): Administrator,
     State(serving): State<Serving>,

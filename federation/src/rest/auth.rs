@@ -1,7 +1,6 @@
 //! Who asks: by the certificate of the connection, or by the token with which they signed in at the listener for teams.
 
 use super::Refused;
-use super::types::ErrorCode;
 use crate::context::Serving;
 use crate::web::{Role, SignedIn};
 use axum::extract::{FromRequestParts, Request, State};
@@ -9,9 +8,12 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use sealane_api::ErrorCode;
 use sealane_core::identity::Principal;
 use sealane_core::time::Millis;
+use sealane_federation_ui::Authenticator;
 use sealane_trust::acceptor::Peer;
+use std::sync::Arc;
 
 /// Somebody who may ask. Whoever may not, is none of these.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,4 +88,20 @@ impl FromRequestParts<Serving> for Administrator {
             Who::Reader => Err(forbidden("only administrators may do this, and you may only read")),
         }
     }
+}
+
+/// Lets administrators and readers see the web UI.
+pub(crate) fn ui_authenticator(serving: Serving) -> Authenticator {
+    Arc::new(move |request: &Extensions| {
+        Who::of(&serving, request)?;
+        // Who it is, and nothing of what the router noted about this request.
+        let mut who = Extensions::new();
+        if let Some(peer) = request.get::<Peer>() {
+            who.insert(peer.clone());
+        }
+        if let Some(person) = request.get::<SignedIn>() {
+            who.insert(person.clone());
+        }
+        Some(who)
+    })
 }

@@ -1,6 +1,5 @@
 //! `/backup`: everything that the federation agreed on, as one file that is made while it is sent.
 
-use super::types::{self, ErrorCode};
 use super::{Reading, Refused};
 use crate::backup;
 use axum::body::Body;
@@ -8,6 +7,8 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use sealane_api as api;
+use sealane_api::ErrorCode;
 use sealane_trust::clock;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -30,8 +31,8 @@ pub const BACKUPS: usize = 2;
 
 /// A backup for `sealane restore`. Its end proves that it is whole.
 #[utoipa::path(get, path = "/api/v1/backup", params(super::openapi::Consistent),
-    responses((status = 200, description = "The backup, as bytes"), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, description = "The backup, as bytes"), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
     if !reading.facts.is_founded() {
         let message = "this server has not received the state of the federation yet".to_owned();

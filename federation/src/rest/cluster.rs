@@ -2,11 +2,12 @@
 
 use super::Json;
 use super::pagination::{Asked, OneOf, Paging};
-use super::types::{self, LaneVerdict, LeaseState, WitnessSays};
 use super::{Reading, Refused, count, locality};
 use crate::lease::{Contact, Contacts};
 use crate::summaries::Collected;
 use axum::extract::Path;
+use sealane_api as api;
+use sealane_api::{LaneVerdict, LeaseState, WitnessSays};
 use sealane_core::compute::Importable;
 use sealane_core::endpoint::Gateway;
 use sealane_core::identity::{ClusterId, InstanceId};
@@ -35,16 +36,16 @@ pub(super) struct Which {
 
 /// The clusters, by name.
 #[utoipa::path(get, path = "/api/v1/clusters", params(Which, Paging, super::openapi::Consistent),
-    responses((status = 200, body = types::Clusters), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::Clusters), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn clusters(
     reading: Reading,
     Asked(which): Asked<Which>,
     Asked(paging): Asked<Paging>,
-) -> Result<Json<types::Clusters>, Refused> {
+) -> Result<Json<api::Clusters>, Refused> {
     let page = paging.page::<ClusterName>()?;
     let names = OneOf::<ClusterName>::of("name", which.name.as_deref())?;
-    let standings = OneOf::<types::Standing>::of("standing", which.standing.as_deref())?;
+    let standings = OneOf::<api::Standing>::of("standing", which.standing.as_deref())?;
     let collected = reading.serving.summaries.collect().await;
     let all = reading.compute(move |reading| {
         let (state, known) = (&reading.facts, Known::of(reading, &collected));
@@ -65,15 +66,15 @@ pub(super) async fn clusters(
         (clusters, admissions.map(|admission| added(state, admission)).collect(), part.next())
     });
     let ((clusters, added, next), freshness) = all.await?;
-    Ok(Json(types::Clusters { clusters, added, next, freshness }))
+    Ok(Json(api::Clusters { clusters, added, next, freshness }))
 }
 
-fn added(state: &state::State, admission: &Admission) -> types::Added {
+fn added(state: &state::State, admission: &Admission) -> api::Added {
     let keys = match &admission.issuer {
         Issuer::Keys { keys, .. } => keys.iter().map(|key| key.kid.clone().unwrap_or_default()).collect(),
         Issuer::Discovery { .. } => Vec::new(),
     };
-    types::Added {
+    api::Added {
         name: admission.cluster.to_string(),
         member: state.by_name.contains_key(&admission.cluster),
         trust_domain: admission.trust_domain.to_string(),
@@ -91,17 +92,17 @@ fn added(state: &state::State, admission: &Admission) -> types::Added {
 /// One cluster.
 #[utoipa::path(get, path = "/api/v1/clusters/{name}",
     params(("name" = String, Path, description = "The cluster's name"), super::openapi::Consistent),
-    responses((status = 200, body = types::OneCluster), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::OneCluster), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn cluster(
     reading: Reading,
     Path(name): Path<String>,
-) -> Result<Json<types::OneCluster>, Refused> {
+) -> Result<Json<api::OneCluster>, Refused> {
     let cluster = named(&reading, &name)?;
     let collected = reading.serving.summaries.collect().await;
     let one = reading.compute(move |reading| cluster_of(reading, &cluster, &Known::of(reading, &collected)));
     let (cluster, freshness) = one.await?;
-    Ok(Json(types::OneCluster { cluster, freshness }))
+    Ok(Json(api::OneCluster { cluster, freshness }))
 }
 
 /// The cluster of a name that somebody typed.
@@ -159,13 +160,13 @@ fn failing(state: &state::State, collected: &Collected) -> Failing {
     all
 }
 
-fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> types::Cluster {
+fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> api::Cluster {
     let now = reading.now();
     let state = &reading.facts;
     let liveness = liveness::verdict(state, c.id);
     let contact = known.contacts.get(&c.id);
     let pod_ranges = known.collected.clusters.get(&c.id).map(Seen::pod_ranges).unwrap_or_default();
-    types::Cluster {
+    api::Cluster {
         name: c.name.to_string(),
         id: c.id.0,
         trust_domain: c.trust_domain.to_string(),
@@ -194,9 +195,9 @@ fn cluster_of(reading: &Reading, c: &Cluster, known: &Known<'_>) -> types::Clust
     }
 }
 
-fn applied(contact: &Contact) -> Option<types::AppliedView> {
+fn applied(contact: &Contact) -> Option<api::AppliedView> {
     let (revision, error) = contact.applied.as_ref()?;
-    Some(types::AppliedView {
+    Some(api::AppliedView {
         revision: revision.to_string(),
         error: trouble::without_access(error),
         server: contact.server.0,
@@ -205,25 +206,25 @@ fn applied(contact: &Contact) -> Option<types::AppliedView> {
 }
 
 /// The verdict; who never opened a session is not suspected of anything.
-pub(super) fn standing(liveness: &Liveness) -> types::Standing {
+pub(super) fn standing(liveness: &Liveness) -> api::Standing {
     match (liveness.lease, liveness.standing) {
-        (Lease::Never, _) => types::Standing::Joining,
-        (_, Standing::Live) => types::Standing::Live,
-        (_, Standing::Suspect) => types::Standing::Suspect,
-        (_, Standing::Withdrawn) => types::Standing::Withdrawn,
+        (Lease::Never, _) => api::Standing::Joining,
+        (_, Standing::Live) => api::Standing::Live,
+        (_, Standing::Suspect) => api::Standing::Suspect,
+        (_, Standing::Withdrawn) => api::Standing::Withdrawn,
     }
 }
 
-pub(super) fn lease(lease: Lease, now: Millis) -> types::Lease {
+pub(super) fn lease(lease: Lease, now: Millis) -> api::Lease {
     let (state, since) = match lease {
         Lease::Never => (LeaseState::Never, None),
         Lease::Live { since } => (LeaseState::Live, Some(since)),
         Lease::Lapsed { since } => (LeaseState::Lapsed, Some(since)),
     };
-    types::Lease { state, since_ms: since.map(|at| now.since(at)), since: since.map(rfc3339) }
+    api::Lease { state, since_ms: since.map(|at| now.since(at)), since: since.map(rfc3339) }
 }
 
-pub(super) fn witnesses(liveness: &Liveness) -> Vec<types::Witness> {
+pub(super) fn witnesses(liveness: &Liveness) -> Vec<api::Witness> {
     let one = |w: &liveness::Witness| {
         let (says, since) = match w.says {
             Ok((state::LaneVerdict::Up, since)) => (WitnessSays::Up, Some(rfc3339(since))),
@@ -231,17 +232,17 @@ pub(super) fn witnesses(liveness: &Liveness) -> Vec<types::Witness> {
             Err(NoWitness::NoLease) => (WitnessSays::NoLease, None),
             Err(NoWitness::NoReport) => (WitnessSays::NoReport, None),
         };
-        types::Witness { cluster: w.cluster.to_string(), says, since }
+        api::Witness { cluster: w.cluster.to_string(), says, since }
     };
     liveness.witnesses.iter().map(one).collect()
 }
 
-fn session(session: &Session) -> types::Session {
-    let other = |(instance, at): (InstanceId, Millis)| types::Fenced {
+fn session(session: &Session) -> api::Session {
+    let other = |(instance, at): (InstanceId, Millis)| api::Fenced {
         instance: instance.to_string(),
         at: rfc3339(at),
     };
-    types::Session {
+    api::Session {
         id: session.id.to_string(),
         instance: session.instance.to_string(),
         opened: rfc3339(session.opened),
@@ -255,7 +256,7 @@ fn session(session: &Session) -> types::Session {
 
 /// A gateway that stopped can not say so, and neither can an agent that stopped with it: others know. The word of one of them is
 /// told as its own, and decides nothing.
-fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &Failing) -> types::Gateway {
+fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &Failing) -> api::Gateway {
     let says = |verdict| {
         let witnesses = liveness.witnesses.iter();
         witnesses.filter(move |w| matches!(w.says, Ok((said, _)) if said == verdict)).map(|w| &w.cluster)
@@ -265,7 +266,7 @@ fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &F
     let reached: Vec<&ClusterName> =
         says(state::LaneVerdict::Up).filter(|cluster| !unreached.contains(cluster)).collect();
     let is_reached = unreached.len() < WITNESSES || !reached.is_empty();
-    types::Gateway {
+    api::Gateway {
         address: gateway.address.to_string(),
         network: gateway.network.to_string(),
         locality: locality(&gateway.locality),
@@ -277,14 +278,14 @@ fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &F
     }
 }
 
-fn lanes(state: &state::State, cluster: &Cluster) -> Vec<types::Lane> {
+fn lanes(state: &state::State, cluster: &Cluster) -> Vec<api::Lane> {
     let one = |(to, lane): (_, &state::Lane)| {
         let to = state.clusters.get(to)?.name.to_string();
         let verdict = match lane.verdict {
             state::LaneVerdict::Up => LaneVerdict::Up,
             state::LaneVerdict::Down => LaneVerdict::Down,
         };
-        Some(types::Lane { to, verdict, since: rfc3339(lane.since), rtt_us: lane.rtt_us })
+        Some(api::Lane { to, verdict, since: rfc3339(lane.since), rtt_us: lane.rtt_us })
     };
     cluster.lanes.iter().filter_map(one).collect()
 }

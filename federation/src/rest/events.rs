@@ -4,7 +4,6 @@
 //! and the traffic every ten, however many listen. Nothing here needs a leader.
 
 use super::pagination::Asked;
-use super::types::{self, ErrorCode};
 use super::{Refused, problems, traffic};
 use crate::context::Serving;
 use axum::Extension;
@@ -12,6 +11,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use sealane_api as api;
+use sealane_api::ErrorCode;
 use sealane_core::text::visible;
 use sealane_core::time::Revision;
 use serde::{Deserialize, Serialize};
@@ -54,19 +55,19 @@ pub(super) struct Feed {
 #[derive(Debug, Default)]
 struct Found {
     looked: Option<Instant>,
-    problems: Vec<types::Problem>,
+    problems: Vec<api::Problem>,
     event: Option<Arc<str>>,
 }
 
 impl Found {
     /// Takes what was found now. Since when a problem is there is measured anew each time, so that alone is no news.
-    fn put(&mut self, problems: Vec<types::Problem>) {
-        let same = |(old, new): (&types::Problem, &types::Problem)| {
-            *old == types::Problem { since: old.since.clone(), ..new.clone() }
+    fn put(&mut self, problems: Vec<api::Problem>) {
+        let same = |(old, new): (&api::Problem, &api::Problem)| {
+            *old == api::Problem { since: old.since.clone(), ..new.clone() }
         };
         let all_same = self.problems.len() == problems.len() && self.problems.iter().zip(&problems).all(same);
         if self.event.is_none() || !all_same {
-            self.event = data(&types::FoundProblems { problems: problems.clone() }).map(Arc::from);
+            self.event = data(&api::FoundProblems { problems: problems.clone() }).map(Arc::from);
             self.problems = problems;
         }
     }
@@ -141,7 +142,7 @@ impl After {
     responses((status = 200, body = String, content_type = "text/event-stream",
                description = "The events. The data of `revision` is a `NewRevision`, that of `problems` a `FoundProblems`, \
                               that of `traffic` a `NewTraffic`"),
-              (status = "4XX", body = types::ApiError), (status = 503, body = types::ApiError)))]
+              (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn events(
     State(serving): State<Serving>,
     Extension(feed): Extension<Feed>,
@@ -182,7 +183,7 @@ async fn tell(serving: &Serving, feed: &Feed, mut known: Option<Revision>, to: &
         if known.is_none_or(|known| revision > known) {
             known = Some(revision);
             let id = revision.to_string();
-            if let Some(data) = data(&types::NewRevision { revision: id.clone() })
+            if let Some(data) = data(&api::NewRevision { revision: id.clone() })
                 && !sent(to, Event::default().event("revision").id(id).retry(AGAIN).data(data)).await
             {
                 return;
@@ -218,14 +219,10 @@ mod tests {
 
     #[test]
     fn problems_are_news_when_more_than_their_begin_is_another() {
-        let problem = |name: &str, since: &str| types::Problem {
+        let problem = |name: &str, since: &str| api::Problem {
             code: "agent-silent".to_owned(),
-            severity: types::Severity::Error,
-            subject: types::ProblemSubject {
-                kind: "cluster".to_owned(),
-                name: name.to_owned(),
-                cluster: None,
-            },
+            severity: api::Severity::Error,
+            subject: api::ProblemSubject { kind: "cluster".to_owned(), name: name.to_owned(), cluster: None },
             since: Some(since.to_owned()),
             affects: String::new(),
             message: String::new(),
@@ -233,7 +230,7 @@ mod tests {
             docs: String::new(),
         };
         let mut found = Found::default();
-        let mut told = |problems: Vec<types::Problem>| {
+        let mut told = |problems: Vec<api::Problem>| {
             found.put(problems);
             found.event.clone().unwrap()
         };

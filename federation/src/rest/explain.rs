@@ -6,9 +6,10 @@ mod observations;
 use super::Json;
 use super::cluster::{lease, named, standing, witnesses};
 use super::service::{From, candidate, conflict, key};
-use super::types::{self, DecisionOutcome, SubjectKind};
 use super::{Reading, Refused, locality};
 use axum::extract::{Path, Query};
+use sealane_api as api;
+use sealane_api::{DecisionOutcome, SubjectKind};
 use sealane_core::compute::explain as weigh;
 use sealane_core::identity::ClusterId;
 use sealane_core::liveness::Liveness;
@@ -30,13 +31,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[utoipa::path(get, path = "/api/v1/explain/{namespace}/{name}",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), From, super::openapi::Consistent),
-    responses((status = 200, body = types::Explanation), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::Explanation), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn explain(
     reading: Reading,
     Path(path): Path<(String, String)>,
     Query(from): Query<From>,
-) -> Result<Json<types::Explanation>, Refused> {
+) -> Result<Json<api::Explanation>, Refused> {
     let key = key(&path)?;
     let importer = named(&reading, from.cluster()?)?;
     let report = weigh(&reading.facts, importer.id, &key);
@@ -57,7 +58,7 @@ pub(super) async fn explain(
             report.exports.iter().map(|export| &export.cluster),
         ));
     }
-    Ok(Json(types::Explanation {
+    Ok(Json(api::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         from: importer.name.to_string(),
@@ -83,7 +84,7 @@ pub(super) async fn explain(
 }
 
 /// Which view the importer holds, whatever the servers have for it.
-fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) -> types::HeldView {
+fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) -> api::HeldView {
     let contacts = reading.serving.leasing.contacts();
     let applied = contacts.get(&importer.id).and_then(|contact| contact.applied.as_ref());
     let settled = reading.serving.publisher.settled(importer.id);
@@ -93,7 +94,7 @@ fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) ->
 
 /// Whether clients of the importer can connect, and why none can, or who can not. Where ways lead there, its agent may still say
 /// why its import is not ready: the condition of the import says the same.
-fn reached(report: &ServiceReport, troubles: &[types::Trouble]) -> (Option<bool>, Vec<String>) {
+fn reached(report: &ServiceReport, troubles: &[api::Trouble]) -> (Option<bool>, Vec<String>) {
     let own = troubles.iter().find(|told| told.cluster == report.importer.as_str());
     let failed = own.and_then(|told| told.message.strip_prefix(trouble::NOT_READY));
     match (&report.reach, failed) {
@@ -105,7 +106,7 @@ fn reached(report: &ServiceReport, troubles: &[types::Trouble]) -> (Option<bool>
 }
 
 /// What agents said of the service last, and in which manifests it may be that they can not read.
-fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<types::Trouble> {
+fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<api::Trouble> {
     let contacts = reading.serving.leasing.contacts();
     let mut troubles = Vec::new();
     for cluster in reading.facts.clusters.values() {
@@ -115,10 +116,12 @@ fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<types::T
         let export = reading.facts.shard(key, cluster.id).map(|shard| &shard.export.spec);
         let lacks_service = matches!(export, Some(Err(Invalid::NoService)));
         let told = told(said, key, exported, lacks_service).into_iter();
-        troubles.extend(told.map(|message| types::Trouble {
-            cluster: cluster.name.to_string(),
-            message: message.to_owned(),
-        }));
+        troubles.extend(
+            told.map(|message| api::Trouble {
+                cluster: cluster.name.to_string(),
+                message: message.to_owned(),
+            }),
+        );
     }
     troubles.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     troubles
@@ -126,7 +129,7 @@ fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<types::T
 
 /// What the agents of exporting clusters said last of the policies that apply to the service, and of its callers; and which
 /// callers the gateways of the importer refused.
-fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<types::Trouble> {
+fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<api::Trouble> {
     let contacts = reading.serving.leasing.contacts();
     let mut all = Vec::new();
     for cluster in reading.facts.clusters.values() {
@@ -139,10 +142,12 @@ fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<type
         } else {
             continue;
         };
-        all.extend(told.into_iter().map(|message| types::Trouble {
-            cluster: cluster.name.to_string(),
-            message: message.to_owned(),
-        }));
+        all.extend(
+            told.into_iter().map(|message| api::Trouble {
+                cluster: cluster.name.to_string(),
+                message: message.to_owned(),
+            }),
+        );
     }
     // What one agent says keeps its order.
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
@@ -171,8 +176,8 @@ fn not_imported(why: &NotImported, key: &ServiceKey, importer: &str) -> String {
     }
 }
 
-fn export(export: &ExportReport, now: Millis) -> types::ExplainedExport {
-    types::ExplainedExport {
+fn export(export: &ExportReport, now: Millis) -> api::ExplainedExport {
+    api::ExplainedExport {
         cluster: export.cluster.to_string(),
         observed: export.observed,
         counted: export.counted.is_ok(),
@@ -236,7 +241,7 @@ fn dialled(report: &ServiceReport) -> BTreeSet<&ClusterName> {
         .collect()
 }
 
-fn decisions(report: &ServiceReport) -> Vec<types::Decision> {
+fn decisions(report: &ServiceReport) -> Vec<api::Decision> {
     let served = Served::of(report);
     let gateways: BTreeMap<&ClusterName, Option<Access>> = used(report, served)
         .filter(|(candidate, _)| matches!(candidate.path, Way::Gateway { .. }))
@@ -251,7 +256,7 @@ fn decision(
     report: &ServiceReport,
     served: Served,
     gateways: &BTreeMap<&ClusterName, Option<Access>>,
-) -> types::Decision {
+) -> api::Decision {
     let (kind, address, endpoint, place, spiffe_id) = match &decision.subject {
         Subject::Endpoint { id, address, locality, spiffe_id, .. } => {
             (SubjectKind::Endpoint, address.to_string(), Some(id.to_string()), locality, spiffe_id.as_ref())
@@ -281,7 +286,7 @@ fn decision(
         },
         Outcome::Rejected(rejection) => (DecisionOutcome::Rejected, rejection.message().to_owned(), None),
     };
-    types::Decision {
+    api::Decision {
         cluster: decision.cluster.to_string(),
         kind,
         address,
@@ -476,7 +481,7 @@ mod tests {
     fn what_the_importers_agent_says_of_its_import_counts() {
         let reachable = ServiceReport { reach: Some(Ok(Gaps::default())), ..report(vec![]) };
         let told = |cluster: &str, message: &str| {
-            let trouble = types::Trouble { cluster: cluster.to_owned(), message: message.to_owned() };
+            let trouble = api::Trouble { cluster: cluster.to_owned(), message: message.to_owned() };
             reached(&reachable, &[trouble])
         };
         let refused = "the import is not ready: exceeded quota";

@@ -1,9 +1,10 @@
 //! `/history`: what changed, when, and by whom.
 
-use super::types::{self, HistoryEntry, HistorySubject};
 use super::{Json, Reading, Refused};
 use crate::history::{Entry, MOST, Query as Wanted};
 use axum::extract::Query;
+use sealane_api as api;
+use sealane_api::{HistoryEntry, HistorySubject};
 use sealane_core::identity::ServerId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::time::{Millis, parse_duration};
@@ -30,16 +31,16 @@ pub(super) struct Asked {
 
 /// What changed, when, and by whom.
 #[utoipa::path(get, path = "/api/v1/history", params(Asked, super::openapi::Consistent),
-    responses((status = 200, body = types::History), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::History), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn history(
     reading: Reading,
     Query(asked): Query<Asked>,
-) -> Result<Json<types::History>, Refused> {
+) -> Result<Json<api::History>, Refused> {
     let wanted = asked.wanted(reading.now())?;
     let answer = reading.serving.remembered(wanted).await;
     let ids = |servers: Vec<ServerId>| servers.into_iter().map(|id| id.0).collect();
-    Ok(Json(types::History {
+    Ok(Json(api::History {
         entries: answer.memory.entries.into_iter().map(entry).collect(),
         complete_since: answer.memory.complete_since.map(rfc3339),
         more: answer.memory.more,

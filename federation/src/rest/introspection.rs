@@ -1,11 +1,12 @@
 //! `/log` and `/metrics`: what the server that answers tells of itself. Other servers have their own.
 
+use super::Refused;
 use super::auth::Administrator;
-use super::{Refused, types};
 use crate::context::Serving;
 use crate::context::scrape;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use sealane_api as api;
 use sealane_core::text::visible;
 use serde::Deserialize;
 
@@ -19,7 +20,7 @@ pub(super) struct Lines {
 
 /// The last lines that this server logged. Only for administrators.
 #[utoipa::path(get, path = "/api/v1/log", params(Lines),
-    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = types::ApiError)))]
+    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn log(
     Administrator(by): Administrator,
     asked: Result<Query<Lines>, QueryRejection>,
@@ -32,7 +33,7 @@ pub(super) async fn log(
 
 /// What this server counts and measures, as Prometheus reads it.
 #[utoipa::path(get, path = "/api/v1/metrics",
-    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = types::ApiError)))]
+    responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn metrics(State(serving): State<Serving>) -> String {
     scrape(&serving)
 }

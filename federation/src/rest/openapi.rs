@@ -3,8 +3,9 @@
 use super::Json;
 use super::{
     ask, backup, cluster, events, explain, history, introspection, problems, service, status, traffic, trust,
-    types, what_if,
+    what_if,
 };
+use sealane_api as api;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use utoipa::OpenApi;
@@ -52,7 +53,7 @@ pub(super) struct Consistent {
         introspection::log,
         introspection::metrics,
     ),
-    components(schemas(types::NewRevision, types::FoundProblems, types::NewTraffic))
+    components(schemas(api::NewRevision, api::FoundProblems, api::NewTraffic))
 )]
 struct Api;
 

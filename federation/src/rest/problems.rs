@@ -5,13 +5,13 @@
 mod gauges;
 
 use super::Json;
-use super::types;
 use super::{Reading, Who, openapi};
 use crate::context::Serving;
 use crate::identity::expiry;
 use crate::metrics::Watched;
 use crate::summaries::Collected;
 use crate::summaries::problem_cache::Latest;
+use sealane_api as api;
 use sealane_core::history::Roll;
 use sealane_core::problem::{Certificates, Facts, Problem, Severity, Subject, find};
 use sealane_core::state::State;
@@ -149,11 +149,11 @@ pub(crate) async fn keep_looking(serving: Serving) {
 
 /// What is wrong in the federation, worst first.
 #[utoipa::path(get, path = "/api/v1/problems", params(openapi::Consistent),
-    responses((status = 200, body = types::Problems), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn problems(who: Who, reading: Reading) -> Json<types::Problems> {
+    responses((status = 200, body = api::Problems), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn problems(who: Who, reading: Reading) -> Json<api::Problems> {
     let (problems, collected) = found(&reading.serving, who.certificate()).await;
-    Json(types::Problems {
+    Json(api::Problems {
         freshness: reading.freshness,
         problems: problems.iter().map(told).collect(),
         unanswered: unanswered(&collected),
@@ -165,13 +165,13 @@ pub(super) fn unanswered(collected: &Collected) -> Vec<u64> {
 }
 
 /// A problem as it is told.
-pub(crate) fn told(problem: &Problem) -> types::Problem {
-    types::Problem {
+pub(crate) fn told(problem: &Problem) -> api::Problem {
+    api::Problem {
         code: problem.code.to_string(),
         severity: match problem.severity {
-            Severity::Notice => types::Severity::Notice,
-            Severity::Warning => types::Severity::Warning,
-            Severity::Error => types::Severity::Error,
+            Severity::Notice => api::Severity::Notice,
+            Severity::Warning => api::Severity::Warning,
+            Severity::Error => api::Severity::Error,
         },
         subject: subject(&problem.subject),
         since: problem.since.map(rfc3339),
@@ -182,9 +182,9 @@ pub(crate) fn told(problem: &Problem) -> types::Problem {
     }
 }
 
-fn subject(subject: &Subject) -> types::ProblemSubject {
+fn subject(subject: &Subject) -> api::ProblemSubject {
     let (kind, name, cluster) = subject.parts();
-    types::ProblemSubject { kind: kind.to_owned(), name, cluster: cluster.map(ToString::to_string) }
+    api::ProblemSubject { kind: kind.to_owned(), name, cluster: cluster.map(ToString::to_string) }
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use super::Json;
 use super::cluster::named;
 use super::explain::in_use;
 use super::pagination::{Asked, OneOf, Paging};
-use super::types::{self, CandidatePath, Tier};
 use super::{Reading, Refused, count, locality};
 use axum::extract::{Path, Query};
+use sealane_api as api;
+use sealane_api::{CandidatePath, Tier};
 use sealane_core::compute::{Computation, Merged, explain as weigh, merge};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey, ServiceName};
@@ -83,13 +84,13 @@ impl Chosen {
 
 /// The services that anyone exports, by namespace and name.
 #[utoipa::path(get, path = "/api/v1/services", params(Which, Paging, super::openapi::Consistent),
-    responses((status = 200, body = types::Services), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::Services), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn services(
     reading: Reading,
     Asked(which): Asked<Which>,
     Asked(paging): Asked<Paging>,
-) -> Result<Json<types::Services>, Refused> {
+) -> Result<Json<api::Services>, Refused> {
     let (page, chosen) = (paging.page::<ServiceKey>()?, which.chosen(&reading.facts)?);
     let all = reading.compute(move |reading| {
         let computation = Computation::new(&reading.facts);
@@ -98,36 +99,36 @@ pub(super) async fn services(
         (part.keys.iter().filter_map(|key| service_of(&computation, key)).collect(), part.next())
     });
     let ((services, next), freshness) = all.await?;
-    Ok(Json(types::Services { services, next, freshness }))
+    Ok(Json(api::Services { services, next, freshness }))
 }
 
 /// One service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), super::openapi::Consistent),
-    responses((status = 200, body = types::OneService), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::OneService), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn service(
     reading: Reading,
     Path(path): Path<(String, String)>,
-) -> Result<Json<types::OneService>, Refused> {
+) -> Result<Json<api::OneService>, Refused> {
     let key = key(&path)?;
     let service = service_of(&Computation::new(&reading.facts), &key);
     let service = service.ok_or_else(|| Refused::not_found(format!("no cluster exports {key}")))?;
-    Ok(Json(types::OneService { service, freshness: reading.freshness }))
+    Ok(Json(api::OneService { service, freshness: reading.freshness }))
 }
 
 /// Where a cluster's connections to a service may go.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}/endpoints",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), From, super::openapi::Consistent),
-    responses((status = 200, body = types::Endpoints), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::Endpoints), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn endpoints(
     reading: Reading,
     Path(path): Path<(String, String)>,
     Query(from): Query<From>,
-) -> Result<Json<types::Endpoints>, Refused> {
+) -> Result<Json<api::Endpoints>, Refused> {
     let key = key(&path)?;
     let importer = named(&reading, from.cluster()?)?;
     let report = weigh(&reading.facts, importer.id, &key).filter(|report| report.not_imported.is_none());
@@ -137,7 +138,7 @@ pub(super) async fn endpoints(
             "cluster {from} does not import {key}; `sealane explain {key} --from {from}` says why"
         )));
     };
-    Ok(Json(types::Endpoints {
+    Ok(Json(api::Endpoints {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         from: importer.name.to_string(),
@@ -151,14 +152,14 @@ pub(super) fn key((namespace, name): &(String, String)) -> Result<ServiceKey, Re
     parsed().map_err(|e: sealane_core::name::NameError| Refused::invalid(e.to_string()))
 }
 
-fn service_of(computation: &Computation<'_>, key: &ServiceKey) -> Option<types::Service> {
+fn service_of(computation: &Computation<'_>, key: &ServiceKey) -> Option<api::Service> {
     let state = computation.state();
     let exports = exports(state, key);
     if exports.is_empty() {
         return None;
     }
     let merged = merged(&exports);
-    Some(types::Service {
+    Some(api::Service {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         service_type: merged.as_ref().map(|m| m.spec.service_type.as_str().to_owned()),
@@ -206,8 +207,8 @@ fn importers(computation: &Computation<'_>, key: &ServiceKey, state: &State) -> 
     state.clusters.values().filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
 }
 
-fn port(port: &sealane_core::service::Port) -> types::Port {
-    types::Port {
+fn port(port: &sealane_core::service::Port) -> api::Port {
+    api::Port {
         name: port.name.to_string(),
         port: port.port,
         protocol: port.protocol.to_string(),
@@ -215,9 +216,9 @@ fn port(port: &sealane_core::service::Port) -> types::Port {
     }
 }
 
-fn export(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> types::Export {
+fn export(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> api::Export {
     let invalid = shard.export.spec.as_ref().err();
-    types::Export {
+    api::Export {
         cluster: cluster.name.to_string(),
         valid: invalid.is_none(),
         reason: invalid.map(|i| i.reason().to_owned()),
@@ -228,12 +229,12 @@ fn export(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> ty
     }
 }
 
-pub(super) fn conflict(conflict: &view::Conflict) -> types::Conflict {
-    types::Conflict { reason: conflict.field.reason().to_owned(), message: conflict.message.clone() }
+pub(super) fn conflict(conflict: &view::Conflict) -> api::Conflict {
+    api::Conflict { reason: conflict.field.reason().to_owned(), message: conflict.message.clone() }
 }
 
 /// `unreached` says whether no client gets there.
-pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> types::Candidate {
+pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> api::Candidate {
     let tier = match candidate.tier {
         view::Tier::Local => Tier::Local,
         view::Tier::Remote => Tier::Remote,
@@ -243,7 +244,7 @@ pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> types::Candid
     match &candidate.path {
         view::Path::Direct {
             id, address, ports, locality: place, spiffe_id, inbound_port, hostname, ..
-        } => types::Candidate {
+        } => api::Candidate {
             cluster,
             tier,
             draining,
@@ -257,7 +258,7 @@ pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> types::Candid
             inbound_port: *inbound_port,
             hostname: hostname.as_ref().map(ToString::to_string),
         },
-        view::Path::Gateway { address, locality: place, weights, identities, .. } => types::Candidate {
+        view::Path::Gateway { address, locality: place, weights, identities, .. } => api::Candidate {
             cluster,
             tier,
             draining,

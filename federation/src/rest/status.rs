@@ -3,17 +3,18 @@
 use super::Json;
 use super::cluster::standing;
 use super::problems::{CLOCK_OFF_MS, clock_off, found, told, unanswered};
-use super::types::{self, ServerRole};
 use super::{Reading, Who, count};
-use crate::consensus::status::{RaftStatus, Role};
 use crate::identity::expiry;
 use crate::summaries::Collected;
+use sealane_api as api;
+use sealane_api::ServerRole;
 use sealane_core::command::VERSION;
 use sealane_core::identity::ServerId;
 use sealane_core::liveness;
 use sealane_core::name::ClusterName;
 use sealane_core::problem;
 use sealane_core::state::State;
+use sealane_federation_consensus::status::{RaftStatus, Role};
 use sealane_proto::trouble;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +25,14 @@ const UNHEARD: Duration = Duration::from_secs(3);
 
 /// How this server and the federation fare.
 #[utoipa::path(get, path = "/api/v1/status", params(super::openapi::Consistent),
-    responses((status = 200, body = types::Status), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn status(who: Who, reading: Reading) -> Json<types::Status> {
+    responses((status = 200, body = api::Status), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn status(who: Who, reading: Reading) -> Json<api::Status> {
     let suspected = reading.serving.leasing.suspected().is_some();
     let standings = standings(&reading.facts);
     let (found, collected) = found(&reading.serving, who.certificate()).await;
     let warnings = warnings(&reading, suspected, &standings, &collected);
-    Json(types::Status {
+    Json(api::Status {
         federation: reading.serving.federation.to_string(),
         trust_domain: reading.serving.trust_domain.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -57,12 +58,12 @@ pub(super) async fn status(who: Who, reading: Reading) -> Json<types::Status> {
 
 /// The servers and how far each has come.
 #[utoipa::path(get, path = "/api/v1/servers", params(super::openapi::Consistent),
-    responses((status = 200, body = types::Servers), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn servers(reading: Reading) -> Json<types::Servers> {
+    responses((status = 200, body = api::Servers), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn servers(reading: Reading) -> Json<api::Servers> {
     let servers = members(&reading.raft, &reading.facts).into_iter();
     let servers = servers.map(|id| server(id, &reading)).collect();
-    Json(types::Servers { freshness: reading.freshness, servers })
+    Json(api::Servers { freshness: reading.freshness, servers })
 }
 
 fn members(raft: &RaftStatus, state: &State) -> BTreeSet<ServerId> {
@@ -78,7 +79,7 @@ fn own_role(raft: &RaftStatus) -> ServerRole {
     }
 }
 
-fn server(id: ServerId, reading: &Reading) -> types::Server {
+fn server(id: ServerId, reading: &Reading) -> api::Server {
     let raft = &reading.raft;
     let heard = reading.serving.leasing.server_heard(id);
     let recorded = reading.facts.servers.get(&id);
@@ -91,7 +92,7 @@ fn server(id: ServerId, reading: &Reading) -> types::Server {
         () => ServerRole::Unknown,
     };
     let own = (id == raft.id).then_some(raft.last);
-    types::Server {
+    api::Server {
         id: id.0,
         address: recorded.map(|s| s.address.clone()),
         status_address: recorded.map(|s| s.status_address.clone()),
@@ -120,10 +121,10 @@ fn standings(state: &State) -> BTreeMap<&'static str, Vec<String>> {
     let mut all = BTreeMap::from([("live", Vec::new()), ("suspect", Vec::new()), ("withdrawn", Vec::new())]);
     for cluster in state.clusters.values() {
         let standing = match standing(&liveness::verdict(state, cluster.id)) {
-            types::Standing::Joining => "joining",
-            types::Standing::Live => "live",
-            types::Standing::Suspect => "suspect",
-            types::Standing::Withdrawn => "withdrawn",
+            api::Standing::Joining => "joining",
+            api::Standing::Live => "live",
+            api::Standing::Suspect => "suspect",
+            api::Standing::Withdrawn => "withdrawn",
         };
         all.entry(standing).or_default().push(cluster.name.to_string());
     }

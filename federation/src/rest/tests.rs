@@ -52,9 +52,9 @@ fn who_never_opened_a_session_is_joining_and_not_suspect() {
     let said = |lease, standing| {
         cluster::standing(&Liveness { standing, lease, witnesses: Vec::new(), up: 0, down: 0 })
     };
-    assert_eq!(said(Lease::Never, Standing::Suspect), types::Standing::Joining);
+    assert_eq!(said(Lease::Never, Standing::Suspect), sealane_api::Standing::Joining);
     let lapsed = Lease::Lapsed { since: Millis(5) };
-    assert_eq!(said(lapsed, Standing::Suspect), types::Standing::Suspect);
-    assert_eq!(said(lapsed, Standing::Withdrawn), types::Standing::Withdrawn);
-    assert_eq!(said(Lease::Live { since: Millis(5) }, Standing::Live), types::Standing::Live);
+    assert_eq!(said(lapsed, Standing::Suspect), sealane_api::Standing::Suspect);
+    assert_eq!(said(lapsed, Standing::Withdrawn), sealane_api::Standing::Withdrawn);
+    assert_eq!(said(Lease::Live { since: Millis(5) }, Standing::Live), sealane_api::Standing::Live);
 }

@@ -3,9 +3,10 @@
 use super::Json;
 use super::cluster::named;
 use super::pagination::Asked;
-use super::types::{self, Pair};
 use super::{Reading, Refused};
 use crate::summaries::Collected;
+use sealane_api as api;
+use sealane_api::Pair;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::summary::{Side, Summary, Traffic, WAITED_US};
 use serde::Deserialize;
@@ -24,12 +25,12 @@ pub(super) struct About {
 
 /// Who called whom in the last minute.
 #[utoipa::path(get, path = "/api/v1/traffic", params(About, super::openapi::Consistent),
-    responses((status = 200, body = types::Traffic), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::Traffic), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn traffic(
     reading: Reading,
     Asked(about): Asked<About>,
-) -> Result<Json<types::Traffic>, Refused> {
+) -> Result<Json<api::Traffic>, Refused> {
     let service = about.service.map(|text| text.parse::<ServiceKey>()).transpose();
     let service = service.map_err(|error| Refused::invalid(format!("service: {error}")))?;
     let cluster = about.cluster.map(|name| named(&reading, &name)).transpose()?;
@@ -40,19 +41,19 @@ pub(super) async fn traffic(
     });
     let pairs = pairs(told, service.as_ref(), cluster.as_ref().map(|cluster| &cluster.name));
     let unanswered = collected.silent.iter().map(|id| id.0).collect();
-    Ok(Json(types::Traffic { unanswered, pairs, freshness: reading.freshness }))
+    Ok(Json(api::Traffic { unanswered, pairs, freshness: reading.freshness }))
 }
 
 /// All traffic in a few bytes, which are others when any figure is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outline {
-    pub(super) sums: types::NewTraffic,
+    pub(super) sums: api::NewTraffic,
     hash: u64,
 }
 
 impl Outline {
     pub(super) fn of(collected: &Collected) -> Self {
-        let (mut sums, mut hasher) = (types::NewTraffic::default(), DefaultHasher::new());
+        let (mut sums, mut hasher) = (api::NewTraffic::default(), DefaultHasher::new());
         for (id, seen) in &collected.clusters {
             let all = seen.summary.iter().flat_map(|(summary, _)| &summary.traffic);
             for traffic in all.filter(|traffic| traffic.side == Side::Calling) {
@@ -162,7 +163,7 @@ mod tests {
             Outline::of(&Collected { clusters, ..Collected::default() })
         };
         let first = outline("west", 9_000);
-        assert_eq!(first.sums, types::NewTraffic { connections: 10, failures: 1 });
+        assert_eq!(first.sums, api::NewTraffic { connections: 10, failures: 1 });
         assert_eq!(outline("west", 5), first);
         assert_ne!(outline("north", 9_000), first, "as many calls go elsewhere");
     }

@@ -2,7 +2,8 @@
 
 use super::Json;
 use super::Reading;
-use super::types::{self, ClusterRoots, Root, ServerCertificates};
+use sealane_api as api;
+use sealane_api::{ClusterRoots, Root, ServerCertificates};
 use sealane_core::state::Cluster;
 use sealane_core::time::Millis;
 use sealane_trust::CertificateDer;
@@ -12,9 +13,9 @@ use sealane_trust::issue::Validity;
 
 /// The roots of the federation and of every cluster.
 #[utoipa::path(get, path = "/api/v1/trust", params(super::openapi::Consistent),
-    responses((status = 200, body = types::Trust), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn trust(reading: Reading) -> Json<types::Trust> {
+    responses((status = 200, body = api::Trust), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn trust(reading: Reading) -> Json<api::Trust> {
     let collected = reading.serving.summaries.collect().await;
     let servers = collected.servers.iter().filter_map(|(id, server)| {
         let health = server.health.as_ref()?;
@@ -26,7 +27,7 @@ pub(super) async fn trust(reading: Reading) -> Json<types::Trust> {
     });
     let (facts, now) = (&reading.facts, clock::now());
     let members = facts.by_name.values().filter_map(|id| facts.clusters.get(id));
-    Json(types::Trust {
+    Json(api::Trust {
         trust_domain: reading.serving.trust_domain.to_string(),
         roots: reading.serving.pki.bundle.roots().iter().map(|der| root(der, now)).collect(),
         servers: servers.collect(),

@@ -3,7 +3,6 @@
 mod objects;
 mod parse;
 
-use super::types::{self, CallersMoved};
 use super::{Json, Reading, Refused, count};
 use crate::context::Serving;
 use axum::body::Bytes;
@@ -11,6 +10,8 @@ use axum::extract::rejection::BytesRejection;
 use axum::extract::{self, Query};
 use axum::http::Uri;
 use objects::Objects;
+use sealane_api as api;
+use sealane_api::CallersMoved;
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
 use sealane_core::text::encoding::decode_strict;
@@ -41,12 +42,9 @@ pub(super) struct Where {
 
 /// What would happen if clusters were gone.
 #[utoipa::path(get, path = "/api/v1/what-if", params(Asked, super::openapi::Consistent),
-    responses((status = 200, body = types::WhatIf), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn down(
-    reading: Reading,
-    Query(asked): Query<Asked>,
-) -> Result<Json<types::WhatIf>, Refused> {
+    responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn down(reading: Reading, Query(asked): Query<Asked>) -> Result<Json<api::WhatIf>, Refused> {
     let down = down_of(&asked)?;
     if down.is_empty() {
         let message =
@@ -58,17 +56,17 @@ pub(super) async fn down(
 
 /// What would happen if the facts of the body were so, as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(Asked, Where, super::openapi::Consistent),
-    request_body(content = types::Supposition, content_type = "application/yaml",
+    request_body(content = api::Supposition, content_type = "application/yaml",
                  description = "What is supposed, or Services and ServiceExports of the cluster that the parameter names"),
-    responses((status = 200, body = types::WhatIf), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
+    responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
 pub(super) async fn suppose(
     extract::State(serving): extract::State<Serving>,
     uri: Uri,
     Query(asked): Query<Asked>,
     Query(place): Query<Where>,
     body: Result<Bytes, BytesRejection>,
-) -> Result<Json<types::WhatIf>, Refused> {
+) -> Result<Json<api::WhatIf>, Refused> {
     let body = body.map_err(|rejection| Refused::invalid(rejection.body_text()))?;
     let body = decode_strict(&body).map_err(|error| Refused::invalid(error.to_string()))?;
     let cluster = place.cluster.map(|name| name.parse::<ClusterName>()).transpose();
@@ -132,11 +130,11 @@ fn down_of(asked: &Asked) -> Result<BTreeSet<ClusterName>, Refused> {
         .collect()
 }
 
-async fn answer(reading: Reading, wanted: Wanted) -> Result<Json<types::WhatIf>, Refused> {
+async fn answer(reading: Reading, wanted: Wanted) -> Result<Json<api::WhatIf>, Refused> {
     let (difference, freshness) = reading.compute(move |reading| wanted.compare(&reading.facts)).await?;
     let Difference { shifts, left } = difference?;
     let changes = shifts.iter().map(moved).collect();
-    Ok(Json(types::WhatIf { changes, left_out: count(left), freshness }))
+    Ok(Json(api::WhatIf { changes, left_out: count(left), freshness }))
 }
 
 fn moved(shift: &Shift) -> CallersMoved {

@@ -6,14 +6,14 @@ mod reader_cert;
 mod token;
 
 use super::{invalid, refused, unexpected};
-use crate::consensus::error::ChangeError;
-use crate::consensus::status::RaftStatus;
 use crate::context::Serving;
 use crate::metrics::Call;
 use sealane_core::command::{self, Action, AdminAction, RefusalCode, Reply};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::state::TokenScope;
+use sealane_federation_consensus::error::ChangeError;
+use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::Wire;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;

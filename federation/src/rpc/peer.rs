@@ -1,7 +1,5 @@
 //! Raft's messages, snapshots, and commands that another server authenticated and passes on, one hop.
 
-use crate::consensus::error::ProposeError;
-use crate::consensus::transport::grpc::{serve_raft, serve_snapshot};
 use crate::context::Serving;
 use crate::replication::writer::clock::FAR_MS;
 use futures::future::FutureExt;
@@ -9,6 +7,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use sealane_core::apply::Fatal;
 use sealane_core::command::{Action, Command, Reply, VERSION};
 use sealane_core::identity::{Principal, ServerId};
+use sealane_federation_consensus::error::ProposeError;
+use sealane_federation_consensus::transport::grpc::{serve_raft, serve_snapshot};
 use sealane_proto::Wire;
 use sealane_proto::peer::v1 as pb;
 use sealane_proto::peer::v1::forwarded::Kind;

@@ -2,7 +2,6 @@
 
 use super::auth::{is_member_server, removed};
 use super::{refused, unexpected};
-use crate::consensus::error::ChangeError;
 use crate::context::Serving;
 use crate::metrics::Call;
 use crate::rpc::admin::{CHANGE, change};
@@ -11,6 +10,7 @@ use futures::stream::BoxStream;
 use sealane_core::command::{Action, Reply, VERSION};
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::ServiceAccount;
+use sealane_federation_consensus::error::ChangeError;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_server::Servers;
 use sealane_proto::summary::v1::Answer;

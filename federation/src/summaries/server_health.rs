@@ -1,9 +1,9 @@
 //! How a server fares, as it says so itself.
 
-use crate::consensus::status::RaftStatus;
 use crate::identity::pki::Pki;
 use sealane_core::problem::Health;
 use sealane_core::time::Millis;
+use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
 use sealane_trust::clock;
 use std::path::PathBuf;

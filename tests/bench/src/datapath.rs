@@ -20,7 +20,6 @@ mod sealane;
 mod tell;
 
 use crate::report::Report;
-use ::sealane::local::Lab;
 use anyhow::{Context, Result, ensure};
 use backend::Backend;
 use envoy::Envoy;
@@ -28,6 +27,7 @@ use envoy::config::Speaks;
 use haproxy::Haproxy;
 use hop::Hops;
 use load::{Done, Target};
+use sealane_demo::harness::Lab;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

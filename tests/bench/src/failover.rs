@@ -13,7 +13,7 @@ use crate::store::session::Session;
 use crate::store::{directory, sealane_binary};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use sealane::local::{Federation, Lab, wait};
+use sealane_demo::harness::{Federation, Lab, wait};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;

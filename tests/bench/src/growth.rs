@@ -12,7 +12,7 @@ use crate::quantile::Samples;
 use crate::report::Report;
 use crate::usage;
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Process, Site, SiteSpec, inspect, manifests, wait};
+use sealane_demo::harness::{Federation, Lab, Process, Site, SiteSpec, inspect, manifests, wait};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;

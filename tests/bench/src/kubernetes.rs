@@ -25,7 +25,7 @@ use anyhow::{Context, Result, ensure};
 use arrivals::Arrivals;
 use load::{Going, Load};
 use member::Member;
-use sealane::local::{Federation, Lab};
+use sealane_demo::harness::{Federation, Lab};
 use services::{Endpoints, FIRST, Others};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;

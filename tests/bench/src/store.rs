@@ -18,7 +18,7 @@ use etcd::{Etcd, Putter, Setup};
 use futures::stream::{StreamExt, TryStreamExt};
 use load::{Slice, Timing, drive};
 use members::Member;
-use sealane::local::{Federation, Lab, Process};
+use sealane_demo::harness::{Federation, Lab, Process};
 use session::Session;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

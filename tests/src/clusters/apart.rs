@@ -8,7 +8,7 @@ use super::{Environment, images};
 use crate::kubernetes::arguments::PORT;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use super::{Environment, Running};
 use crate::PATIENCE;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use std::path::PathBuf;
 
 impl Environment {

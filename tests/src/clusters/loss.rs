@@ -4,7 +4,7 @@ use super::{Environment, Place, Product, export, shop, two};
 use crate::{PATIENCE, TTL};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use sealane::local::wait::{until, until_true};
+use sealane_demo::harness::wait::{until, until_true};
 use std::time::{Duration, Instant};
 
 /// How long all of a cluster may take to work, or to work again.

@@ -13,7 +13,7 @@ use crate::kubernetes::pki::{MASTERS, NODES, Pki, Subject};
 use crate::tools;
 use anyhow::{Context, Result};
 use daemon::Daemon;
-use sealane::local::wait::until;
+use sealane_demo::harness::wait::until;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -9,8 +9,8 @@ use crate::kubernetes::ask;
 use crate::kubernetes::kubeconfig::{self, Access};
 use crate::tools;
 use anyhow::{Context, Result};
-use sealane::local::Lab;
-use sealane::local::wait::until;
+use sealane_demo::harness::Lab;
+use sealane_demo::harness::wait::until;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

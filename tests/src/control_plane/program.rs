@@ -2,7 +2,7 @@
 
 use crate::kubernetes::GARBAGE;
 use anyhow::Result;
-use sealane::local::{Launcher, Process};
+use sealane_demo::harness::{Launcher, Process};
 use std::path::{Path, PathBuf};
 
 /// One program with its arguments, running or not.

@@ -3,7 +3,7 @@
 use super::{Interfaces, keys};
 use crate::{Pair, call};
 use anyhow::{Context, Result};
-use sealane::local::{Lab, http};
+use sealane_demo::harness::{Lab, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -15,8 +15,8 @@ use super::random::Random;
 use image::Image;
 use log::Log;
 use raft::eraftpb::{HardState, SnapshotMetadata};
-use sealane_federation::consensus::sim::Position;
-use sealane_federation::consensus::state_machine::Record;
+use sealane_federation_consensus::sim::Position;
+use sealane_federation_consensus::state_machine::Record;
 use snapshots::Shelf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

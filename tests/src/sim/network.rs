@@ -4,7 +4,7 @@ use super::disk::Snapshot;
 use super::profile::Weather;
 use super::random::Random;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::transport::Transport;
+use sealane_federation_consensus::transport::Transport;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::BTreeSet;
 use std::fs::File;

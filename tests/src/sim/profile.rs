@@ -1,7 +1,7 @@
 //! What a seed makes of the world: its weather, and how often and how badly things go wrong.
 
 use super::random::Random;
-use sealane_federation::consensus::sim::NodeConfig;
+use sealane_federation_consensus::sim::NodeConfig;
 
 /// How the network is; parts of a thousand, and microseconds.
 #[derive(Debug, Clone, Copy)]

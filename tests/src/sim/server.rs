@@ -9,11 +9,11 @@ use super::profile::Profile;
 use super::random::Random;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::error::ProposeError;
-use sealane_federation::consensus::sim::{
+use sealane_federation_consensus::error::ProposeError;
+use sealane_federation_consensus::sim::{
     Asked, Fault, Fit, Position, Proposed, RaftLog, Setup, StateStore, Station, fit,
 };
-use sealane_federation::consensus::state_machine::{Fatal, StateMachine};
+use sealane_federation_consensus::state_machine::{Fatal, StateMachine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

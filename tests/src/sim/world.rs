@@ -16,9 +16,9 @@ use super::trace::Trace;
 use super::{Counts, Fault, Outcome};
 use clients::Request;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::sim::founding;
-use sealane_federation::consensus::state_machine::StateMachine;
 use sealane_federation::replication::state_machine::Machine;
+use sealane_federation_consensus::sim::founding;
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -360,7 +360,7 @@ impl World {
         }
     }
 
-    fn report(&mut self, at: u64, report: impl FnOnce(&sealane_federation::consensus::transport::Link)) {
+    fn report(&mut self, at: u64, report: impl FnOnce(&sealane_federation_consensus::transport::Link)) {
         if let Some(station) = self.servers.get(&at).and_then(|s| s.station.as_ref()) {
             report(station.link());
             self.rouse(at);

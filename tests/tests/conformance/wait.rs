@@ -1,7 +1,7 @@
 //! What a spec waits for, and for how long.
 
 use anyhow::{Context, Result};
-use sealane::local::wait::until;
+use sealane_demo::harness::wait::until;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 

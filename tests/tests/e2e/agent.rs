@@ -1,7 +1,7 @@
 //! Agents that start while the servers are away, again, or twice.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Lab, PodSpec, Process, Site, Traffic, inspect, wait};
+use sealane_demo::harness::{Lab, PodSpec, Process, Site, Traffic, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, TTL, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ fn an_agent_restarts_with_the_store_away() {
         let late = PodSpec::client("late", "late", lab.address(8, 20), 15_008).calling("echo", 80, 18_001);
         pair.east.start_pod(late).await?;
         let road = pair.east.pod("late")?.calls("shop/echo:80")?;
-        let answer: sealane::app::Greeting =
-            sealane::local::http::ask(road, "late", PATIENCE).await?.json()?;
+        let answer: sealane_demo::echo_app::Greeting =
+            sealane_demo::harness::http::ask(road, "late", PATIENCE).await?.json()?;
         ensure!(answer.name == "west/echo-1", "{answer:?}");
         wait::until_true("traffic goes on", PATIENCE, async || Ok(traffic.so_far().answered() > 50)).await?;
         let tally = traffic.stop().await;
@@ -73,7 +73,7 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
         wait::until_true("the new agent's catalog is whole", PATIENCE, async || {
             let clusters = pair.federation.client()?.clusters().await?.clusters;
             let west = clusters.iter().find(|c| c.name == "west").context("no west")?;
-            Ok(sealane::client::is_synced(west) && session(&pair).await?.0 != before.0)
+            Ok(sealane_client::rest::is_synced(west) && session(&pair).await?.0 != before.0)
         })
         .await?;
         let since = Instant::now();

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
-use sealane::local::{Pod, PodSpec, inspect, wait};
+use sealane_demo::harness::{Pod, PodSpec, inspect, wait};
 use sealane_tests::applications::{Listener, Programs, SERVICES, ask, end_database};
 use sealane_tests::debian::Program;
 use sealane_tests::{PATIENCE, Pair, in_lab, skip};

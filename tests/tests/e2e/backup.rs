@@ -1,9 +1,9 @@
 //! A federation whose servers are all lost goes on from its backup, and its clusters notice nothing.
 
 use anyhow::{Context, Result, ensure};
-use sealane::client::is_synced;
-use sealane::local::federation::Server;
-use sealane::local::{Lab, Site, SiteSpec, Traffic, http, inspect, wait};
+use sealane_client::rest::is_synced;
+use sealane_demo::harness::federation::Server;
+use sealane_demo::harness::{Lab, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, in_lab};
 use serde_json::Value;
 use std::path::Path;

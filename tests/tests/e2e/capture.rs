@@ -1,7 +1,7 @@
 //! Transparent capture by the real proxy, under the kernel's own redirect, in a user and network namespace.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, beside_others, in_lab, namespace};
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -118,7 +118,8 @@ fn inside_the_namespace() {
         east.start_pod(client).await?;
         let admin = east.pod("client")?.admin;
         wait::until_true("an import is carried", PATIENCE, async || {
-            let answer = http::ask(import, "captured", PATIENCE).await?.json::<sealane::app::Greeting>()?;
+            let answer =
+                http::ask(import, "captured", PATIENCE).await?.json::<sealane_demo::echo_app::Greeting>()?;
             Ok(answer.name == "west/echo-1")
         })
         .await?;

@@ -1,7 +1,7 @@
 //! What people are told of one call, and what they can collect of everybody.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Lab, SiteSpec};
+use sealane_demo::harness::{Lab, SiteSpec};
 use sealane_tests::{Pair, in_lab};
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! `sealane completion`: real shells load the scripts, and offer commands and the names of clusters.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Site, SiteSpec, wait};
+use sealane_demo::harness::{Federation, Site, SiteSpec, wait};
 use sealane_tests::debian::{self, Program};
 use sealane_tests::{PATIENCE, binary, in_lab, skip};
 use sealane_trust::egress;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::{Launcher, Process, wait};
+use sealane_demo::harness::{Launcher, Process, wait};
 use sealane_tests::{PATIENCE, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rustix::process::Signal;
-use sealane::local::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, in_lab};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -111,7 +111,7 @@ fn a_name_comes_and_goes_with_its_export() {
         by_name.options = vec!["--listen-imports".into()];
         pair.east.start_pod(by_name).await?;
         wait::until_true("the name leads to the service", PATIENCE, async || {
-            let answer: sealane::app::Greeting =
+            let answer: sealane_demo::echo_app::Greeting =
                 http::ask(SocketAddr::new(address, 80), "by name", ANSWER).await?.json()?;
             Ok(answer.name == "west/echo-1")
         })

@@ -5,12 +5,12 @@
 mod agent;
 
 use anyhow::{Result, ensure};
-use sealane::local::{Lab, Process, Site, http, inspect, wait};
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, PortName};
 use sealane_core::service::{InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity};
 use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_demo::harness::{Lab, Process, Site, http, inspect, wait};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;

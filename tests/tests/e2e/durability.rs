@@ -4,8 +4,8 @@ use crate::exports::{
     Exported, Stream, again, both_again, further, lost, nothing_is_lost, silence, silence_both, sites,
 };
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Site, SiteSpec, wait};
-use sealane_federation::rest::types::LeaseState;
+use sealane_api::LeaseState;
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
 use sealane_tests::power::{self, Lie, Loss, environment};
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, in_lab};

@@ -1,12 +1,12 @@
 //! What explain says is what the proxies do.
 
 use anyhow::{Context, Result, ensure};
-use sealane::client::StatusClient;
-use sealane::demo::console::Console;
-use sealane::demo::enrollment;
-use sealane::demo::topology::World;
-use sealane::local::{Pod, Site, inspect, wait};
-use sealane_federation::rest::types::{CandidatePath, DecisionOutcome, Explanation};
+use sealane_api::{CandidatePath, DecisionOutcome, Explanation};
+use sealane_client::rest::StatusClient;
+use sealane_demo::console::Console;
+use sealane_demo::harness::{Pod, Site, inspect, wait};
+use sealane_demo::steps::enrollment;
+use sealane_demo::topology::World;
 use sealane_tests::{PATIENCE, in_lab};
 use std::collections::BTreeSet;
 

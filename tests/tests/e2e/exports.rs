@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::Signal;
-use sealane::client::StatusClient;
-use sealane::local::{Federation, Lab, Site, SiteSpec, inspect, wait};
+use sealane_client::rest::StatusClient;
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, inspect, wait};
 use sealane_tests::PATIENCE;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,7 +1,7 @@
 //! A network that only an HTTP proxy leads out of.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Lab, SiteSpec, inspect, wait};
+use sealane_demo::harness::{Lab, SiteSpec, inspect, wait};
 use sealane_tests::kubernetes::pki::{Pki, Subject};
 use sealane_tests::tunnels::Tunnels;
 use sealane_tests::{PATIENCE, Pair, in_lab};

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use sealane::local::{Lab, Process, Traffic};
+use sealane_demo::harness::{Lab, Process, Traffic};
 use sealane_tests::flood::{self, Ending};
 use sealane_tests::{Pair, in_lab};
 use std::net::{IpAddr, SocketAddr};

@@ -2,7 +2,7 @@
 //! look.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Site, SiteSpec, wait};
+use sealane_demo::harness::{Federation, Site, SiteSpec, wait};
 use sealane_tests::{PATIENCE, in_lab};
 use std::collections::BTreeSet;
 

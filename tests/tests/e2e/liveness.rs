@@ -16,13 +16,13 @@ mod trio;
 use anyhow::{Context, Result, ensure};
 use loss::Loss;
 use rustix::process::Signal;
-use sealane::client::{is_live, is_synced};
-use sealane::demo::console::Console;
-use sealane::demo::topology::World;
-use sealane::demo::{enrollment, liveness};
-use sealane::local::{Lab, Process, Site, wait};
+use sealane_api::{Standing, WitnessSays};
+use sealane_client::rest::{is_live, is_synced};
 use sealane_core::state::LaneVerdict;
-use sealane_federation::rest::types::{Standing, WitnessSays};
+use sealane_demo::console::Console;
+use sealane_demo::harness::{Lab, Process, Site, wait};
+use sealane_demo::steps::{enrollment, liveness};
+use sealane_demo::topology::World;
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, Pair, TTL, beside_others, call, in_lab, namespace};
 use std::path::Path;
@@ -283,7 +283,7 @@ async fn take_over(lab: &Lab, site: &Site) -> Result<Process> {
         copy(&from, &root.join(to))?;
     }
     std::fs::remove_file(root.join("manifests/shop.old.export.yaml"))?;
-    let newer = sealane::local::manifests::export("shop", "newer");
+    let newer = sealane_demo::harness::manifests::export("shop", "newer");
     std::fs::write(root.join("manifests/shop.newer.export.yaml"), newer)?;
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let out = lab.directory("second/out")?;

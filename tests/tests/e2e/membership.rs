@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
-use sealane::commands::admin;
-use sealane::context::Context;
-use sealane::local::mtls_client::{Caller, Refused};
-use sealane::local::{Federation, Lab, Relay, Site, SiteSpec, Traffic, http, inspect, wait};
+use sealane_client::admin;
+use sealane_client::credentials::Context;
+use sealane_demo::harness::mtls_client::{Caller, Refused};
+use sealane_demo::harness::{Federation, Lab, Relay, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_proto::federation::v1::RemoveClusterRequest;
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, Pair, TTL, call, in_lab};
@@ -20,8 +20,8 @@ fn a_cluster_is_removed_under_traffic() {
         let mut pair = Pair::new(lab, 1).await?;
         let caller = Caller::enrol(&pair.west, "shop", "echo").await?;
         pair.east.serve("shop", "cart", 80)?;
-        let cart =
-            sealane::local::PodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008).of("cart");
+        let cart = sealane_demo::harness::PodSpec::server("cart-1", "cart", lab.address(8, 30), 8080, 15_008)
+            .of("cart");
         pair.east.start_pod(cart).await?;
         pair.east.export("shop", "cart")?;
         wait::until_true("cart answers", PATIENCE, async || {

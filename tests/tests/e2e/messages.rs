@@ -1,7 +1,7 @@
 //! What people read when something is in their way: which address or file, why, and no words of a library.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab};
+use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::in_lab;
 use std::path::Path;
 

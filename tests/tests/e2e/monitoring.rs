@@ -1,10 +1,10 @@
 //! Alerts and dashboards, by a real Prometheus that reads the demo's world.
 
 use anyhow::{Result, bail, ensure};
-use sealane::demo::console::Console;
-use sealane::demo::enrollment;
-use sealane::demo::topology::World;
-use sealane::local::wait;
+use sealane_demo::console::Console;
+use sealane_demo::harness::wait;
+use sealane_demo::steps::enrollment;
+use sealane_demo::topology::World;
 use sealane_tests::charts::root;
 use sealane_tests::prometheus::{CHARTS, Prometheus, alerts, dashboards, promtool, rules};
 use sealane_tests::{PATIENCE, in_lab, skip};

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::root;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;

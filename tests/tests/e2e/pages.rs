@@ -2,10 +2,10 @@
 //! test writes pictures of all pages.
 
 use anyhow::{Context, Result, ensure};
-use sealane::demo::console::Console;
-use sealane::demo::enrollment;
-use sealane::demo::topology::World;
-use sealane::local::{Process, manifests, wait};
+use sealane_demo::console::Console;
+use sealane_demo::harness::{Process, manifests, wait};
+use sealane_demo::steps::enrollment;
+use sealane_demo::topology::World;
 use sealane_tests::browser::{Browser, chromium};
 use sealane_tests::{PATIENCE, in_lab, skip};
 use std::path::Path;

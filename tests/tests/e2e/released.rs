@@ -1,7 +1,7 @@
 //! The promises to users of released versions: what they stored opens whole and means the same, and their interfaces are all there.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Site, SiteSpec, wait};
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
 use sealane_tests::interfaces::{self, Interfaces};
 use sealane_tests::released::{self, Released};
 use sealane_tests::{PATIENCE, binary, call, charts, in_lab, shim::in_lab_with};
@@ -65,7 +65,7 @@ async fn opens(released: &Released, library: &Path) -> Result<()> {
     released.lay_out(&lab)?;
     let opened = every_part(released, &lab).await;
     if opened.is_err() {
-        sealane::demo::show_logs(&lab);
+        sealane_demo::show_logs(&lab);
     }
     opened
 }

@@ -1,7 +1,7 @@
 //! The root certificate of a cluster is exchanged, while others call it and while it calls others.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{PodSpec, Site, SiteSpec, Traffic, http, inspect, wait};
+use sealane_demo::harness::{PodSpec, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use serde_json::Value;
 

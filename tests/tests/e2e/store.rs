@@ -3,9 +3,9 @@
 use crate::exports::{Stream, both_again, further, nothing_is_lost, silence_both, sites};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::{Federation, Site, SiteSpec, inspect, wait};
+use sealane_api::LeaseState;
+use sealane_demo::harness::{Federation, Site, SiteSpec, inspect, wait};
 use sealane_federation::lease::HEARTBEAT;
-use sealane_federation::rest::types::LeaseState;
 use sealane_tests::{PATIENCE, in_lab};
 use std::time::{Duration, Instant};
 

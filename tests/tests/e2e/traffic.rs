@@ -2,11 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::app::Greeting;
-use sealane::demo::console::Console;
-use sealane::demo::{cross_cluster, enrollment, failover, networks, unexport};
-use sealane::local::wait;
-use sealane::local::{Lab, PodSpec, SiteSpec, http, inspect};
+use sealane_demo::console::Console;
+use sealane_demo::echo_app::Greeting;
+use sealane_demo::harness::{Lab, PodSpec, SiteSpec, http, inspect, wait};
+use sealane_demo::steps::{cross_cluster, enrollment, failover, networks, unexport};
 use sealane_tests::{Pair, call, in_lab};
 use std::collections::BTreeMap;
 use std::time::Duration;

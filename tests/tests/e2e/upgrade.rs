@@ -1,7 +1,7 @@
 //! `sealane upgrade --check`, asked of real servers and agents.
 
 use anyhow::{Result, ensure};
-use sealane::local::wait;
+use sealane_demo::harness::wait;
 use sealane_tests::{PATIENCE, Pair, in_lab};
 use serde_json::{Value, json};
 

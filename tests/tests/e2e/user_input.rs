@@ -1,7 +1,7 @@
 //! Users' files are read in any encoding, their text stays text, and released flags keep working.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Site, SiteSpec, manifests, wait};
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, manifests, wait};
 use sealane_tests::{PATIENCE, in_lab};
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,7 +2,7 @@
 //! a service chose.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, PodSpec, Site, SiteSpec, inspect, manifests, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, inspect, manifests, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 

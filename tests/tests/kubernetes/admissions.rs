@@ -2,8 +2,8 @@
 
 use crate::enter::hub;
 use anyhow::{Result, ensure};
-use sealane::local::Federation;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::Federation;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{NAMESPACE, WITHOUT_JOB, render};
 use sealane_tests::{PATIENCE, in_lab, skip, tools};
 use serde_json::{Value, json};

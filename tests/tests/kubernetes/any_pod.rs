@@ -24,7 +24,7 @@ use crate::first_call::User;
 use crate::upgrade::{IMAGE, applications};
 use anyhow::{Result, ensure};
 use load::{Load, spell};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::layout::{Topology, plan};
 use sealane_tests::clusters::{Environment, Product, export, in_clusters, shop};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 //! those that clients expect; foreign ones are left alone.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::{until, until_true};
+use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::PATIENCE;
 use sealane_tests::charts::golden::Golden;
 use sealane_tests::charts::{CHARTS, NAMESPACE, WITHOUT_JOB, helm, objects, path, render};

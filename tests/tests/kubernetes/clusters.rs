@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::wait::{until, until_true};
+use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::clusters::layout::{Topology, plan, with_workers};
 use sealane_tests::clusters::{self, Environment, Place, beside_no_clusters, shop};
 use sealane_tests::{PATIENCE, skip, tools};

@@ -1,6 +1,6 @@
 //! The control plane on loopback is a real one, in what the tests of the agent rely on.
 
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{PATIENCE, in_lab, skip, tools};
 

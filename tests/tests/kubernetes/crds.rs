@@ -1,7 +1,7 @@
 //! The Job that installs the CRDs of a rendered chart, before a real API server and with the rights that the chart gives it.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::Lab;
+use sealane_demo::harness::Lab;
 use sealane_tests::charts::{NAMESPACE, objects, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};

@@ -3,8 +3,8 @@
 use crate::clusters::{answers, exec};
 use crate::rendered::{restart_dns, run};
 use anyhow::{Context, Result, ensure};
-use sealane::local::Lab;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::Lab;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::Environment;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{PATIENCE, nslookup};

@@ -1,7 +1,7 @@
 //! A cluster of one API server with replicas of an agent, and the federation of one server that it joins.
 
 use anyhow::{Context, Result};
-use sealane::local::{Federation, Lab, Process, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, Process, inspect, wait};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_trust::file::{self, Access};

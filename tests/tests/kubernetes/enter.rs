@@ -2,10 +2,10 @@
 //! chart gives, and real servers on what it makes.
 
 use anyhow::{Context, Result, ensure};
-use sealane::client::StatusClient;
-use sealane::context::Context as AdminContext;
-use sealane::local::wait::until_true;
-use sealane::local::{Lab, Process};
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::rest::StatusClient;
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Lab, Process};
 use sealane_tests::charts::{NAMESPACE, helm, path, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{PATIENCE, in_lab, skip, tools};

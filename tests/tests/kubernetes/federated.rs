@@ -4,8 +4,8 @@
 
 use super::member::{Member, pair};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab};
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::with_plane;
 use serde_json::Value;

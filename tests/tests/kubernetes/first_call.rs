@@ -2,7 +2,7 @@
 
 use crate::clusters::{POD, answers, exec};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::command::run;

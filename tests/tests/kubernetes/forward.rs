@@ -1,7 +1,7 @@
 //! What pods tell only their own host, read as people read it: by `kubectl port-forward`.
 
 use anyhow::{Context, Result, anyhow};
-use sealane::local::http;
+use sealane_demo::harness::http;
 use sealane_tests::clusters::Environment;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};

@@ -12,7 +12,7 @@ use crate::recording::Recording;
 use crate::snapshot::Snapshot;
 use crate::values::{Site, every_file};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::{Environment, Product, export, in_clusters, two};

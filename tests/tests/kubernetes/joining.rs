@@ -2,7 +2,7 @@
 
 use crate::east::{East, Issuer};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use serde_json::Value;

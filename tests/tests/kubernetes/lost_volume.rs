@@ -7,7 +7,7 @@ use crate::history::Change;
 use crate::recording::Recording;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::TTL;
 use sealane_tests::charts::{self, NAMESPACE};
 use sealane_tests::clusters::{Environment, export};

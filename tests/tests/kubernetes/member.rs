@@ -2,8 +2,8 @@
 
 use super::sink::{crds, object};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab, Process, inspect};
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab, Process, inspect};
 use sealane_tests::PATIENCE;
 use sealane_tests::clusters::export;
 use sealane_tests::control_plane::{ControlPlane, Shape};

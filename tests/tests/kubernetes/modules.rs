@@ -7,7 +7,7 @@ use crate::first_call::{balance, called, node};
 use crate::lost_volume::status;
 use crate::values::Site;
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::buckets::{self, Buckets, FOLDERS};
 use sealane_tests::charts::{self, NAMESPACE, root};
 use sealane_tests::clusters::command::{QUICK, run};

@@ -4,7 +4,7 @@ use super::history;
 use super::member::{Member, pair, pair_of};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::with_plane;
 use std::time::Duration;

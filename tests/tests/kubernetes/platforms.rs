@@ -3,8 +3,8 @@
 //! No pod runs here, so each command is stopped when it begins to wait for pods. No agent joins, so nobody contacts the issuer.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab, Launcher, Process};
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab, Launcher, Process};
 use sealane_tests::charts::{NAMESPACE, helm};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{skip, tools};

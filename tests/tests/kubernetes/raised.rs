@@ -2,7 +2,7 @@
 //! whatever it finds on its disk, and the newer one goes on with that.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Launcher};
+use sealane_demo::harness::{Federation, Launcher};
 use sealane_tests::former::{self, Release};
 use sealane_tests::{in_lab, skip};
 use std::ffi::OsString;

@@ -2,7 +2,7 @@
 
 use crate::history::{Change, KINDS};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::clusters::Environment;
 use serde_json::Value;

@@ -6,7 +6,7 @@ use crate::dns::names_resolve;
 use crate::first_call::INSTALL;
 use crate::snapshot::Snapshot;
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{NAMESPACE, render};
 use sealane_tests::clusters::command;
 use sealane_tests::clusters::layout::{Topology, plan};

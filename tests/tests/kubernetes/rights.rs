@@ -3,9 +3,9 @@
 use super::history::{self, Audit};
 use super::member::Member;
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab};
 use sealane_agent::sink::kubernetes::derived;
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::charts::{RELEASE, objects, render};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{PATIENCE, skip, tools};

@@ -4,7 +4,7 @@ use super::history::Change;
 use super::recording::Recording;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::clusters::{Environment, Losing, Product, READY, in_clusters};
 use std::time::Duration;

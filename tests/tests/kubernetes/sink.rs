@@ -11,8 +11,6 @@ mod frozen;
 
 use anyhow::{Context, Result, ensure};
 use kube::Client;
-use sealane::local::Lab;
-use sealane::local::wait::{until, until_true};
 use sealane_agent::catalog::Catalog;
 use sealane_agent::config::{Common, Given, Outbound};
 use sealane_agent::desired::Confirmed;
@@ -30,6 +28,8 @@ use sealane_core::service::{
 };
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_demo::harness::Lab;
+use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use serde_json::{Value, json};

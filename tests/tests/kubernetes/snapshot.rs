@@ -12,7 +12,7 @@
 //! Whoever deletes an object and makes it again is seen: UIDs and times of creation are compared.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until;
+use sealane_demo::harness::wait::until;
 use sealane_tests::clusters::Environment;
 use serde_json::Value;
 use std::collections::BTreeMap;

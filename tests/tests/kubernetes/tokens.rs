@@ -4,8 +4,8 @@
 use super::member::Member;
 use super::rights::{AGENT, grant};
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab, Process};
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab, Process};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{PATIENCE, skip, tools};
 use sealane_trust::bundle::Bundle;

@@ -1,7 +1,7 @@
 //! `sealane uninstall` before a real API server, with the rights that the chart gives to the Job that runs it.
 
 use anyhow::{Result, ensure};
-use sealane::local::Lab;
+use sealane_demo::harness::Lab;
 use sealane_tests::charts::{NAMESPACE, RELEASE, WITHOUT_JOB, render};
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};

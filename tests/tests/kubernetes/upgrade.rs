@@ -7,7 +7,7 @@
 use crate::clusters::POD;
 use crate::recording::Recording;
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::packages::Packages;
 use sealane_tests::charts::{NAMESPACE, root};
 use sealane_tests::clusters::{Environment, Product, export, in_clusters_alone, two};

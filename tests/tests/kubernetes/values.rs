@@ -1,7 +1,7 @@
 //! Every values file of the charts, installed until all is ready, in a namespace that enforces `restricted`.
 
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::PATIENCE;
 use sealane_tests::charts::golden::Golden;
 use sealane_tests::charts::{NAMESPACE, path};

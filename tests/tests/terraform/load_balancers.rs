@@ -3,7 +3,7 @@
 
 use super::{ready, states};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use sealane::local::{Federation, Lab, Site, SiteSpec, wait};
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
 use sealane_tests::charts::{self, NAMESPACE, containers, helm};
 use sealane_tests::haproxy::{Haproxy, TargetGroup};
 use sealane_tests::terraform::modules;

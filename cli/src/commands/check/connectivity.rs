@@ -2,14 +2,14 @@
 
 use super::CallArgs;
 use super::report::Outcome;
-use crate::client::StatusClient;
 use crate::commands::explain;
-use crate::output::{self, Format};
 use anyhow::{Result, bail};
+use sealane_api::Cause;
+use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
-use sealane_federation::rest::types::Cause;
-use sealane_federation::rest::types::ask::{AnswerPart, Hop, Question, TestCall};
 use serde::Serialize;
 use std::process::ExitCode;
 use std::time::Duration;

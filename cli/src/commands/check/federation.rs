@@ -2,12 +2,12 @@
 //! is pure.
 
 use super::report::{Check, Group, Outcome};
-use crate::client::{SILENT, StatusClient};
-use crate::problems::Problems;
 use futures::future::join_all;
+use sealane_api::{Cluster, Problem, Severity, Standing, Status};
+use sealane_client::problems::Problems;
+use sealane_client::rest::{SILENT, StatusClient};
 use sealane_core::problem::Code;
 use sealane_core::time::Millis;
-use sealane_federation::rest::types::{Cluster, Problem, Severity, Standing, Status};
 use sealane_trust::clock;
 use sealane_trust::grpc::time_of;
 use std::collections::BTreeSet;
@@ -246,7 +246,7 @@ fn agents(said: &Said) -> Vec<Check> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_federation::rest::types::ProblemSubject;
+    use sealane_api::ProblemSubject;
     use serde_json::json;
 
     fn status(leader: Option<u64>, version: &str) -> Status {

@@ -1,7 +1,7 @@
 //! What was checked, in groups, for people and for programs.
 
-use crate::output::{self, Format};
 use anyhow::Result;
+use sealane_client::output::{self, Format};
 use sealane_core::text::one_line;
 use serde::Serialize;
 use std::process::ExitCode;

@@ -1,6 +1,5 @@
 //! The way from a browser to a server: whichever answers, the one that did last first.
 
-use crate::client::StatusClient;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, REFERRER_POLICY, SET_COOKIE,
     X_CONTENT_TYPE_OPTIONS,
@@ -10,6 +9,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, response};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
+use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
 use sealane_trust::https::{Coming, GetError};
 use std::sync::atomic::{AtomicUsize, Ordering};

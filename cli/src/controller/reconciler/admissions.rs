@@ -6,10 +6,6 @@
 
 mod decide;
 
-use crate::client::StatusClient;
-use crate::commands::admin;
-use crate::context::Context as AdminContext;
-use crate::exit::Failure;
 use crate::install::cluster_add::AGENT;
 use crate::k8s::in_time;
 use anyhow::{Context, Result};
@@ -18,8 +14,12 @@ use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use sealane_agent::desired::{Condition, Draft};
 use sealane_agent::object::{Object, spec_with_nulls};
+use sealane_api::{Added, Clusters};
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::exit::Failure;
+use sealane_client::rest::StatusClient;
 use sealane_core::name::Namespace;
-use sealane_federation::rest::types::{Added, Clusters};
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_proto::federation::v1::{AddClusterRequest, EndAdmissionRequest, RemoveClusterRequest};
 use sealane_trust::bundle::RootHash;

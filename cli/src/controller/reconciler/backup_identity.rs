@@ -1,6 +1,5 @@
 //! The identity by which backups are made, in a Secret of its own: a reader's, so that whoever has it can change nothing.
 
-use crate::context::{Context as AdminContext, Reach};
 use crate::controller::PodArgs;
 use crate::controller::federation_secret::Record;
 use crate::k8s::in_time;
@@ -9,6 +8,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, Client};
+use sealane_client::credentials::{Context as AdminContext, Reach};
 use sealane_core::name::ServiceAccount;
 use sealane_core::time::Millis;
 use sealane_federation::identity::pki;

@@ -201,8 +201,8 @@ async fn a_busy_server_says_that_it_is_busy() {
     let most = u32::try_from(crate::rest::READS).unwrap();
     let others = reads.acquire_many(most).await.unwrap();
     let (status, body) = bench.get(1, "/api/v1/services").await;
-    let error: crate::rest::types::ApiError = serde_json::from_slice(&body).unwrap();
-    assert_eq!((status, error.code), (503, crate::rest::types::ErrorCode::Busy));
+    let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
+    assert_eq!((status, error.code), (503, sealane_api::ErrorCode::Busy));
     drop(others);
     assert_eq!(bench.get(1, "/api/v1/services").await.0, 200);
     bench.stop().await;
@@ -229,8 +229,8 @@ async fn clients_that_read_backups_slowly_keep_only_other_backups_waiting() {
     let most = u32::try_from(crate::rest::BACKUPS).unwrap();
     let others = backups.acquire_many(most).await.unwrap();
     let (status, body) = bench.get(1, "/api/v1/backup").await;
-    let error: crate::rest::types::ApiError = serde_json::from_slice(&body).unwrap();
-    assert_eq!((status, error.code), (503, crate::rest::types::ErrorCode::Busy));
+    let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
+    assert_eq!((status, error.code), (503, sealane_api::ErrorCode::Busy));
     assert_eq!(bench.get(1, "/api/v1/services").await.0, 200);
     drop(others);
     assert_eq!(bench.get(1, "/api/v1/backup").await.0, 200);
@@ -243,14 +243,14 @@ async fn a_stranger_and_an_agent_get_nothing_but_probes() {
     let east = bench.member(1, "east").await;
     for identity in [None, Some(&east.identity)] {
         let (status, body) = bench.get_as(1, "/api/v1/status", identity).await;
-        let error: crate::rest::types::ApiError = serde_json::from_slice(&body).unwrap();
-        assert_eq!((status, error.code), (403, crate::rest::types::ErrorCode::Forbidden));
+        let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
+        assert_eq!((status, error.code), (403, sealane_api::ErrorCode::Forbidden));
         assert_eq!(bench.get_as(1, "/livez", identity).await.0, 200);
         assert_eq!(bench.get_as(1, "/readyz", identity).await.0, 200);
     }
     let (status, body) = bench.get(1, "/nowhere").await;
-    let error: crate::rest::types::ApiError = serde_json::from_slice(&body).unwrap();
-    assert_eq!((status, error.code), (404, crate::rest::types::ErrorCode::NotFound));
+    let error: sealane_api::ApiError = serde_json::from_slice(&body).unwrap();
+    assert_eq!((status, error.code), (404, sealane_api::ErrorCode::NotFound));
     bench.stop().await;
 }
 
@@ -268,20 +268,18 @@ async fn explain_shows_what_agents_say_of_the_service() {
     let kind =
         Some(pb::watch_request::Kind::Applied(pb::Applied { revision, error, ..pb::Applied::default() }));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
-    let said = |message: &str| crate::rest::types::Trouble {
-        cluster: "west".to_owned(),
-        message: message.to_owned(),
-    };
+    let said =
+        |message: &str| sealane_api::Trouble { cluster: "west".to_owned(), message: message.to_owned() };
     let explained = eventually("it is shown", || async {
         let (_, body) = bench.get(1, "/api/v1/explain/shop/cart?from=east").await;
-        let explained: crate::rest::types::Explanation = serde_json::from_slice(&body).unwrap();
+        let explained: sealane_api::Explanation = serde_json::from_slice(&body).unwrap();
         (!explained.troubles.is_empty()).then_some(explained)
     })
     .await;
     assert_eq!(explained.troubles, [said("somebody's object is in the way")]);
     assert_eq!(explained.access, [said("refused x")]);
     let (_, body) = bench.get(1, "/api/v1/clusters/west").await;
-    let west: crate::rest::types::OneCluster = serde_json::from_slice(&body).unwrap();
+    let west: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
     let troubles = "shop/cart: somebody's object is in the way\nshop/web: another one";
     assert_eq!(west.cluster.view.unwrap().error, troubles, "who is refused is no trouble");
     drop(east);
@@ -299,13 +297,13 @@ async fn what_explain_chooses_is_what_the_view_holds() {
     let sent: Vec<_> =
         watching.import("shop/cart").unwrap().candidates.iter().map(|c| c.cluster.to_string()).collect();
     let (_, body) = bench.get(1, "/api/v1/explain/shop/cart?from=east").await;
-    let explained: crate::rest::types::Explanation = serde_json::from_slice(&body).unwrap();
+    let explained: sealane_api::Explanation = serde_json::from_slice(&body).unwrap();
     let chosen: Vec<_> =
         explained.decisions.iter().filter_map(|d| d.candidate.as_ref()).map(|c| c.cluster.clone()).collect();
     assert_eq!(chosen, sent);
     assert!(explained.decisions.iter().any(|d| d.cluster == "west"), "west is explained too: {explained:#?}");
     let (_, body) = bench.get(1, "/api/v1/services/shop/cart/endpoints?from=east").await;
-    let listed: crate::rest::types::Endpoints = serde_json::from_slice(&body).unwrap();
+    let listed: sealane_api::Endpoints = serde_json::from_slice(&body).unwrap();
     assert_eq!(listed.candidates.iter().map(|c| c.cluster.clone()).collect::<Vec<_>>(), sent);
     bench.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use super::harness::Bench;
 use crate::identity::pki::reader_leaf;
-use crate::rest::types::{ApiError, ErrorCode};
+use sealane_api::{ApiError, ErrorCode};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::Identity;
 

@@ -1,9 +1,9 @@
 //! News, as a browser hears of them.
 
 use super::harness::{Bench, PATIENCE};
-use crate::rest::types::{FoundProblems, NewRevision, NewTraffic};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use sealane_api::{FoundProblems, NewRevision, NewTraffic};
 use sealane_core::time::Revision;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

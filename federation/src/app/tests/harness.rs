@@ -2,7 +2,6 @@
 
 use crate::app::{Directory, Listeners, Running, init, join, start};
 use crate::args::{Addresses, InitArgs, JoinArgs};
-use crate::consensus::replica::Replica;
 use crate::replication::state_machine::Machine;
 use axum::body::Body;
 use http_body_util::BodyExt;
@@ -16,6 +15,7 @@ use sealane_core::service::{
     Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity,
 };
 use sealane_core::time::Millis;
+use sealane_federation_consensus::replica::Replica;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;

@@ -1,7 +1,7 @@
 //! What was, what would be, and what clusters really hold.
 
 use super::harness::{Bench, Member, Session, endpoints, eventually, subscribe};
-use crate::rest::types::{Explanation, History, HistoryEntry, WhatIf};
+use sealane_api::{Explanation, History, HistoryEntry, WhatIf};
 use sealane_core::command::CatalogChange;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::name::ServiceKey;
@@ -111,7 +111,7 @@ async fn what_if_names_who_moves_and_who_loses_a_service() {
     settle(&mut from_east, &east, "shop/cart", 1).await;
     settle(&mut from_west, &west, "shop/pay", 2).await;
     let moved = |told: &WhatIf| -> Vec<String> {
-        let one = |c: &crate::rest::types::CallersMoved| {
+        let one = |c: &sealane_api::CallersMoved| {
             format!("{} {} {:?} {:?} {}", c.importer, c.service, c.before, c.after, c.loses)
         };
         told.changes.iter().map(one).collect()

@@ -1,7 +1,7 @@
 //! Lists in parts, filters, answers that still hold, and parameters that nobody knows.
 
 use super::harness::Bench;
-use crate::rest::types::{Clusters, Services};
+use sealane_api::{Clusters, Services};
 use serde::de::DeserializeOwned;
 
 async fn list<T: DeserializeOwned>(bench: &Bench, path: &str) -> T {

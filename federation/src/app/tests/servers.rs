@@ -61,7 +61,7 @@ async fn a_follower_takes_writes_and_serves_views() {
     }
     let (status, body) = bench.get(follower, "/api/v1/servers?consistent=true").await;
     assert_eq!(status, 200);
-    let servers: crate::rest::types::Servers = serde_json::from_slice(&body).unwrap();
+    let servers: sealane_api::Servers = serde_json::from_slice(&body).unwrap();
     assert_eq!(servers.servers.iter().filter(|s| s.voter && s.address.is_some()).count(), 3);
     bench.stop().await;
 }
@@ -151,11 +151,11 @@ async fn heartbeats_through_a_follower_keep_a_lease_and_show_in_every_status() {
         let cluster = eventually("the contact is known everywhere", || async {
             let (status, body) = bench.get(server, "/api/v1/clusters/east").await;
             assert_eq!(status, 200);
-            let one: crate::rest::types::OneCluster = serde_json::from_slice(&body).unwrap();
+            let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
             (one.cluster.view.is_some() && one.cluster.last_heard_ms.is_some()).then_some(one.cluster)
         })
         .await;
-        assert_eq!(cluster.lease.state, crate::rest::types::LeaseState::Live, "server {server}");
+        assert_eq!(cluster.lease.state, sealane_api::LeaseState::Live, "server {server}");
         assert!(cluster.last_heard_ms.unwrap() < 4_000, "{:?}", cluster.last_heard_ms);
         assert_eq!(cluster.view.unwrap().server, follower);
     }
@@ -188,7 +188,7 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
         for server in [leader, follower, other] {
             eventually("the newest report is known everywhere", || async {
                 let (_, body) = bench.get(server, "/api/v1/clusters/east").await;
-                let one: crate::rest::types::OneCluster = serde_json::from_slice(&body).unwrap();
+                let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
                 one.cluster
                     .view
                     .filter(|view| view.error == error && view.version.as_deref() == Some("9.8.7"))

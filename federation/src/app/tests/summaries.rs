@@ -1,9 +1,9 @@
 //! What agents sum up, questions to them, and how servers find each other out.
 
 use super::harness::{Bench, Watching, eventually, subscribe};
-use crate::rest::types::{OneCluster, OneService, Problems};
 use crate::summaries::AskError;
 use futures::StreamExt;
+use sealane_api::{OneCluster, OneService, Problems};
 use sealane_core::command::CatalogChange;
 use sealane_core::endpoint::{Gateway, GatewayAddress, GatewayHost};
 use sealane_core::identity::ServerId;

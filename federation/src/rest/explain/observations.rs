@@ -1,7 +1,7 @@
 //! Beside what the servers computed: which view the importing cluster really holds, and what proxies saw. Both come from
 //! agents, which may be silent or wrong.
 
-use crate::rest::types::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
+use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};

@@ -2,7 +2,7 @@
 
 use super::objects::Objects;
 use super::{Wanted, which};
-use crate::rest::types::{SupposedCluster, Supposition};
+use sealane_api::{SupposedCluster, Supposition};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::what_if::Fact;
 use serde_json::Value;

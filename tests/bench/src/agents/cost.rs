@@ -2,8 +2,8 @@
 
 use crate::usage;
 use anyhow::{Context, Result};
-use sealane::local::federation::Server;
-use sealane::local::{Federation, inspect};
+use sealane_demo::harness::federation::Server;
+use sealane_demo::harness::{Federation, inspect};
 use std::time::Duration;
 
 /// Sums over all servers.

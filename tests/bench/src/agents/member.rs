@@ -1,11 +1,11 @@
 //! Clusters that are members by enrolment, as any agent is: a token of the administrator, a key, a certificate.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::commands::admin;
-use sealane::context::Context as AdminContext;
-use sealane::local::Federation;
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
 use sealane_core::identity::FederationId;
 use sealane_core::name::TrustDomain;
+use sealane_demo::harness::Federation;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;
 use sealane_proto::federation::v1::create_token_request::Scope;

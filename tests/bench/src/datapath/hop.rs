@@ -2,7 +2,7 @@
 
 use crate::usage;
 use anyhow::Result;
-use sealane::local::process::resident;
+use sealane_demo::harness::process::resident;
 use std::iter::Sum;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use super::hop::{HOPS, Hops};
 use super::{identities, load};
 use anyhow::{Context, Result};
-use sealane::local::{Lab, Launcher, Process, wait};
+use sealane_demo::harness::{Lab, Launcher, Process, wait};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

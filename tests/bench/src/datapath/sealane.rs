@@ -3,7 +3,7 @@
 use super::hop::Hops;
 use super::load;
 use anyhow::{Context, Result};
-use sealane::local::{Federation, Lab, Launcher, PodSpec, Process, Site, SiteSpec, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, Launcher, PodSpec, Process, Site, SiteSpec, inspect, wait};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::{PATIENCE, Watchers, World, services, within};
 use crate::listener::{Listener, NAMESPACE, PROBE};
 use anyhow::{Context, Result, ensure};
 use kube::api::ListParams;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep_until;

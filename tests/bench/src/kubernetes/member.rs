@@ -3,8 +3,8 @@
 use crate::listener;
 use anyhow::{Context, Result};
 use kube::Client;
-use sealane::local::process::READY;
-use sealane::local::{Federation, Lab, Process, inspect};
+use sealane_demo::harness::process::READY;
+use sealane_demo::harness::{Federation, Lab, Process, inspect};
 use sealane_tests::charts;
 use sealane_tests::control_plane::{ControlPlane, Shape};
 use serde_json::Value;

@@ -15,7 +15,7 @@ use crate::report::Report;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use looks::{Looks, REST};
-use sealane::local::{Federation, Lab, wait};
+use sealane_demo::harness::{Federation, Lab, wait};
 use std::time::Duration;
 use tokio::time::sleep;
 

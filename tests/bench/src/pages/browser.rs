@@ -1,7 +1,7 @@
 //! Browsers that are left open: each shows the page of all clusters, and keeps it new.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::local::Federation;
+use sealane_demo::harness::Federation;
 use sealane_trust::https::{Client, Coming};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 
 use crate::listener::{NAMESPACE, PROBE};
 use anyhow::{Context, Result};
-use sealane::local::Site;
+use sealane_demo::harness::Site;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

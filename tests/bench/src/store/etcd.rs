@@ -6,7 +6,7 @@ mod wire;
 use anyhow::{Context, Result};
 use certificates::Certificates;
 use hyper_util::rt::TokioIo;
-use sealane::local::{Lab, Launcher, Process, wait};
+use sealane_demo::harness::{Lab, Launcher, Process, wait};
 use sealane_tests::tools;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! Clusters that joined a federation, as their agents do: a token each, a key, and the certificate that it brings.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::commands::admin;
-use sealane::context::Context as AdminContext;
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
 use sealane_core::identity::FederationId;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::create_token_request::Scope;

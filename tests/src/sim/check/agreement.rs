@@ -2,7 +2,7 @@
 
 use super::{Property, Seen};
 use crate::sim::machine::hash_of;
-use sealane_federation::consensus::state_machine::StateMachine;
+use sealane_federation_consensus::state_machine::StateMachine;
 use std::collections::BTreeMap;
 
 /// See the file.

@@ -3,8 +3,8 @@
 use super::Disk;
 use crate::sim::random::Random;
 use raft::eraftpb::SnapshotMetadata;
-use sealane_federation::consensus::sim::{Dirty, StateError, StateStore};
-use sealane_federation::consensus::state_machine::Record;
+use sealane_federation_consensus::sim::{Dirty, StateError, StateStore};
+use sealane_federation_consensus::state_machine::Record;
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Clone, Default)]

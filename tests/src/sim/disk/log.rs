@@ -3,7 +3,7 @@
 use super::{Disk, Full, Inner};
 use crate::sim::random::Random;
 use raft::eraftpb::{Entry, HardState};
-use sealane_federation::consensus::sim::{Batch, LogError, Position, RaftLog};
+use sealane_federation_consensus::sim::{Batch, LogError, Position, RaftLog};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::PathBuf;

@@ -4,11 +4,11 @@ use super::Disk;
 use crate::sim::network::Outbox;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::sim::{
+use sealane_federation_consensus::sim::{
     Header, Position, RaftLog, Records, SnapshotError, Snapshots, retention,
 };
-use sealane_federation::consensus::state_machine::Record;
-use sealane_federation::consensus::transport::Transport;
+use sealane_federation_consensus::state_machine::Record;
+use sealane_federation_consensus::transport::Transport;
 use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

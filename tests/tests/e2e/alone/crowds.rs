@@ -2,7 +2,7 @@
 
 use crate::hostile::{plain_ports, ports, stranger};
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Process, Traffic, wait};
+use sealane_demo::harness::{Process, Traffic, wait};
 use sealane_tests::{PATIENCE, Pair, call, flood, in_lab_alone};
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn ten_thousand_half_open_connections_are_borne_at_every_port() {
             let flood = flood::half_open(stranger(lab, one), port.address, SILENT);
             let ((open, _), most) = peak(port.process, flood).await?;
             let took = wait::until_true("a probe is answered", PATIENCE, async || {
-                Ok(sealane::local::http::get(port.address, "/livez").await?.status == 200)
+                Ok(sealane_demo::harness::http::get(port.address, "/livez").await?.status == 200)
             })
             .await?;
             println!("{}: {} silent; a probe is answered after {took:?}", port.name, open.len());

@@ -2,9 +2,9 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
-use sealane::local::{Site, SiteSpec, Traffic, wait};
 use sealane_core::command::CatalogChange;
 use sealane_core::name::ServiceKey;
+use sealane_demo::harness::{Site, SiteSpec, Traffic, wait};
 use sealane_proto::federation::v1 as pb;
 use sealane_tests::forge;
 use sealane_tests::uplink::{Uplink, dial};

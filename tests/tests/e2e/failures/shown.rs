@@ -2,11 +2,11 @@
 
 use super::world::World;
 use anyhow::{Context, Result, bail, ensure};
-use sealane::context::Context as AdminContext;
-use sealane::local::wait;
-use sealane::problems::Problems;
+use sealane_api::Problem;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::problems::Problems;
 use sealane_core::problem::Code;
-use sealane_federation::rest::types::Problem;
+use sealane_demo::harness::wait;
 use sealane_tests::PATIENCE;
 use sealane_trust::egress::Egress;
 use sealane_trust::https::Client;

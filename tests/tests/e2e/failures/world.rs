@@ -5,7 +5,7 @@ use crate::dns;
 use anyhow::{Context, Result};
 use hickory_proto::rr::RecordType;
 use rustix::process::Signal;
-use sealane::local::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, http, manifests, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, http, manifests, wait};
 use sealane_tests::prometheus::{Prometheus, promtool};
 use sealane_tests::{shim, skip};
 use std::net::SocketAddr;

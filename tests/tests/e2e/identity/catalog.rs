@@ -1,12 +1,12 @@
 //! What an agent's certificate lets it write: its own cluster's catalog, and nothing in another's name.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, http, wait};
+use sealane_api::{Cluster, Export, Gateway, Service};
 use sealane_core::command::CatalogChange;
 use sealane_core::endpoint::Endpoint;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{EndpointId, PortName, ServiceKey, TrustDomain};
-use sealane_federation::rest::types::{Cluster, Export, Gateway, Service};
+use sealane_demo::harness::{Federation, http, wait};
 use sealane_proto::federation::v1::RenewRequest;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_tests::uplink::{Uplink, dial};

@@ -1,7 +1,7 @@
 //! An agent that is away for longer than the certificates of its proxies last.
 
 use anyhow::{Result, ensure};
-use sealane::local::{SiteSpec, http, inspect, wait};
+use sealane_demo::harness::{SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use std::net::SocketAddr;
 

@@ -1,8 +1,8 @@
 //! The server names that lead somewhere, and all those that do not.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::local::mtls_client::{ALPN, Caller, Refused};
-use sealane::local::{PodSpec, SiteSpec, http, inspect, wait};
+use sealane_demo::harness::mtls_client::{ALPN, Caller, Refused};
+use sealane_demo::harness::{PodSpec, SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use sealane_trust::tls::{self, FederationPeers};
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ async fn stranger(address: SocketAddr, sni: &str, caller: &Caller) -> Result<Str
 }
 
 /// The clusters, where `west` serves `shop/ledger` too and does not export it, and `east` exports `shop/cart`.
-async fn with_a_ledger(lab: &sealane::local::Lab, east: SiteSpec, west: SiteSpec) -> Result<Pair> {
+async fn with_a_ledger(lab: &sealane_demo::harness::Lab, east: SiteSpec, west: SiteSpec) -> Result<Pair> {
     let mut pair = Pair::with(lab, 1, east, west).await?;
     pair.west.serve("shop", "ledger", 80)?;
     let ledger = PodSpec::server("ledger-1", "ledger", lab.address(9, 20), 8080, 15_008).of("ledger");

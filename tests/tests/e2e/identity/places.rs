@@ -1,9 +1,9 @@
 //! Who stands in another's place, with certificates of one's own: nothing is delivered there, and nobody is let in.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::mtls_client::{ALPN, Caller, Refused};
-use sealane::local::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, http, inspect, wait};
 use sealane_core::identity::SpiffeId;
+use sealane_demo::harness::mtls_client::{ALPN, Caller, Refused};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, http, inspect, wait};
 use sealane_tests::impostor::Impostor;
 use sealane_tests::{PATIENCE, forge, in_lab};
 use sealane_trust::tls::Identity;

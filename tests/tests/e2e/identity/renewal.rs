@@ -1,8 +1,8 @@
 //! Certificates that live for seconds: everybody renews, and nobody who talks notices.
 
 use anyhow::{Context, Result, ensure};
-use sealane::app::Greeting;
-use sealane::local::{Federation, Lab, Process, SiteSpec, Traffic, http, wait};
+use sealane_demo::echo_app::Greeting;
+use sealane_demo::harness::{Federation, Lab, Process, SiteSpec, Traffic, http, wait};
 use sealane_tests::{Pair, call, in_lab};
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Join tokens that open nothing, and servers that may not see one.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, Process, Site, SiteSpec, wait};
 use sealane_core::name::TrustDomain;
+use sealane_demo::harness::{Federation, Lab, Process, Site, SiteSpec, wait};
 use sealane_tests::impostor::{Heard, Impostor};
 use sealane_tests::{PATIENCE, binary, forge, in_lab};
 use sealane_trust::CertificateDer;

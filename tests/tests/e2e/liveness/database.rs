@@ -3,9 +3,9 @@
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
-use sealane::client::is_live;
-use sealane::local::{Federation, Lab, Site, SiteSpec, inspect, wait};
-use sealane_federation::rest::types::Standing;
+use sealane_api::Standing;
+use sealane_client::rest::is_live;
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, inspect, wait};
 use sealane_tests::{PATIENCE, TTL, in_lab};
 use std::net::SocketAddr;
 use std::sync::Arc;

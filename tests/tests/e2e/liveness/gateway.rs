@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::local::{SiteSpec, Traffic, http, wait};
+use sealane_demo::harness::{SiteSpec, Traffic, http, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 
 #[test]

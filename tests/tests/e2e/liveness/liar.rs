@@ -1,10 +1,10 @@
 //! A member whose agent says of another cluster what is not so.
 
 use anyhow::{Context, Result};
-use sealane::local::{Federation, Lab, Site, SiteSpec, wait};
 use sealane_core::command::CatalogChange;
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::state::LaneVerdict;
+use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
 use sealane_tests::uplink::{Uplink, dial};
 use sealane_tests::{PATIENCE, forge};
 use std::collections::BTreeSet;

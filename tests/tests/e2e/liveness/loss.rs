@@ -1,7 +1,7 @@
 //! Packets that the kernel drops, on some roads and both ways: nobody is refused and nothing is closed.
 
 use anyhow::Result;
-use sealane::local::Relay;
+use sealane_demo::harness::Relay;
 use sealane_tests::namespace::filter;
 
 /// The roads on which everything is lost.

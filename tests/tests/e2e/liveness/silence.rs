@@ -3,8 +3,8 @@
 use super::trio::Trio;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane::client::is_live;
-use sealane::local::{Federation, inspect, wait};
+use sealane_client::rest::is_live;
+use sealane_demo::harness::{Federation, inspect, wait};
 use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, TTL};
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! Two importers of one exporter, each in a network of its own, with a road of its own to everybody it dials.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, Tally, Traffic, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, Tally, Traffic, inspect, wait};
 use sealane_tests::{PATIENCE, TTL, call};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -75,7 +75,7 @@ impl Trio {
         let client = self.federation.client()?;
         wait::until_true("every cluster is live, and west answers both", PATIENCE, async || {
             let clusters = client.clusters().await?.clusters;
-            let live = clusters.iter().filter(|c| sealane::client::is_synced(c)).count();
+            let live = clusters.iter().filter(|c| sealane_client::rest::is_synced(c)).count();
             for site in self.importers() {
                 ensure!(call(site, "echo").await?.name == "west/echo-1");
             }

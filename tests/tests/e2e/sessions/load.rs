@@ -3,9 +3,9 @@
 use super::world::Route;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use sealane::app::Greeting;
-use sealane::local::http::{self, Answer, Lasting};
-use sealane::local::inspect;
+use sealane_demo::echo_app::Greeting;
+use sealane_demo::harness::http::{self, Answer, Lasting};
+use sealane_demo::harness::inspect;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

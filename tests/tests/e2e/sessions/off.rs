@@ -3,8 +3,8 @@
 use super::load::ask_on;
 use super::world::{Route, Version, World, config, eventually, without_failure};
 use anyhow::{Result, ensure};
-use sealane::local::http::Lasting;
-use sealane::local::{inspect, manifests};
+use sealane_demo::harness::http::Lasting;
+use sealane_demo::harness::{inspect, manifests};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

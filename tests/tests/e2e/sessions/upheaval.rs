@@ -7,7 +7,7 @@ use super::world::{Gateway, Gateways, Route, SERVICES, Version, World, config, e
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use rustix::process::Signal;
-use sealane::local::{Site, inspect, manifests, wait};
+use sealane_demo::harness::{Site, inspect, manifests, wait};
 use sealane_tests::PATIENCE;
 use std::cell::Cell;
 use std::collections::BTreeSet;

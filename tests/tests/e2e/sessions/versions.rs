@@ -3,7 +3,7 @@
 use super::load::ask;
 use super::world::{Gateway, Gateways, Route, Version, World, eventually, without_failure};
 use anyhow::{Result, ensure};
-use sealane::local::{Site, inspect};
+use sealane_demo::harness::{Site, inspect};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

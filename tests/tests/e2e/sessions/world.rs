@@ -4,7 +4,7 @@
 //! certificate of either side, so only those from `east` to `north` grow old.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Lab, PodSpec, Process, Site, SiteSpec, http, inspect, wait};
+use sealane_demo::harness::{Federation, Lab, PodSpec, Process, Site, SiteSpec, http, inspect, wait};
 use sealane_tests::PATIENCE;
 use serde_json::Value;
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@ use crate::clusters::POD;
 use crate::upgrade::client;
 use anyhow::{Context, Result, anyhow, ensure};
 use k8s_openapi::jiff::Timestamp;
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::Environment;
 use sealane_tests::traffic::{Count, failures};
 use serde_json::json;

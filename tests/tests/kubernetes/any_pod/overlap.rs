@@ -4,7 +4,7 @@ use super::load::Load;
 use crate::clusters::POD;
 use crate::first_call::{User, add};
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 
 /// Somebody puts both clusters into one network. The command for the second one is refused, and no call fails by it.
 pub(super) async fn one_network_is_refused_before_calls_fail(

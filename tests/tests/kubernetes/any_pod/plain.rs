@@ -5,7 +5,7 @@ use super::NAME;
 use crate::clusters::{POD, exec};
 use crate::first_call::node;
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::{APART, CLEAR, Environment, export, shop};
 use serde_json::json;

@@ -4,7 +4,7 @@ use super::sidecars::{GUEST, hear};
 use crate::clusters::POD;
 use crate::forward::from_within;
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::Environment;
 use serde_json::json;

@@ -5,7 +5,7 @@ use super::sidecars::LABEL;
 use crate::clusters::POD;
 use crate::upgrade::IMAGE;
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::{Environment, shop};
 use sealane_tests::traffic::PATH;
 use serde_json::{Value, json};

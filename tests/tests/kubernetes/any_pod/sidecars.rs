@@ -4,7 +4,7 @@ use crate::clusters::POD;
 use crate::forward::from_within;
 use crate::upgrade::IMAGE;
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::{Environment, export, shop};
 use serde_json::{Value, json};

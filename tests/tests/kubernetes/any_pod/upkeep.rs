@@ -4,7 +4,7 @@ use super::load::Load;
 use super::{AGENTS, GATEWAYS, sidecars};
 use crate::clusters::POD;
 use anyhow::{Result, ensure};
-use sealane::local::wait::until_true;
+use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{self, NAMESPACE};
 use sealane_tests::clusters::Environment;
 use serde_json::json;

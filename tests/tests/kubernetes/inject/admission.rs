@@ -1,8 +1,8 @@
 //! Pods that a real API server sends through the webhook and then validates. Each case has its own namespace.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::wait::until_true;
-use sealane::local::{Federation, Lab};
+use sealane_demo::harness::wait::until_true;
+use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::ControlPlane;
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 
 use crate::install::cluster_add::AGENT;
 use sealane_agent::desired::Condition;
+use sealane_api::Added;
 use sealane_core::command::DECLARED;
-use sealane_federation::rest::types::Added;
 use serde::Deserialize;
 use serde_json::Value;
 

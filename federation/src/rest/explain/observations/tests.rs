@@ -1,7 +1,6 @@
 use super::{broken, causes, failures, held, missing};
-use crate::consensus::state_machine::StateMachine;
 use crate::replication::state_machine::Machine;
-use crate::rest::types::{CallSide, Cause, FailureReason};
+use sealane_api::{CallSide, Cause, FailureReason};
 use sealane_core::command::{Action, AdminAction, Command, admin_key};
 use sealane_core::identity::{ClusterId, FederationId, Principal};
 use sealane_core::name::TrustDomain;
@@ -9,6 +8,7 @@ use sealane_core::problem::{Code, Problem, Seen, Severity, Subject};
 use sealane_core::state::{Cluster, Grant, Lease, Limits, State, TokenScope};
 use sealane_core::summary::{Failure, Reason, Side, Summary};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::{Args, World};
 use crate::report::{Report, Table};
 use crate::usage;
 use anyhow::{Context, Result};
-use sealane::local::Process;
+use sealane_demo::harness::Process;
 use std::time::{Duration, Instant};
 
 /// The moment whose memory is told first.

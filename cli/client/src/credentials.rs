@@ -1,0 +1,377 @@
+//! The administrator's context: who we are, which federation, and where its servers are.
+
+use anyhow::{Context as _, Result, bail};
+use sealane_api::Server;
+use sealane_core::name::TrustDomain;
+use sealane_trust::bundle::Bundle;
+use sealane_trust::egress::Egress;
+use sealane_trust::file::{self, Access};
+use sealane_trust::issue::Validity;
+use sealane_trust::key::PrivateKey;
+use sealane_trust::rustls::ClientConfig;
+use sealane_trust::tls::{self, ALPN_H2, FederationPeers, Identity};
+use sealane_trust::verify::Expiry;
+use sealane_trust::{clock, pem};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The largest file that is read of a context.
+const MAX_FILE: u64 = 256 * 1024;
+
+/// Where one server is reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// HOST:PORT of gRPC.
+    pub grpc: String,
+    /// HOST:PORT of the status API.
+    pub status: String,
+}
+
+impl Reach {
+    /// Of a server whose addresses are known.
+    #[must_use]
+    pub fn of(server: &Server) -> Option<Self> {
+        Some(Reach { grpc: server.address.clone()?, status: server.status_address.clone()? })
+    }
+}
+
+/// The file `context.json`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ContextFile {
+    federation: String,
+    trust_domain: String,
+    /// The addresses to try, in order.
+    servers: Vec<Reach>,
+    /// The members' own addresses, as last reported. Other entries of `servers` are the user's: a port-forward, a tunnel or a
+    /// load balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    members: Vec<MemberAddress>,
+}
+
+/// A member's own address. A server keeps it for as long as it has its id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberAddress {
+    /// The server's id.
+    pub id: u64,
+    /// Where it is reached.
+    #[serde(flatten)]
+    pub reach: Reach,
+}
+
+/// Whether one of these members has this address.
+pub fn has_address(members: &[MemberAddress], reach: &Reach) -> bool {
+    members.iter().any(|member| member.reach == *reach)
+}
+
+/// What a server reported of the federation's members.
+#[derive(Debug)]
+pub struct MemberUpdate {
+    /// The members' own addresses.
+    pub members: Vec<MemberAddress>,
+    /// Whether the server has a leader. Without one its list may be outdated, so nothing is removed.
+    pub has_leader: bool,
+    /// The address that answered. The next command tries it first.
+    pub answered: Option<Reach>,
+    /// Entries that belonged to members before the context recorded any.
+    pub stale: Vec<Reach>,
+}
+
+impl ContextFile {
+    /// Adds new members and removes former ones. The user's own entries stay.
+    fn apply(&mut self, update: &MemberUpdate) {
+        if update.members.is_empty() {
+            return;
+        }
+        if update.has_leader {
+            // By id: a user may have replaced an address everywhere in the file, also in `members`.
+            let mut removed = std::mem::take(&mut self.members);
+            removed.retain(|former| update.members.iter().all(|member| member.id != former.id));
+            self.servers.retain(|server| {
+                has_address(&update.members, server)
+                    || !(has_address(&removed, server) || update.stale.contains(server))
+            });
+        }
+        for member in &update.members {
+            if !self.servers.contains(&member.reach) {
+                self.servers.push(member.reach.clone());
+            }
+            if !self.members.contains(member) {
+                self.members.push(member.clone());
+            }
+        }
+        self.servers.sort_by_key(|server| Some(server) != update.answered.as_ref());
+    }
+}
+
+/// A context directory, read and checked.
+#[derive(Debug, Clone)]
+pub struct Context {
+    directory: PathBuf,
+    file: ContextFile,
+    identity: Identity,
+    bundle: Bundle,
+    egress: Egress,
+}
+
+impl Context {
+    /// Reads a context directory.
+    ///
+    /// # Errors
+    /// When a file is missing, damaged, or readable by others.
+    pub fn load(directory: &Path) -> Result<Self> {
+        let unreadable = || format!("cannot read the administrator's context {}", directory.display());
+        let file = directory.join("context.json");
+        if !directory.try_exists().with_context(unreadable)?
+            || !directory.is_dir()
+            || !file.try_exists().with_context(unreadable)?
+        {
+            bail!(
+                "there is no administrator's context in {}: give its directory with --context or SEALANE_CONTEXT \
+                 (`sealane federation init --admin-out DIR` creates the first one). If the servers run on Kubernetes, \
+                 give the kubeconfig context of their cluster with --federation-context",
+                directory.display()
+            );
+        }
+        let damaged = |name: &str| format!("{} is damaged", directory.join(name).display());
+        let text = file::read_text(&file, MAX_FILE)?;
+        let parsed: ContextFile = serde_json::from_str(&text).with_context(|| damaged("context.json"))?;
+        if parsed.servers.is_empty() {
+            bail!("{}: it names no server", damaged("context.json"));
+        }
+        let domain = TrustDomain::parse(&parsed.trust_domain).with_context(|| damaged("context.json"))?;
+        let certificates = |name: &str| -> Result<_> {
+            pem::certificates(&file::read(&directory.join(name), MAX_FILE)?).with_context(|| damaged(name))
+        };
+        let key = PrivateKey::read_file(&directory.join("identity.key"))?;
+        let identity =
+            Identity::new(certificates("identity.pem")?, &key).with_context(|| damaged("identity.pem"))?;
+        let bundle = Bundle::new(domain, certificates("roots.pem")?).with_context(|| damaged("roots.pem"))?;
+        let egress = Egress::of_environment();
+        Ok(Context { directory: directory.to_owned(), file: parsed, identity, bundle, egress })
+    }
+
+    /// Writes the file that names a federation and its servers.
+    ///
+    /// # Errors
+    /// When it can not be written.
+    pub fn write_file(
+        directory: &Path,
+        federation: &str,
+        trust_domain: &TrustDomain,
+        servers: Vec<Reach>,
+    ) -> Result<()> {
+        let text = Self::file_text(federation, trust_domain, servers)?;
+        Ok(file::write(&directory.join("context.json"), &text, Access::Public)?)
+    }
+
+    /// What that file says.
+    ///
+    /// # Errors
+    /// When it can not be written as JSON.
+    pub fn file_text(federation: &str, trust_domain: &TrustDomain, servers: Vec<Reach>) -> Result<Vec<u8>> {
+        let (federation, trust_domain) = (federation.to_owned(), trust_domain.to_string());
+        Ok(serde_json::to_vec_pretty(&ContextFile {
+            federation,
+            trust_domain,
+            servers,
+            members: Vec::new(),
+        })?)
+    }
+
+    /// The federation's id, in hexadecimal digits.
+    #[must_use]
+    pub fn federation(&self) -> &str {
+        &self.file.federation
+    }
+
+    /// The federation's trust domain.
+    #[must_use]
+    pub fn trust_domain(&self) -> &TrustDomain {
+        self.bundle.trust_domain()
+    }
+
+    /// The federation's roots.
+    #[must_use]
+    pub fn roots(&self) -> &[sealane_trust::CertificateDer<'static>] {
+        self.bundle.roots()
+    }
+
+    /// Where the servers are.
+    #[must_use]
+    pub fn servers(&self) -> &[Reach] {
+        &self.file.servers
+    }
+
+    /// Whether the context has recorded the members' own addresses.
+    #[must_use]
+    pub fn knows_members(&self) -> bool {
+        !self.file.members.is_empty()
+    }
+
+    /// The addresses that must answer from this machine: the user's own entries if there are any, else all.
+    #[must_use]
+    pub fn required_servers(&self) -> Vec<&Reach> {
+        let own: Vec<&Reach> =
+            self.servers().iter().filter(|server| !has_address(&self.file.members, server)).collect();
+        if own.is_empty() { self.servers().iter().collect() } else { own }
+    }
+
+    /// Puts the servers with these gRPC addresses first.
+    pub fn prefer(&mut self, grpc: &[String]) {
+        self.file.servers.sort_by_key(|s| !grpc.contains(&s.grpc));
+    }
+
+    /// Forgets all servers but the one with this gRPC address.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn keep_only(&mut self, grpc: &str) -> Result<()> {
+        self.file.servers.retain(|s| s.grpc == grpc);
+        if self.file.servers.is_empty() {
+            bail!("the context has no server with the address {grpc}");
+        }
+        Ok(())
+    }
+
+    /// Forgets all servers, and knows this one.
+    pub fn move_to(&mut self, reach: Reach) {
+        self.file.servers = vec![reach];
+    }
+
+    /// TLS to the servers and no one else, as the administrator.
+    #[must_use]
+    pub fn tls(&self, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+        tls::client_config(
+            Some(&self.identity),
+            Arc::new(FederationPeers::servers(self.bundle.clone())),
+            alpn,
+        )
+    }
+
+    /// TLS to the servers for their time alone, as nobody: it works however wrong a clock is.
+    #[must_use]
+    pub fn tls_for_time(&self) -> Arc<ClientConfig> {
+        let servers = FederationPeers::servers(self.bundle.clone()).with_expiry(Expiry::Ignored);
+        tls::client_config(None, Arc::new(servers), &[ALPN_H2])
+    }
+
+    /// Which servers are reached through a forward proxy: as the environment says.
+    #[must_use]
+    pub fn egress(&self) -> &Egress {
+        &self.egress
+    }
+
+    /// The same context where no forward proxy stands between: beside the servers.
+    #[must_use]
+    pub fn without_proxy(self) -> Self {
+        Context { egress: Egress::default(), ..self }
+    }
+
+    /// Says so when the certificate is expired, in words that help.
+    ///
+    /// # Errors
+    /// When it is expired.
+    pub fn check_expiry(&self) -> Result<()> {
+        let (end, now) = (self.identity.current().not_after, clock::now());
+        if end < now {
+            bail!(
+                "the certificate in {directory} expired on {}, and the clock here says {}. To renew it, copy {directory} to the machine of a federation \
+                 server, start that server with `--renew-admin DIR`, and copy the directory back",
+                clock::rfc3339(end),
+                clock::rfc3339(now),
+                directory = self.directory.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// A warning, if the certificate expires soon.
+    #[must_use]
+    pub fn ends_soon(&self) -> Option<String> {
+        let svid = self.identity.current();
+        let validity = Validity { not_before: svid.not_before, not_after: svid.not_after };
+        validity.is_ending(clock::now()).then(|| {
+            format!(
+                "your own certificate, in {}, expires on {}: have a federation server renew it that runs with `--renew-admin DIR`",
+                self.directory.display(),
+                clock::rfc3339(svid.not_after)
+            )
+        })
+    }
+
+    /// Takes the current members, and saves them for later commands. A context that cannot be written is no error.
+    pub fn update_members(&mut self, update: &MemberUpdate) {
+        self.file.apply(update);
+        if let Err(error) = save_members(&self.directory.join("context.json"), &self.file.federation, update)
+        {
+            tracing::info!(error = format!("{error:#}"), "cannot save the servers' addresses in the context");
+        }
+    }
+}
+
+/// Reads the file again: the user or another command may have changed it. Leaves a read-only file alone.
+fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<()> {
+    let stored: ContextFile = serde_json::from_str(&file::read_text(path, MAX_FILE)?)?;
+    let mut updated = stored.clone();
+    updated.apply(update);
+    if updated != stored
+        && stored.federation == federation
+        && !std::fs::metadata(path)?.permissions().readonly()
+    {
+        file::write(path, &serde_json::to_vec_pretty(&updated)?, Access::Public)?;
+    }
+    Ok(())
+}
+
+/// The context directory when none is named: `~/.sealane`.
+#[must_use]
+pub fn default_directory() -> PathBuf {
+    std::env::home_dir().unwrap_or_default().join(".sealane")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reaches(names: &[&str]) -> Vec<Reach> {
+        names
+            .iter()
+            .map(|name| Reach { grpc: format!("{name}:7443"), status: format!("{name}:7444") })
+            .collect()
+    }
+
+    #[test]
+    fn members_come_and_go_and_a_tunnel_stays() {
+        let (federation, trust_domain) = (String::new(), String::new());
+        let member = |id: &str, reach| MemberAddress { id: u64::from(id.as_bytes()[0]), reach };
+        // The user has replaced the address of server `a` in the whole file.
+        let servers = reaches(&["tunnel"]);
+        let members = vec![member("a", servers[0].clone())];
+        let mut file = ContextFile { federation, trust_domain, servers, members };
+        let mut apply = |members: &[&str], has_leader, answered: &str| {
+            let answered = reaches(&[answered]).pop();
+            let members = members.iter().zip(reaches(members)).map(|(id, reach)| member(id, reach)).collect();
+            file.apply(&MemberUpdate { members, has_leader, answered, stale: vec![] });
+            file.servers.clone()
+        };
+        assert_eq!(apply(&["a", "b"], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&[], true, "tunnel"), reaches(&["tunnel", "a", "b"]));
+        assert_eq!(apply(&["b", "c"], false, "tunnel"), reaches(&["tunnel", "a", "b", "c"]));
+        assert_eq!(apply(&["b", "c"], true, "c"), reaches(&["c", "tunnel", "b"]));
+    }
+
+    #[test]
+    fn who_has_no_context_is_told_where_there_is_one() {
+        let directory = tempfile::tempdir().unwrap();
+        for place in [directory.path().join("none"), directory.path().to_owned()] {
+            let said = Context::load(&place).unwrap_err().to_string();
+            assert!(
+                said.starts_with("there is no administrator's context in /")
+                    && said.contains("SEALANE_CONTEXT"),
+                "{said}"
+            );
+            assert!(said.ends_with("their cluster with --federation-context"), "{said}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Clients of the federation's REST and admin APIs, with the output formats and exit codes of commands.
+//!
+//! The CLI and the demo share this crate. It depends on no server, agent or proxy code.
+
+pub mod admin;
+pub mod credentials;
+pub mod exit;
+pub mod output;
+pub mod problems;
+pub mod rest;

@@ -1,0 +1,150 @@
+//! What is printed: a table for people, JSON for scripts. Other clusters wrote parts of it, so everything passes through
+//! [`visible`] here: a terminal shows what they wrote, and obeys none of it.
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use comfy_table::{ContentArrangement, Table, presets};
+use sealane_core::text::{one_line, visible};
+use serde::Serialize;
+use std::cell::RefCell;
+use std::future::Future;
+use std::io::{self, Write};
+use std::time::Duration;
+
+/// How an answer is printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum Format {
+    /// A table for people.
+    #[default]
+    Table,
+    /// The JSON of the status API.
+    Json,
+}
+
+/// Prints a value: as JSON, or as the text that `table` makes of it.
+///
+/// # Errors
+/// When standard output is closed, or the value can not be written as JSON.
+pub fn print<T: Serialize>(format: Format, value: &T, table: impl FnOnce(&T) -> String) -> Result<()> {
+    let text = match format {
+        Format::Json => serde_json::to_string_pretty(value).context("cannot write JSON")?,
+        Format::Table => table(value),
+    };
+    line(&text)
+}
+
+tokio::task_local! {
+    /// What was printed while [`held`] keeps it back.
+    static HELD: RefCell<String>;
+}
+
+/// Does some work, and gives what it would have printed.
+pub async fn held<T>(work: impl Future<Output = T>) -> (T, String) {
+    let both = async {
+        let done = work.await;
+        (done, HELD.with(RefCell::take))
+    };
+    HELD.scope(RefCell::default(), both).await
+}
+
+/// Prints one text and a line end.
+///
+/// # Errors
+/// When standard output is closed.
+pub fn line(text: &str) -> Result<()> {
+    let text = format!("{}\n", visible(text.trim_end().to_owned()));
+    if HELD.try_with(|held| held.borrow_mut().push_str(&text)).is_ok() {
+        return Ok(());
+    }
+    write(&text).map(drop)
+}
+
+/// Writes a text as it is, and says whether anybody still reads: `sealane ... | head` stops when it has seen enough.
+///
+/// # Errors
+/// When standard output can not be written for another reason.
+pub fn write(text: &str) -> Result<bool> {
+    let mut out = io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        other => other.map(|()| true).context("cannot write to standard output"),
+    }
+}
+
+/// A table without lines, as `kubectl` prints them.
+#[must_use]
+pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.set_header(header.map(str::to_uppercase));
+    for row in rows {
+        table.add_row(row.map(one_line));
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.lines().map(|l| l.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}
+
+/// A duration as people say it: `12s`, `4m`, `3h`, `6d`.
+#[must_use]
+pub fn ago(duration: Duration) -> String {
+    match duration.as_secs() {
+        s @ 0..120 => format!("{s}s"),
+        s @ 120..7200 => format!("{}m", s / 60),
+        s @ 7200..172_800 => format!("{}h", s / 3600),
+        s => format!("{}d", s / 86_400),
+    }
+}
+
+/// `-` for nothing.
+#[must_use]
+pub fn or_dash(text: Option<impl ToString>) -> String {
+    text.map_or_else(|| "-".to_owned(), |t| t.to_string())
+}
+
+/// A word as a shell takes it.
+pub fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Tells how far it is.
+pub fn say(text: &str) {
+    // Whoever closed standard error does not want to know.
+    let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_is_plain_columns() {
+        let text =
+            table(["name", "state"], [["east".into(), "live".into()], ["northwest".into(), "-".into()]]);
+        assert_eq!(text, "NAME       STATE\neast       live\nnorthwest  -");
+    }
+
+    #[tokio::test]
+    async fn what_is_held_is_not_printed_yet() {
+        let (done, text) = held(async { line("one\n").and_then(|()| line("t\u{7}wo")).is_ok() }).await;
+        assert_eq!((done, text.as_str()), (true, "one\nt\\u0007wo\n"));
+    }
+
+    #[test]
+    fn what_others_wrote_makes_no_row_and_moves_no_cursor() {
+        let text = table(["name", "why"], [["east".into(), "a\u{1b}[2J\nwest  live".into()]]);
+        assert_eq!(text, "NAME  WHY\neast  a\\u001b[2J\\nwest  live");
+    }
+
+    #[test]
+    fn durations_are_said_in_one_unit() {
+        let said: Vec<String> =
+            [5, 119, 120, 7199, 7200, 200_000].map(|s| ago(Duration::from_secs(s))).into();
+        assert_eq!(said, ["5s", "119s", "2m", "119m", "2h", "2d"]);
+    }
+}

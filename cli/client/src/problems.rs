@@ -1,0 +1,183 @@
+//! What is wrong in a federation, as its servers say it, for people: `GET /api/v1/problems`.
+
+use crate::output::ago;
+use sealane_api::{Problem, Severity};
+use sealane_core::problem::Code;
+use sealane_core::text::one_line;
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Of how many problems that are alike each is told by itself.
+const EACH: usize = 5;
+
+/// The answer, without how current it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problems {
+    /// Worst first.
+    pub problems: Vec<Problem>,
+    /// The servers that did not say what they know.
+    pub unanswered: Vec<u64>,
+}
+
+impl Problems {
+    /// How many are at least that bad.
+    #[must_use]
+    pub fn count(&self, worst: Severity) -> usize {
+        self.problems.iter().filter(|problem| problem.severity >= worst).count()
+    }
+
+    /// All of them for people, as they are at that time. Of many that are alike, the first stands for the others.
+    #[must_use]
+    pub fn text(&self, now: Millis) -> String {
+        let mut text = String::new();
+        let mut alike: BTreeMap<Kind<'_>, usize> = BTreeMap::new();
+        for kind in self.problems.iter().filter_map(kind) {
+            *alike.entry(kind).or_default() += 1;
+        }
+        for problem in &self.problems {
+            let more = match kind(problem).and_then(|kind| alike.get_mut(&kind)) {
+                // The first has told of it.
+                Some(0) => continue,
+                Some(count) if *count > EACH => std::mem::take(count) - 1,
+                _ => 0,
+            };
+            write(&mut text, problem, more, now);
+        }
+        if self.problems.is_empty() {
+            text.push_str("problems    none\n");
+        }
+        if !self.unanswered.is_empty() {
+            let silent: Vec<String> = self.unanswered.iter().map(u64::to_string).collect();
+            text.push_str(&format!("no answer   from server {}: it may know of more\n", silent.join(", ")));
+        }
+        text
+    }
+}
+
+/// What problems have in common that are alike: severity, code, the kind of their subjects, and the cluster where that is told.
+type Kind<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
+
+/// `None` for a problem that is always told by itself: there are few servers and clusters, and each mistake in a manifest is
+/// another one.
+fn kind(problem: &Problem) -> Option<Kind<'_>> {
+    let subject = &problem.subject;
+    let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
+    (is_one_of_many && problem.code != Code::ManifestInvalid.as_str()).then_some((
+        problem.severity,
+        problem.code.as_str(),
+        subject.kind.as_str(),
+        subject.cluster.as_deref(),
+    ))
+}
+
+/// Writes a problem, and how many more there are that are alike.
+fn write(text: &mut String, problem: &Problem, more_alike: usize, now: Millis) {
+    let Problem { code, severity, subject, since, affects, message, next_step, docs } = problem;
+    let since = since.as_ref().map(|since| format!(", since {}", moment(since, now))).unwrap_or_default();
+    let head = format!("{}: {subject}: {code}{since}", severity.as_str());
+    text.push_str(&format!("{}\n  {}\n", one_line(head), one_line(message.clone())));
+    // Newer servers have codes that only they can explain.
+    let more = Code::named(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
+    let others = match more_alike {
+        0 => String::new(),
+        _ => format!("{more_alike} more {}s: `sealane status -o json` names them", subject.kind),
+    };
+    let lines = [("affected", affects), ("next step", next_step), ("more", &more), ("also", &others)];
+    for (name, value) in lines {
+        if !value.is_empty() {
+            text.push_str(&format!("  {name:<10} {}\n", one_line(value.clone())));
+        }
+    }
+    text.push('\n');
+}
+
+/// A time, and how long ago that is.
+fn moment(at: &str, now: Millis) -> String {
+    // By a clock that is behind, it has not begun yet.
+    match clock::parse(at).filter(|began| *began <= now) {
+        Some(began) => format!("{at} ({} ago)", ago(Duration::from_millis(now.since(began)))),
+        None => at.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_api::ProblemSubject;
+
+    /// As a server answers, with a field that this version does not know.
+    const ANSWER: &str = r#"{
+        "revision": "1.7", "leader": 1, "unanswered": [3],
+        "problems": [
+            {"code": "gateway-unreachable", "severity": "error", "subject": {"kind": "cluster", "name": "west"},
+             "since": "2026-12-21T02:51:00Z", "affects": "callers in east", "message": "east can not\nreach west",
+             "next_step": "open port 15443", "docs": "/ui/problems/gateway-unreachable", "new": 1},
+            {"code": "later", "severity": "notice", "subject": {"kind": "pod", "name": "shop/a", "cluster": "west"},
+             "affects": "", "message": "m", "next_step": "n", "docs": "/ui/problems/later"}
+        ]}"#;
+
+    #[test]
+    fn problems_are_told_with_cause_and_next_step_and_what_others_wrote_stays_in_its_line() {
+        let found: Problems = serde_json::from_str(ANSWER).unwrap();
+        let now = clock::parse("2026-12-21T03:03:00Z").unwrap();
+        let expected = "\
+error: cluster west: gateway-unreachable, since 2026-12-21T02:51:00Z (12m ago)
+  east can not\\nreach west
+  affected   callers in east
+  next step  open port 15443
+  more       sealane problem gateway-unreachable
+
+notice: pod shop/a in west: later
+  m
+  next step  n
+  more       /ui/problems/later
+
+no answer   from server 3: it may know of more
+";
+        assert_eq!(found.text(now), expected);
+        assert_eq!([Severity::Notice, Severity::Warning, Severity::Error].map(|s| found.count(s)), [2, 1, 1]);
+        assert_eq!(moment("2026-12-21T02:51:00Z", Millis(0)), "2026-12-21T02:51:00Z");
+        let none = Problems { problems: Vec::new(), unanswered: Vec::new() };
+        assert_eq!(none.text(now), "problems    none\n");
+    }
+
+    #[test]
+    fn of_many_problems_that_are_alike_the_first_tells_how_many_more_there_are() {
+        let of = |count: usize, code: &str| {
+            let one = |n: usize| Problem {
+                code: code.to_owned(),
+                severity: Severity::Warning,
+                subject: ProblemSubject {
+                    kind: "service".to_owned(),
+                    name: format!("shop/s{n}"),
+                    cluster: None,
+                },
+                since: None,
+                affects: String::new(),
+                message: "m".to_owned(),
+                next_step: String::new(),
+                docs: String::new(),
+            };
+            let text =
+                Problems { problems: (0..count).map(one).collect(), unanswered: Vec::new() }.text(Millis(0));
+            (text.matches("warning: service ").count(), text)
+        };
+        let (told, text) = of(30, "no-endpoints");
+        assert_eq!(told, 1, "{text}");
+        let expected = "\
+warning: service shop/s0: no-endpoints
+  m
+  more       sealane problem no-endpoints
+  also       29 more services: `sealane status -o json` names them
+
+";
+        assert_eq!(text, expected);
+        assert_eq!(
+            [of(5, "no-endpoints").0, of(6, "no-endpoints").0, of(10, "manifest-invalid").0],
+            [5, 1, 10]
+        );
+    }
+}

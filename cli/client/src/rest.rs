@@ -1,0 +1,472 @@
+//! The status API, as a client of any server.
+
+mod ask;
+mod hedging;
+
+use crate::credentials::{Context as AdminContext, MemberAddress, MemberUpdate, Reach, has_address};
+use crate::exit::Failure;
+use crate::problems::Problems;
+use anyhow::{Context, Result, anyhow};
+use futures::stream::{self, Stream, StreamExt};
+use http::response::Parts;
+use http::{HeaderMap, StatusCode};
+use hyper::body::Bytes;
+use sealane_api::{
+    ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
+    OneService, Servers, Services, Status, WhatIf,
+};
+use sealane_trust::https::{self, Coming, GetError};
+use sealane_trust::tls::ALPN_HTTP1;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How long connecting to one server may take.
+const CONNECT: Duration = Duration::from_secs(2);
+/// How long one answer may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// For how long busy servers are asked again: many scripts may begin at the same minute.
+const BUSY: Duration = Duration::from_secs(10);
+/// How long to wait before that. The servers themselves let a request wait for its turn.
+const PAUSE: Duration = Duration::from_millis(500);
+/// How long a command waits for the list of members, and for each address that may be stale.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long one answer may be, which is far more than any federation has to say.
+const MOST: usize = 256 * 1024 * 1024;
+
+/// What to do about a server that does not answer.
+pub const SILENT: &str = "see whether the server runs, and whether this machine reaches its port";
+
+/// How much is read of why there is no backup.
+const REFUSAL: usize = 64 * 1024;
+
+/// A client that asks the servers of a context in turn, until one answers: each when the one before it has failed, or is silent
+/// for a moment.
+#[derive(Debug, Clone)]
+pub struct StatusClient {
+    context: AdminContext,
+    http: https::Client,
+    consistent: bool,
+    /// Who answered last, and is asked first: a server that is frozen delays only the first answer. With how long it took.
+    answered: Arc<Mutex<Option<(Reach, Duration)>>>,
+}
+
+impl StatusClient {
+    /// A client for a context.
+    #[must_use]
+    pub fn new(context: AdminContext) -> Self {
+        let http = https::Client {
+            tls: context.tls(&[ALPN_HTTP1]),
+            egress: context.egress().clone(),
+            connect: CONNECT,
+            answer: TIMEOUT,
+            most: MOST,
+        };
+        StatusClient { context, http, consistent: false, answered: Arc::default() }
+    }
+
+    /// The same, with or without asking the leader first.
+    #[must_use]
+    pub fn consistent(self, consistent: bool) -> Self {
+        StatusClient { consistent, ..self }
+    }
+
+    /// The same, asking only the server with this gRPC address.
+    ///
+    /// # Errors
+    /// When the context has no such server.
+    pub fn only(mut self, grpc: &str) -> Result<Self> {
+        self.context.keep_only(grpc)?;
+        Ok(self)
+    }
+
+    /// The same, asking only the server that is reached there.
+    #[must_use]
+    pub fn at(mut self, reach: Reach) -> Self {
+        self.context.move_to(reach);
+        self
+    }
+
+    /// What the client knows of the federation.
+    #[must_use]
+    pub fn context(&self) -> &AdminContext {
+        &self.context
+    }
+
+    /// Who answered last, and how long that server alone took.
+    #[must_use]
+    pub fn answered(&self) -> Option<(Reach, Duration)> {
+        self.answered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Asks for the current members and saves them in the context. A failure only means that the next command asks again.
+    pub async fn refresh_members(&mut self) {
+        let client = self.clone().consistent(false);
+        match timeout(REFRESH_TIMEOUT, client.servers()).await {
+            Ok(Ok(servers)) => self.update_members(&servers).await,
+            Ok(Err(error)) => {
+                tracing::info!(error = format!("{error:#}"), "cannot refresh the servers' addresses")
+            }
+            Err(_) => tracing::info!("no server sent the servers' addresses in time"),
+        }
+    }
+
+    /// Saves the members of an answer in the context.
+    pub async fn update_members(&mut self, answer: &Servers) {
+        let members =
+            answer.servers.iter().filter_map(|s| Some(MemberAddress { id: s.id, reach: Reach::of(s)? }));
+        let members: Vec<MemberAddress> = members.collect();
+        let answered = self.answered().map(|(server, _)| server);
+        let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
+        // Without a record of former members, only a probe tells a removed server from a tunnel.
+        let stale = if is_direct && !self.context.knows_members() {
+            self.unreachable_except(&members).await
+        } else {
+            Vec::new()
+        };
+        let has_leader = answer.freshness.leader.is_some();
+        self.context.update_members(&MemberUpdate { members, has_leader, answered, stale });
+    }
+
+    /// The context's addresses that are not among `members`, and do not answer.
+    async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<Reach> {
+        let others = self.context.servers().iter().filter(|server| !has_address(members, server));
+        let probes = others.map(|server| async move {
+            let client = StatusClient::new(self.context.clone()).at(server.clone());
+            let answers = matches!(timeout(REFRESH_TIMEOUT, client.servers()).await, Ok(Ok(_)));
+            (!answers).then(|| server.clone())
+        });
+        futures::future::join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    /// GET /api/v1/status.
+    ///
+    /// # Errors
+    /// When no server answers. So for all the following.
+    pub async fn status(&self) -> Result<Status> {
+        self.get("status").await
+    }
+
+    /// GET /api/v1/servers.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn servers(&self) -> Result<Servers> {
+        self.get("servers").await
+    }
+
+    /// GET /api/v1/problems; `None` from servers of a version without it.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn problems(&self) -> Result<Option<Problems>> {
+        match self.get("problems").await {
+            Ok(problems) => Ok(Some(problems)),
+            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// GET /api/v1/clusters.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn clusters(&self) -> Result<Clusters> {
+        self.get("clusters").await
+    }
+
+    /// GET /api/v1/clusters/NAME.
+    ///
+    /// # Errors
+    /// When no server answers, or there is no such cluster.
+    pub async fn cluster(&self, name: &str) -> Result<OneCluster> {
+        self.get(&format!("clusters/{name}")).await
+    }
+
+    /// GET /api/v1/services.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn services(&self) -> Result<Services> {
+        self.get("services").await
+    }
+
+    /// GET /api/v1/services/NAMESPACE/NAME.
+    ///
+    /// # Errors
+    /// When no server answers, or there is no such service.
+    pub async fn service(&self, service: &str) -> Result<OneService> {
+        self.get(&format!("services/{service}")).await
+    }
+
+    /// GET /api/v1/services/NAMESPACE/NAME/endpoints?from=CLUSTER.
+    ///
+    /// # Errors
+    /// When no server answers, or there is no such service or cluster.
+    pub async fn endpoints(&self, service: &str, from: &str) -> Result<Endpoints> {
+        self.get(&format!("services/{service}/endpoints?from={from}")).await
+    }
+
+    /// GET /api/v1/explain/NAMESPACE/NAME?from=CLUSTER.
+    ///
+    /// # Errors
+    /// When no server answers, or there is no such service or cluster.
+    pub async fn explain(&self, service: &str, from: &str) -> Result<Explanation> {
+        self.get(&format!("explain/{service}?from={from}")).await
+    }
+
+    /// GET /api/v1/history, with this query.
+    ///
+    /// # Errors
+    /// When no server answers, or the query is refused.
+    pub async fn history(&self, query: &str) -> Result<History> {
+        self.get(&format!("history?{query}")).await
+    }
+
+    /// POST /api/v1/what-if, with this query and these changed facts; a GET where there are none.
+    ///
+    /// # Errors
+    /// When no server answers, or something can not be supposed.
+    pub async fn what_if(&self, query: &str, facts: Option<Bytes>) -> Result<WhatIf> {
+        self.exchange(&format!("what-if?{query}"), facts).await
+    }
+
+    /// The clusters that a cluster's connections to a service can go to; none when there is no such service.
+    ///
+    /// # Errors
+    /// When no server answers.
+    pub async fn chosen_clusters(&self, service: &str, from: &str) -> Result<BTreeSet<String>> {
+        match self.endpoints(service, from).await {
+            Ok(endpoints) => Ok(endpoints.candidates.into_iter().map(|c| c.cluster).collect()),
+            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(BTreeSet::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// GET /api/v1/backup, from a server that does not lead if one can answer: making it takes work. Only if no server can say
+    /// that it has everything, one gives what it has.
+    ///
+    /// # Errors
+    /// When no server answers, or they are of a version without backups.
+    pub async fn backup(&self) -> Result<Coming> {
+        let Servers { freshness, servers } = self.servers().await?;
+        let leader = servers.iter().find(|server| Some(server.id) == freshness.leader);
+        let leader = leader.and_then(|server| server.status_address.as_ref());
+        let mut order: Vec<&Reach> = self.context.servers().iter().collect();
+        order.sort_by_key(|server| Some(&server.status) == leader);
+        let whole = first(in_turn(order.clone(), |server| self.backup_from(server, true))).await;
+        if !matches!(&whole, Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))) {
+            return whole.map(|(_, coming)| coming);
+        }
+        // A server that is cut off from the others knows no leader, and may have been behind for days.
+        let (server, coming) = first(in_turn(order, |server| self.backup_from(server, false))).await?;
+        tracing::warn!(
+            server = server.status,
+            "there is no leader, so the backup may lack what only other servers know"
+        );
+        Ok(coming)
+    }
+
+    async fn backup_from(&self, server: &Reach, consistent: bool) -> Result<Coming, Attempt> {
+        let url = format!("https://{}/api/v1/backup?consistent={consistent}", server.status);
+        let (status, mut coming) = self.http.open(&url).await.map_err(|e| Attempt::Next(e.into()))?;
+        if status.is_success() {
+            return Ok(coming);
+        }
+        if status == StatusCode::NOT_FOUND {
+            let message = "this server's version makes no backups: upgrade the servers first";
+            return Err(Attempt::Next(anyhow!(message)));
+        }
+        let mut said = Vec::new();
+        while said.len() < REFUSAL
+            && let Some(piece) = coming.piece().await.map_err(|e| Attempt::Next(e.into()))?
+        {
+            said.extend_from_slice(&piece);
+        }
+        Err(refusal(status, &said))
+    }
+
+    /// Any path of one server, as it answers. Its head and each piece may take this long.
+    pub async fn pass(
+        &self,
+        server: &Reach,
+        path: &str,
+        headers: &HeaderMap,
+        patience: Duration,
+    ) -> Result<(Parts, Coming), GetError> {
+        let http = https::Client { answer: patience, ..self.http.clone() };
+        http.fetch(&format!("https://{}{path}", server.status), headers).await
+    }
+
+    /// Sends a GET request to the status API, and decodes the JSON response.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.exchange(path, None).await
+    }
+
+    /// Asks the servers in turn; with `posted`, by a POST that changes nothing.
+    async fn exchange<T: DeserializeOwned>(&self, path: &str, posted: Option<Bytes>) -> Result<T> {
+        let patience = Instant::now() + BUSY;
+        loop {
+            let ask = |server| {
+                let posted = posted.clone();
+                async move {
+                    let begin = Instant::now();
+                    let answer = self.ask_one::<T>(server, path, posted).await;
+                    (server, answer.map(|answer| (answer, begin.elapsed())))
+                }
+            };
+            match first(hedging::staggered(self.order(), ask)).await {
+                Ok((server, (answer, took))) => {
+                    let mut answered = self.answered.lock().unwrap_or_else(PoisonError::into_inner);
+                    *answered = Some((server.clone(), took));
+                    return Ok(answer);
+                }
+                Err(error)
+                    if matches!(error.downcast_ref(), Some(Failure::Busy(_)))
+                        && Instant::now() < patience => {}
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// The servers, beginning with the one that answered last.
+    fn order(&self) -> Vec<&Reach> {
+        let answered = self.answered().map(|(server, _)| server);
+        let mut order: Vec<&Reach> = self.context.servers().iter().collect();
+        order.sort_by_key(|server| Some(*server) != answered.as_ref());
+        order
+    }
+
+    async fn ask_one<T: DeserializeOwned>(
+        &self,
+        server: &Reach,
+        path: &str,
+        posted: Option<Bytes>,
+    ) -> Result<T, Attempt> {
+        let mark = if path.contains('?') { '&' } else { '?' };
+        let consistent = if self.consistent { format!("{mark}consistent=true") } else { String::new() };
+        let url = format!("https://{}/api/v1/{path}{consistent}", server.status);
+        let answer = match posted {
+            Some(body) => self.http.post(&url, body).await,
+            None => self.http.get(&url).await,
+        };
+        let (status, body) = answer.map_err(|e| Attempt::Next(e.into()))?;
+        // Every answer of the status API is an object.
+        if !body.starts_with(b"{") {
+            return Err(Attempt::Next(anyhow!(
+                "what answers there is not the status API of this version ({status}): check the address and the port"
+            )));
+        }
+        if status.is_success() {
+            let parsed = serde_json::from_slice(&body);
+            return parsed
+                .context(
+                    "cannot read the server's answer: the server may run another version than this command",
+                )
+                .map_err(Attempt::Final);
+        }
+        Err(refusal(status, &body))
+    }
+}
+
+/// What became of asking one server.
+enum Attempt {
+    /// Another may do better.
+    Next(anyhow::Error),
+    /// Another may do better, and this one later.
+    Busy(anyhow::Error),
+    /// No other will say anything else.
+    Final(anyhow::Error),
+}
+
+/// What these servers say, each asked when the one before it has failed.
+fn in_turn<'a, F: Future>(
+    whom: Vec<&'a Reach>,
+    ask: impl Fn(&'a Reach) -> F,
+) -> impl Stream<Item = (&'a Reach, F::Output)> {
+    stream::iter(whom).then(move |server| {
+        let asked = ask(server);
+        async move { (server, asked.await) }
+    })
+}
+
+/// The first answer, and whose it is; without any, what became of asking each.
+async fn first<'a, T>(
+    answers: impl Stream<Item = (&'a Reach, Result<T, Attempt>)>,
+) -> Result<(&'a Reach, T)> {
+    let (mut tried, mut busy) = (Vec::new(), false);
+    let mut answers = pin!(answers);
+    while let Some((server, answer)) = answers.next().await {
+        let error = match answer {
+            Ok(answer) => return Ok((server, answer)),
+            Err(Attempt::Final(error)) => return Err(error),
+            Err(Attempt::Next(error)) => error,
+            Err(Attempt::Busy(error)) => {
+                busy = true;
+                error
+            }
+        };
+        let (server, error) = (&server.status, format!("{error:#}"));
+        tracing::info!(server, error, "a server did not answer");
+        tried.push(format!("{server} ({error})"));
+    }
+    let tried = tried.join(", ");
+    Err(if busy { Failure::Busy(tried) } else { Failure::Unreachable(tried) }.into())
+}
+
+fn refusal(status: StatusCode, body: &[u8]) -> Attempt {
+    let Ok(error) = serde_json::from_slice::<ApiError>(body) else {
+        return Attempt::Next(anyhow!("the answer was {status}"));
+    };
+    match error.code {
+        ErrorCode::NotFound => Attempt::Final(Failure::NotFound(error.message).into()),
+        ErrorCode::Unavailable => Attempt::Next(anyhow!(error.message)),
+        ErrorCode::Busy => Attempt::Busy(anyhow!(error.message)),
+        _ => Attempt::Final(Failure::Refused(error.message).into()),
+    }
+}
+
+/// Whether a cluster's lease is live.
+#[must_use]
+pub fn is_live(cluster: &Cluster) -> bool {
+    cluster.lease.state == LeaseState::Live
+}
+
+/// Whether a cluster's lease is live and its catalog is whole.
+#[must_use]
+pub fn is_synced(cluster: &Cluster) -> bool {
+    is_live(cluster) && cluster.session.as_ref().is_some_and(|s| s.synced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_server_is_told_from_one_that_can_not_help() {
+        let refused = |code, message: &str| {
+            let body = serde_json::to_vec(&ApiError { code, message: message.to_owned() }).unwrap();
+            refusal(StatusCode::SERVICE_UNAVAILABLE, &body)
+        };
+        assert!(matches!(refused(ErrorCode::Busy, "wait"), Attempt::Busy(why) if why.to_string() == "wait"));
+        assert!(matches!(refused(ErrorCode::Unavailable, "no leader"), Attempt::Next(_)));
+    }
+
+    #[tokio::test]
+    async fn whoever_answers_ends_the_search_and_else_each_is_named() {
+        let [a, b] = ["a", "b"].map(|name| Reach { grpc: name.to_owned(), status: name.to_owned() });
+        let next = || -> Result<u8, Attempt> { Err(Attempt::Next(anyhow!("no leader"))) };
+        let (server, answer) = first(stream::iter([(&a, next()), (&b, Ok(7))])).await.unwrap();
+        assert_eq!((server, answer), (&b, 7));
+        let silent = first(stream::iter([(&a, next()), (&b, next())])).await.unwrap_err();
+        assert!(matches!(silent.downcast_ref(), Some(Failure::Unreachable(_))), "{silent}");
+        assert_eq!(silent.to_string(), "a (no leader), b (no leader)");
+        let busy = Err(Attempt::Busy(anyhow!("wait")));
+        let busy = first(stream::iter([(&a, busy), (&b, next())])).await.unwrap_err();
+        assert!(matches!(busy.downcast_ref(), Some(Failure::Busy(_))), "{busy}");
+    }
+}

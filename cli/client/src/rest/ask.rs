@@ -1,0 +1,93 @@
+//! Questions to a cluster, and what each server tells of itself: `POST /api/v1/ask/{cluster}`, `GET /api/v1/log` and
+//! `GET /api/v1/metrics`.
+
+use super::{Attempt, StatusClient, first, in_turn, refusal};
+use crate::credentials::Reach;
+use anyhow::{Context, Result, anyhow};
+use http::StatusCode;
+use hyper::body::Bytes;
+use sealane_api::ask::{AnswerPart, Question};
+use sealane_trust::https::{self, GetError};
+use std::time::Duration;
+
+/// How long a whole answer may take: servers wait 45 s for the cluster.
+const PATIENCE: Duration = Duration::from_secs(50);
+/// How long an answer may be: servers pass on 8 MiB, which take more as JSON.
+const MOST: usize = 64 * 1024 * 1024;
+/// What a server says where it has no such path.
+const NO_PATH: &[u8] = b"there is nothing at this path";
+
+impl StatusClient {
+    /// Puts a question to a cluster, and gives all parts of the answer.
+    ///
+    /// # Errors
+    /// When no server answers, none has a connection of the cluster's agent, or who asks is no administrator.
+    pub async fn ask(&self, cluster: &str, question: &Question) -> Result<Vec<AnswerPart>> {
+        let question =
+            Bytes::from(serde_json::to_vec(question).context("cannot write the question as JSON")?);
+        let ask = |server| self.ask_at(server, cluster, question.clone());
+        first(in_turn(self.order(), ask)).await.map(|(_, parts)| parts)
+    }
+
+    async fn ask_at(
+        &self,
+        server: &Reach,
+        cluster: &str,
+        question: Bytes,
+    ) -> Result<Vec<AnswerPart>, Attempt> {
+        let http = https::Client { answer: PATIENCE, most: MOST, ..self.http.clone() };
+        let url = format!("https://{}/api/v1/ask/{cluster}", server.status);
+        let (status, said) = http.post(&url, question).await.map_err(|error| match error {
+            GetError::TooLarge(_) => Attempt::Final(error.into()),
+            error => Attempt::Next(error.into()),
+        })?;
+        match status {
+            StatusCode::OK => parse(&said).map_err(Attempt::Final),
+            StatusCode::NOT_FOUND if said.windows(NO_PATH.len()).any(|part| part == NO_PATH) => {
+                let message = "this server's version passes on no questions: upgrade the servers first";
+                Err(Attempt::Next(anyhow!(message)))
+            }
+            // It has asked the others already.
+            StatusCode::SERVICE_UNAVAILABLE => Err(match refusal(status, &said) {
+                Attempt::Next(error) => Attempt::Final(error),
+                other => other,
+            }),
+            _ => Err(refusal(status, &said)),
+        }
+    }
+
+    /// What one server tells of itself as text: its `log` or its `metrics`.
+    ///
+    /// # Errors
+    /// When it does not answer, or refuses.
+    pub async fn own(&self, server: &Reach, path: &str) -> Result<String> {
+        let url = format!("https://{}/api/v1/{path}", server.status);
+        let (status, body) = self.http.get(&url).await?;
+        if status.is_success() {
+            return Ok(String::from_utf8_lossy(&body).into_owned());
+        }
+        match refusal(status, &body) {
+            Attempt::Next(error) | Attempt::Busy(error) | Attempt::Final(error) => Err(error),
+        }
+    }
+}
+
+/// An object on each line.
+fn parse(said: &[u8]) -> Result<Vec<AnswerPart>> {
+    let lines = said.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let parts: Result<Vec<AnswerPart>, serde_json::Error> = lines.map(serde_json::from_slice).collect();
+    parts.context("cannot read the server's answer: the server may run another version than this command")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_has_a_part_on_each_line() {
+        let said = b"{\"refused\":\"a\"}\n{\"logs\":{\"program\":\"agent\",\"lines\":[],\"silent\":null}}\n";
+        assert_eq!(parse(said).unwrap().len(), 2);
+        assert!(parse(b"").unwrap().is_empty());
+        assert!(parse(b"{\"refused\":").is_err(), "it broke off");
+    }
+}

@@ -1,0 +1,183 @@
+//! `sealane demo`: a whole federation on this machine, that proves what it claims.
+//!
+//! Law: every line marked `ok` was verified on real output of real processes before it was printed; the first claim
+//! that does not hold ends the demo with its reason, and a non-zero exit code. Each step is a function of the world,
+//! and an end-to-end test as well.
+
+pub mod console;
+pub mod echo_app;
+pub mod harness;
+pub mod steps;
+pub mod topology;
+
+use anyhow::{Context, Result, anyhow};
+use console::Console;
+use harness::Lab;
+use harness::wait::Late;
+use sealane_client::output::quoted;
+use sealane_trust::cause::causes;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::error::Elapsed;
+use topology::World;
+
+const HELP: &str = "\
+Examples:
+  sealane demo
+  sealane demo --keep            keep it running until Ctrl-C, and show commands to try
+  sealane demo --verbose         show where the logs are, and log more details
+
+Everything runs on its own loopback addresses (127.x) and in one temporary directory. Both are free again when the \
+demo ends, even if it is killed.";
+
+/// `sealane demo`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub struct DemoArgs {
+    /// Keep everything running at the end until Ctrl-C, and print commands to try.
+    #[arg(long)]
+    pub keep: bool,
+    /// The directory in which the demo creates its temporary directory [default: the system's temporary directory].
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Log more details, and print where the logs are.
+    #[arg(long, short)]
+    pub verbose: bool,
+}
+
+/// Runs the demo until its end or a signal.
+///
+/// # Errors
+/// When a claim does not hold.
+pub async fn run(args: DemoArgs) -> Result<ExitCode> {
+    let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
+        .map(signal)
+        .into_iter()
+        .collect::<std::io::Result<Vec<_>>>()
+        .context("cannot listen for signals")?;
+    let stopped = async {
+        let waiting = signals.iter_mut().map(|s| Box::pin(s.recv()));
+        futures::future::select_all(waiting).await;
+    };
+    // On a signal the demo is dropped where it stands, and with it every process and file.
+    tokio::select! {
+        result = demo(&args) => result.map(|()| ExitCode::SUCCESS),
+        () = stopped => Ok(ExitCode::from(130)),
+    }
+}
+
+async fn demo(args: &DemoArgs) -> Result<()> {
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let binary = std::env::current_exe().context("cannot find the file of this program")?;
+    let filter = if args.verbose { "debug,h2=info,hyper=info,sled=info" } else { "info" };
+    let lab = Lab::new(binary, &parent, filter)?;
+    let mut console = Console::loud();
+    console.print(&format!("Sealane demo: one federation with three clusters, on {}", lab.block()));
+    if args.verbose {
+        console.note(&format!("logs: {}", lab.launcher().logs().display()));
+    }
+    let result = prove(&lab, &mut console, args.keep).await;
+    if result.is_err() {
+        // The logs leave with the directory.
+        show_logs(&lab);
+    }
+    result.map_err(with_way_out)
+}
+
+/// Says what may help, where something did not answer in time.
+fn with_way_out(error: anyhow::Error) -> anyhow::Error {
+    if !error.chain().any(|cause| cause.is::<Late>() || cause.is::<Elapsed>()) {
+        return error;
+    }
+    anyhow!("{}\nThe machine may be too busy: try again.", causes(error.as_ref()).trim_end())
+}
+
+async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
+    let mut world = steps::enrollment::enrol(lab, console).await?;
+    steps(&mut world, console).await?;
+    console.summary();
+    console.print("\nEverything above was checked on the running processes.");
+    if keep {
+        leave_running(&mut world, console).await?;
+    }
+    Ok(())
+}
+
+/// Every step after the enrolment, in order.
+///
+/// # Errors
+/// When a claim does not hold.
+pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
+    steps::cross_cluster::export_becomes_callable(world, console).await?;
+    steps::cross_cluster::both_identities(world, console).await?;
+    steps::cross_cluster::ciphertext_only(world, console).await?;
+    steps::networks::direct_and_overlapping(world, console).await?;
+    steps::failover::local_first(world, console).await?;
+    steps::store::leader_killed(world, console).await?;
+    steps::store::all_servers_down(world, console).await?;
+    steps::liveness::agent_killed(world, console, steps::liveness::MARGIN).await?;
+    steps::liveness::cluster_killed(world, console).await?;
+    steps::unexport::refused(world, console).await
+}
+
+/// The last warnings and errors of every process, for whoever wants to know why.
+pub fn show_logs(lab: &Lab) {
+    let Ok(entries) = std::fs::read_dir(lab.launcher().logs()) else { return };
+    for entry in entries.flatten() {
+        let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
+        let telling = |l: &&str| l.contains("WARN") || l.contains("ERROR") || l.contains("panicked");
+        let lines: Vec<&str> = text.lines().filter(telling).collect();
+        if !lines.is_empty() {
+            let last = lines[lines.len().saturating_sub(4)..].join("\n    ");
+            eprintln!("  {}:\n    {last}", entry.file_name().to_string_lossy());
+        }
+    }
+}
+
+async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
+    let exports = exports(world.lab.launcher().binary(), &world.federation.context);
+    let road = World::road(&world.east, "cart")?;
+    let admin = world.east.pod("client")?.admin;
+    console.print(&format!(
+        "\nThe demo keeps running until Ctrl-C. Try this in another terminal:\n\n  {exports}\n  \
+         sealane status\n  sealane clusters\n  sealane explain shop/cart --from east\n  curl -s {road}\n  curl -s \
+         http://{admin}/connections\n\n(the demo has stopped the cluster west; the logs are in {})",
+        world.lab.launcher().logs().display()
+    ));
+    std::future::pending().await
+}
+
+/// The command after which `sealane` in a shell is this program, and asks the demo's servers.
+fn exports(binary: &Path, context: &Path) -> String {
+    let [folder, context] =
+        [binary.parent().unwrap_or(binary), context].map(|p| quoted(&p.to_string_lossy()));
+    format!("export PATH={folder}:\"$PATH\" SEALANE_CONTEXT={context}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::wait;
+    use std::time::Duration;
+
+    #[test]
+    fn another_terminal_finds_the_program_also_in_a_folder_with_spaces() {
+        let said = exports(Path::new("/my work/target/demo/sealane"), Path::new("/tmp/demo/admin"));
+        assert_eq!(said, r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CONTEXT=/tmp/demo/admin"#);
+    }
+
+    #[tokio::test]
+    async fn who_waited_in_vain_is_told_to_try_again() {
+        let waited = wait::until_true("it is so", Duration::ZERO, async || Ok(false)).await;
+        let said = with_way_out(waited.context("a step").unwrap_err()).to_string();
+        assert_eq!(
+            said,
+            "a step: waited 0ns in vain until it is so\nThe machine may be too busy: try again."
+        );
+        let answer = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await;
+        let said = with_way_out(answer.context("no answer").unwrap_err()).to_string();
+        assert!(said.ends_with("try again."), "{said}");
+        assert_eq!(with_way_out(anyhow!("west answered")).to_string(), "west answered");
+    }
+}

@@ -1,0 +1,9 @@
+//! The demo's steps. Each proves one claim, and also runs as an end-to-end test.
+
+pub mod cross_cluster;
+pub mod enrollment;
+pub mod failover;
+pub mod liveness;
+pub mod networks;
+pub mod store;
+pub mod unexport;

@@ -1,0 +1,51 @@
+//! Three servers and three clusters, each admitted by a single-use token.
+
+use crate::console::Console;
+use crate::harness::{Federation, Lab, wait};
+use crate::topology::{PATIENCE, World};
+use anyhow::{Result, ensure};
+use sealane_client::rest::is_synced;
+use std::time::Instant;
+
+/// Founds the federation and enrols the clusters.
+///
+/// # Errors
+/// When a command fails, or a member is not counted.
+pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
+    console.step("Servers and clusters join, each with a token that works once");
+    let start = Instant::now();
+    let federation = Federation::of(lab, 3).await?;
+    let leader = federation.leader().await?;
+    console.timed(
+        &format!(
+            "3 servers: one created the federation and two joined it; all vote, and {} is the leader",
+            federation.servers[leader].name
+        ),
+        "three servers joined and voting",
+        start.elapsed(),
+    );
+    let start = Instant::now();
+    let mut world = World::enrol(federation, lab).await?;
+    let client = world.federation.client()?;
+    wait::until_true("every cluster has a live lease and a synced session", PATIENCE, async || {
+        let clusters = client.clusters().await?;
+        Ok(clusters.clusters.len() == 3 && clusters.clusters.iter().all(is_synced))
+    })
+    .await?;
+    console.timed(
+        "3 clusters: east, west and edge, each with an agent and a gateway",
+        "three clusters joined",
+        start.elapsed(),
+    );
+    world.west.use_token_again().await?;
+    console.proved("west's token is refused when another agent uses it again");
+    let start = Instant::now();
+    world.populate().await?;
+    ensure!(world.ended().is_empty(), "ended unasked: {:?}", world.ended());
+    console.timed(
+        "6 pods, each with a sidecar that got its certificate from its own cluster",
+        "certificates for six sidecars",
+        start.elapsed(),
+    );
+    Ok(world)
+}

@@ -1,0 +1,99 @@
+//! Loading a store that is damaged, unfinished or out of space.
+
+use super::*;
+use crate::replica::tests::cluster::Kv;
+use crate::store::log::LogError;
+use crate::store::log::segment::{self, Segment};
+use crate::store::log::wal::WalConfig;
+use crate::store::marker::Marker;
+use raft::eraftpb::HardState;
+use std::fs;
+use std::path::PathBuf;
+use tempfile::TempDir;
+
+/// The servers' directories.
+fn released() -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
+    let versions = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path().join("server-1/store"));
+    versions.filter(|directory| directory.exists()).collect()
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let path = entry.unwrap().path();
+        let to = to.join(path.file_name().unwrap());
+        if path.is_dir() {
+            copy(&path, &to);
+        } else {
+            fs::copy(&path, &to).unwrap();
+        }
+    }
+}
+
+#[test]
+fn an_image_that_there_is_no_space_to_open_gives_its_own_space_back() {
+    let at = TempDir::new().unwrap();
+    let path = at.path().join("state");
+    fs::create_dir(&path).unwrap();
+    fs::write(path.join("db"), "an image").unwrap();
+    let machine = Kv::restore(std::iter::empty()).unwrap();
+    assert!(fill(None, &path, &machine, &SnapshotMetadata::default()).unwrap().is_none());
+    assert_eq!(fs::read_dir(at.path()).unwrap().count(), 0);
+}
+
+/// A kill can leave a segment without a frame. When the others and the image are gone, that must not pass for the log of a
+/// server that is no member yet, whose snapshots are of no use.
+#[test]
+fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
+    for directory in released() {
+        let at = TempDir::new().unwrap();
+        copy(&directory, at.path());
+        let layout = Layout { dir: at.path().to_owned() };
+        fs::remove_dir_all(layout.state()).unwrap();
+        for path in segment::list(&layout.log()).unwrap() {
+            fs::remove_file(path).unwrap();
+        }
+        let zeroed = segment::zeroed(&layout.log(), 4096).unwrap();
+        drop(Segment::create(&layout.log(), 100, 7, zeroed, 4096).unwrap());
+        let before = snapshot::list(&layout.snapshots()).unwrap();
+        let marker = Marker::load(at.path()).unwrap().unwrap();
+        let config = Config::new(at.path().to_owned(), marker.server, marker.federation);
+        let refused = load::<Kv>(&layout, &config).err().unwrap();
+        assert!(matches!(refused, OpenError::Log(LogError::Damaged { .. })), "{refused}");
+        assert!(!before.is_empty());
+        assert_eq!(snapshot::list(&layout.snapshots()).unwrap(), before);
+    }
+}
+
+/// The files as they are while sled still runs are what a kill leaves.
+#[test]
+fn an_image_that_was_made_anew_is_whole_when_the_server_is_killed() {
+    let at = TempDir::new().unwrap();
+    let (path, left) = (at.path().join("state"), at.path().join("left"));
+    let mut applied = SnapshotMetadata::default();
+    (applied.index, applied.term) = (5, 2);
+    applied.mut_conf_state().set_voters(vec![1]);
+    let records = vec![(b"a".to_vec(), b"1".to_vec())];
+    let mut image = Image::open(&path).unwrap();
+    image.replace(&mut records.iter().cloned(), &applied, 1).unwrap();
+    copy(&path, &left);
+    assert_eq!(Image::open(&left).unwrap().load(1).unwrap(), Some((applied, records)));
+}
+
+#[test]
+fn an_image_that_was_not_finished_is_made_anew_in_its_place() {
+    let at = TempDir::new().unwrap();
+    let (path, log) = (at.path().join("state"), at.path().join("log"));
+    let unfinished = sled::open(&path).unwrap();
+    unfinished.insert(b"ra", b"1").unwrap();
+    drop(unfinished);
+    assert!(matches!(Image::open(&path).unwrap().load(1), Err(StateError::Headless)));
+    let (base, hard_state) = (Position { index: 1, term: 1 }, HardState::default());
+    let log = Wal::create(&log, WalConfig::default(), base, &hard_state, 7).unwrap();
+    let (mut image, found) = open_image::<Kv>(&path, &log, 1).unwrap();
+    assert!(found.is_none());
+    assert!(!path.with_extension("damaged-1").exists());
+    image.replace(&mut std::iter::empty(), &SnapshotMetadata::default(), 1).unwrap();
+    assert!(image.load(1).unwrap().unwrap().1.is_empty());
+}

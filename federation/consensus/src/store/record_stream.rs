@@ -1,0 +1,220 @@
+//! Records as one stream of bytes that tells when it is damaged: what snapshots and backups are made of.
+//!
+//! ```text
+//! magic (8 bytes) | chunk(head) | chunk(records)* | u32::MAX | count of records u64 | chunk(more)*
+//!   | sha-256 of everything before these 32 bytes
+//! chunk  = length u32 | crc32c u32 | bytes          records = (key length u32 | value length u32 | key | value)*
+//! ```
+//!
+//! Both ends need little memory: a few chunks, however long the stream is.
+
+use crate::state_machine::Record;
+use sha2::{Digest, Sha256};
+use std::io::{self, Read, Write};
+
+const END: u32 = u32::MAX;
+const DIGEST: usize = 32;
+/// What a chunk may hold; a single record may be larger by itself.
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 16 << 20;
+
+/// Writes a stream.
+#[derive(Debug)]
+pub struct Encoder<W> {
+    out: W,
+    digest: Sha256,
+    records: Vec<u8>,
+    count: u64,
+}
+
+impl<W: Write> Encoder<W> {
+    /// Begins a stream.
+    pub fn begin(out: W, magic: &[u8; 8], head: &[u8]) -> io::Result<Self> {
+        let mut encoder = Encoder { out, digest: Sha256::new(), records: Vec::new(), count: 0 };
+        encoder.raw(magic)?;
+        encoder.chunk(head)?;
+        Ok(encoder)
+    }
+
+    fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.digest.update(bytes);
+        self.out.write_all(bytes)
+    }
+
+    /// Writes one chunk as it is: the head, or what comes after the records.
+    pub fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.raw(&(bytes.len() as u32).to_le_bytes())?;
+        self.raw(&crc32c::crc32c(bytes).to_le_bytes())?;
+        self.raw(bytes)
+    }
+
+    fn flush_records(&mut self) -> io::Result<()> {
+        if self.records.is_empty() {
+            return Ok(());
+        }
+        let records = std::mem::take(&mut self.records);
+        self.chunk(&records)
+    }
+
+    /// Adds a record.
+    pub fn push(&mut self, (key, value): &Record) -> io::Result<()> {
+        self.records.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.records.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        self.records.extend_from_slice(key);
+        self.records.extend_from_slice(value);
+        self.count += 1;
+        if self.records.len() >= CHUNK_BYTES { self.flush_records() } else { Ok(()) }
+    }
+
+    /// Ends the records; gives the digest of everything so far.
+    pub fn end_records(&mut self) -> io::Result<[u8; DIGEST]> {
+        self.flush_records()?;
+        self.raw(&END.to_le_bytes())?;
+        self.raw(&self.count.to_le_bytes())?;
+        Ok(self.digest.clone().finalize().into())
+    }
+
+    /// Ends the stream.
+    pub fn finish(&mut self) -> io::Result<()> {
+        let digest = self.digest.finalize_reset();
+        self.out.write_all(&digest)?;
+        self.out.flush()
+    }
+
+    /// What it writes to.
+    pub fn out(&self) -> &W {
+        &self.out
+    }
+}
+
+/// Why a stream can not be read.
+#[derive(Debug)]
+pub enum Flaw {
+    /// Its source refused.
+    Io(io::Error),
+    /// It is not what was written.
+    Damaged(&'static str),
+}
+
+/// Reads a stream, record by record. What it gave is worth something only once [`Decoder::finish`] found everything whole.
+#[derive(Debug)]
+pub struct Decoder<R> {
+    input: R,
+    digest: Sha256,
+    chunk: Vec<u8>,
+    at: usize,
+    count: u64,
+}
+
+impl<R: Read> Decoder<R> {
+    /// Reads the beginning. What begins otherwise is refused as `foreign` says.
+    pub fn begin(input: R, magic: &[u8; 8], foreign: &'static str) -> Result<Self, Flaw> {
+        let mut decoder = Decoder { input, digest: Sha256::new(), chunk: Vec::new(), at: 0, count: 0 };
+        if decoder.array::<8>()? != *magic {
+            return Err(Flaw::Damaged(foreign));
+        }
+        if !decoder.next_chunk()? {
+            return Err(Flaw::Damaged("it has no head"));
+        }
+        decoder.at = decoder.chunk.len();
+        Ok(decoder)
+    }
+
+    /// The head, until the first record is read.
+    pub fn head(&self) -> &[u8] {
+        &self.chunk
+    }
+
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), Flaw> {
+        match self.input.read_exact(bytes) {
+            Ok(()) => Ok(()),
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Flaw::Damaged("it ends too early")),
+            Err(e) => Err(Flaw::Io(e)),
+        }
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes)?;
+        self.digest.update(bytes);
+        Ok(bytes)
+    }
+
+    /// Reads the next chunk; false at the end of the records, whose number it checks.
+    fn next_chunk(&mut self) -> Result<bool, Flaw> {
+        let length = u32::from_le_bytes(self.array()?);
+        if length == END {
+            let count = u64::from_le_bytes(self.array()?);
+            return if count == self.count {
+                Ok(false)
+            } else {
+                Err(Flaw::Damaged("its count of records is wrong"))
+            };
+        }
+        let sum = u32::from_le_bytes(self.array()?);
+        if length as usize > MAX_CHUNK_BYTES {
+            return Err(Flaw::Damaged("a chunk is larger than any written"));
+        }
+        let mut chunk = std::mem::take(&mut self.chunk);
+        chunk.resize(length as usize, 0);
+        self.read_exact(&mut chunk)?;
+        self.digest.update(&chunk);
+        if crc32c::crc32c(&chunk) != sum {
+            return Err(Flaw::Damaged("a chunk does not match its checksum"));
+        }
+        (self.chunk, self.at) = (chunk, 0);
+        Ok(true)
+    }
+
+    /// The next record; `None` after the last one.
+    pub fn record(&mut self) -> Result<Option<Record>, Flaw> {
+        if self.at == self.chunk.len() && !self.next_chunk()? {
+            return Ok(None);
+        }
+        let record = split_record(&self.chunk[self.at..]);
+        let (key, value) = record.ok_or(Flaw::Damaged("a record overruns its chunk"))?;
+        let record = (key.to_vec(), value.to_vec());
+        self.at += 8 + record.0.len() + record.1.len();
+        self.count += 1;
+        Ok(Some(record))
+    }
+
+    /// The digest of everything read so far.
+    pub fn digest(&self) -> [u8; DIGEST] {
+        self.digest.clone().finalize().into()
+    }
+
+    /// A chunk that comes after the records.
+    pub fn more(&mut self) -> Result<&[u8], Flaw> {
+        match self.next_chunk()? {
+            true => Ok(&self.chunk),
+            false => Err(Flaw::Damaged("its records end twice")),
+        }
+    }
+
+    /// Checks that this is the end, and that everything before it is as it was written.
+    pub fn finish(&mut self) -> Result<(), Flaw> {
+        let digest = self.digest.finalize_reset();
+        let mut found = [0; DIGEST];
+        self.read_exact(&mut found)?;
+        if found != *digest {
+            return Err(Flaw::Damaged("it does not match its checksum"));
+        }
+        match self.input.read(&mut [0; 1]) {
+            Ok(0) => Ok(()),
+            Ok(_) => Err(Flaw::Damaged("there is more data after its end")),
+            Err(error) => Err(Flaw::Io(error)),
+        }
+    }
+}
+
+fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize);
+    let (key, value) = (length(0)?, length(4)?);
+    Some((bytes.get(8..8 + key)?, bytes.get(8 + key..(8 + key).checked_add(value)?)?))
+}
+
+#[cfg(any(test, fuzzing))]
+pub(crate) mod invariants;
+#[cfg(test)]
+mod tests;

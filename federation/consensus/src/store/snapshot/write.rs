@@ -1,0 +1,129 @@
+//! Writing a snapshot: our own from records, or a peer's as it arrives.
+
+use super::{Header, MAGIC, SnapshotError, io_error, path_of, verify};
+use crate::state_machine::Record;
+use crate::store::durable;
+use crate::store::log::Position;
+use crate::store::record_stream::{CHUNK_BYTES, Encoder};
+use prost::Message as _;
+use sealane_core::identity::{FederationId, ServerId};
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+/// A snapshot of our own state under construction; what is not finished is removed.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    dir: PathBuf,
+    tmp: PathBuf,
+    position: Position,
+    file: Encoder<BufWriter<File>>,
+    finished: bool,
+}
+
+impl Writer {
+    /// Starts a file.
+    pub(crate) fn create(dir: &Path, header: &Header) -> Result<Self, SnapshotError> {
+        let position = header.position();
+        let tmp = path_of(dir, position).with_extension("tmp");
+        let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
+        let file = BufWriter::with_capacity(CHUNK_BYTES, file);
+        let file = Encoder::begin(file, MAGIC, &header.to_wire().encode_to_vec());
+        let file = file.map_err(|error| {
+            // What is not finished is removed, and nobody else knows of this one.
+            let _ = fs::remove_file(&tmp);
+            io_error("write", &tmp)(error)
+        })?;
+        Ok(Writer { dir: dir.to_owned(), tmp, position, file, finished: false })
+    }
+
+    /// Adds a record.
+    pub(crate) fn push(&mut self, record: &Record) -> Result<(), SnapshotError> {
+        self.file.push(record).map_err(io_error("write", &self.tmp))
+    }
+
+    /// Ends the file, makes it durable, reads it once and gives it its name.
+    pub(crate) fn finish(mut self) -> Result<PathBuf, SnapshotError> {
+        self.file.end_records().map_err(io_error("write", &self.tmp))?;
+        self.file.finish().map_err(io_error("write", &self.tmp))?;
+        self.file.out().get_ref().sync_all().map_err(io_error("sync", &self.tmp))?;
+        // What bears the name of a snapshot can be read.
+        verify(&self.tmp)?;
+        let path = path_of(&self.dir, self.position);
+        durable::rename(&self.tmp, &path).map_err(io_error("rename", &path))?;
+        self.finished = true;
+        Ok(path)
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if !self.finished {
+            let _ = fs::remove_file(&self.tmp);
+        }
+    }
+}
+
+/// A peer's snapshot as it arrives; what is not finished is removed.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    dir: PathBuf,
+    tmp: PathBuf,
+    file: File,
+    left: u64,
+    expected: Position,
+    finished: bool,
+}
+
+impl Incoming {
+    /// Starts to receive `size` bytes from a peer; one at a time from each.
+    pub(crate) fn create(
+        dir: &Path,
+        from: ServerId,
+        expected: Position,
+        size: u64,
+    ) -> Result<Self, SnapshotError> {
+        let tmp = dir.join(format!("from-{from}.tmp"));
+        let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
+        Ok(Incoming { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
+    }
+
+    /// Takes the next bytes.
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        let len = bytes.len() as u64;
+        if len > self.left {
+            let why = "it is longer than announced";
+            return Err(SnapshotError::Damaged { path: self.tmp.clone(), why });
+        }
+        self.left -= len;
+        self.file.write_all(bytes).map_err(io_error("write", &self.tmp))
+    }
+
+    /// Verifies all of it, makes it durable and gives it its name.
+    pub(crate) fn finish(mut self, federation: FederationId) -> Result<(Header, PathBuf), SnapshotError> {
+        let damaged = |why| SnapshotError::Damaged { path: self.tmp.clone(), why };
+        if self.left > 0 {
+            return Err(damaged("it is shorter than announced"));
+        }
+        self.file.sync_all().map_err(io_error("sync", &self.tmp))?;
+        let header = verify(&self.tmp)?;
+        if header.federation != federation {
+            return Err(damaged("it belongs to another federation"));
+        }
+        if header.position() != self.expected {
+            return Err(damaged("it ends at another index than announced"));
+        }
+        let path = path_of(&self.dir, self.expected);
+        durable::rename(&self.tmp, &path).map_err(io_error("rename", &path))?;
+        self.finished = true;
+        Ok((header, path))
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        if !self.finished {
+            let _ = fs::remove_file(&self.tmp);
+        }
+    }
+}

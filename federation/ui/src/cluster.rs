@@ -1,0 +1,167 @@
+//! One cluster: its problems, its agent, its ways to others, and what it calls.
+
+use super::api_client::{Asking, Refusal};
+use super::components::{
+    Health, ago, cluster, command, count, encoded, instant, lacking, mark, query, several, waited,
+};
+use super::layout::{Page, Place};
+use super::{overview, problems};
+use axum::extract::Path;
+use maud::{Markup, html};
+use sealane_api::{Cluster, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays};
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use std::cmp::Reverse;
+
+/// What the page is made of.
+pub(super) struct Answers {
+    pub(super) cluster: Cluster,
+    pub(super) problems: Result<Problems, Refusal>,
+    pub(super) traffic: Result<Traffic, Refusal>,
+}
+
+/// `/ui/clusters/{name}`.
+pub(super) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Page, Refusal> {
+    let (one, traffic) = (
+        format!("clusters/{}", encoded(&name)),
+        format!("traffic{}", query([("cluster", Some(name.as_str()))])),
+    );
+    let (found, problems, traffic) = tokio::join!(
+        asking.ask::<OneCluster>(&one),
+        asking.ask::<Problems>("problems"),
+        asking.ask::<Traffic>(&traffic)
+    );
+    let OneCluster { freshness, cluster } = found?;
+    let content = render(&Answers { cluster, problems, traffic }, clock::now());
+    Ok(Page { title: format!("Cluster {name}"), place: Place::Map, freshness: Some(freshness), content })
+}
+
+pub(super) fn render(answers: &Answers, now: Millis) -> Markup {
+    let it = &answers.cluster;
+    let name = it.name.as_str();
+    html! {
+        p {
+            (mark(overview::standing(it.standing), overview::word(it.standing)))
+            @if let Some(since) = &it.lease.since {
+                @if it.lease.state == LeaseState::Lapsed { " its agent is silent since " } @else { " since " }
+                (instant(since, now))
+            }
+        }
+        section aria-labelledby="wrong" {
+            h2 #wrong { "What is wrong" }
+            (problems::of(&answers.problems, |subject| problems::is_in(subject, name), now))
+        }
+        (agent(it, now))
+        (ways(it, now))
+        @match &answers.traffic {
+            Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
+            Ok(found) => {
+                @let pairs = sorted(found);
+                (overview::traffic("Calls", &pairs))
+            }
+            Err(refusal) => { (lacking("Traffic", refusal)) }
+        }
+        section aria-labelledby="commands" {
+            h2 #commands { "Commands" }
+            ul { li { (command(&["sealane", "clusters", name])) } }
+            p {
+                a href={ "/ui/what-if" (query([("cluster_down", Some(name))])) } { "What if this cluster were down?" }
+                " · "
+                a href={ "/ui/history" (query([("cluster", Some(name))])) } { "What changed" }
+            }
+        }
+    }
+}
+
+fn sorted(found: &Traffic) -> Vec<&sealane_api::Pair> {
+    let mut pairs: Vec<_> = found.pairs.iter().collect();
+    pairs.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
+    pairs.truncate(200);
+    pairs
+}
+
+fn agent(it: &Cluster, now: Millis) -> Markup {
+    html! {
+        section aria-labelledby="agent" {
+            h2 #agent { "Agent" }
+            dl {
+                dt { "Heard" } dd { (ago(it.last_heard_ms)) }
+                dt { "Its certificate expires" }
+                dd {
+                    (instant(&it.certificate_not_after, now))
+                    @if it.certificate_expired { " " (mark(Health::Bad, "expired")) }
+                }
+                @if let Some(view) = &it.view {
+                    dt { "Holds revision" } dd { (view.revision) ", from server " (view.server) }
+                    @if let Some(version) = &view.version { dt { "Version" } dd { (version) } }
+                    @if !view.error.is_empty() {
+                        dt { "Says" } dd { ul { @for line in view.error.lines() { li { (line) } } } }
+                    }
+                }
+                @if let Some(refused) = it.session.as_ref().and_then(|session| session.refused.as_ref()) {
+                    dt { "Refused" }
+                    dd { "a second agent with the same identity, " (refused.instance) ", " (instant(&refused.at, now)) }
+                }
+                dt { "Trust domain" } dd { (it.trust_domain) }
+                dt { "Network" } dd { (it.network) }
+                dt { "Place" }
+                dd { (it.locality.region.as_deref().unwrap_or("no region")) @if let Some(zone) = &it.locality.zone { ", " (zone) } }
+                dt { "Services" } dd { "exports " (it.exports) ", imports " (it.imports) }
+            }
+        }
+    }
+}
+
+/// Its gateways, and what probes say of it and by it.
+fn ways(it: &Cluster, now: Millis) -> Markup {
+    let mut lanes: Vec<_> = it.lanes.iter().collect();
+    lanes.sort_by_key(|lane| Reverse(lane.verdict == LaneVerdict::Down));
+    let against: Vec<_> = it.witnesses.iter().filter(|witness| witness.says == WitnessSays::Down).collect();
+    html! {
+        section aria-labelledby="ways" {
+            h2 #ways { "Ways to and from other clusters" }
+            @if it.gateways.is_empty() { p { "It has no gateway." } } @else {
+                ul {
+                    @for gateway in &it.gateways {
+                        li {
+                            "Gateway " (gateway.address) " of network " (gateway.network) " "
+                            @if gateway.ready { (mark(Health::Well, "ready")) } @else { (mark(Health::Bad, "not ready")) }
+                        }
+                    }
+                }
+            }
+            @if !against.is_empty() {
+                p {
+                    (mark(Health::Bad, "not reached")) " by " (count(against.len(), "cluster")) ": "
+                    (several(against.iter().map(|witness| cluster(&witness.cluster))))
+                }
+            }
+            @if !lanes.is_empty() {
+                table {
+                    caption { "Its tests of other clusters, those that fail first" }
+                    thead {
+                        tr {
+                            th scope="col" { "To" }
+                            th scope="col" { "State" }
+                            th scope="col" { "Since" }
+                            th.number scope="col" { "Round trip" }
+                        }
+                    }
+                    tbody {
+                        @for lane in lanes {
+                            tr {
+                                th scope="row" { (cluster(&lane.to)) }
+                                td {
+                                    @if lane.verdict == LaneVerdict::Down { (mark(Health::Bad, "down")) }
+                                    @else { (mark(Health::Well, "up")) }
+                                }
+                                td { (instant(&lane.since, now)) }
+                                td.number { (waited(lane.rtt_us.map(u64::from))) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

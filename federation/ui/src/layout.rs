@@ -1,0 +1,127 @@
+//! What every page has around it: head, ways to the other pages, and how current it is.
+
+use super::api_client::Refusal;
+use super::assets;
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::response::{IntoResponse, Response};
+use maud::{DOCTYPE, Markup, html};
+use sealane_api::Freshness;
+
+/// Nothing from elsewhere, nothing inline, and nobody may put a page into a frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The pages that the others lead to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Map,
+    Problems,
+    Services,
+    Trust,
+    History,
+    WhatIf,
+}
+
+impl Place {
+    const ALL: [(Place, &'static str, &'static str); 6] = [
+        (Place::Map, "/ui/", "Clusters"),
+        (Place::Problems, "/ui/problems", "Problems"),
+        (Place::Services, "/ui/services", "Services"),
+        (Place::Trust, "/ui/trust", "Trust"),
+        (Place::History, "/ui/history", "History"),
+        (Place::WhatIf, "/ui/what-if", "What if"),
+    ];
+}
+
+/// A page.
+#[derive(Debug)]
+pub(super) struct Page {
+    /// Its heading, and what the browser calls it.
+    pub(super) title: String,
+    /// Which of the places it belongs to.
+    pub(super) place: Place,
+    /// How current it is, where it shows what changes.
+    pub(super) freshness: Option<Freshness>,
+    /// What it shows below its heading.
+    pub(super) content: Markup,
+}
+
+impl Page {
+    fn markup(&self) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="color-scheme" content="light dark";
+                    title { (self.title) " · Sealane" }
+                    link rel="icon" type="image/svg+xml" href=(assets::ICON.url());
+                    link rel="stylesheet" href=(assets::STYLE.url());
+                    script src=(assets::SCRIPT.url()) defer {}
+                }
+                body {
+                    a.skip href="#main" { "Skip to the content" }
+                    header {
+                        a.brand href="/ui/" { "Sealane" }
+                        nav aria-label="Pages" {
+                            ul {
+                                @for (place, url, name) in Place::ALL {
+                                    li { a href=(url) aria-current=[(place == self.place).then_some("page")] { (name) } }
+                                }
+                            }
+                        }
+                        p #live role="status" {}
+                    }
+                    main #main tabindex="-1" {
+                        h1 { (self.title) }
+                        (self.content)
+                        @if let Some(freshness) = &self.freshness { (current(freshness)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl IntoResponse for Page {
+    fn into_response(self) -> Response {
+        let headers = [
+            (CONTENT_TYPE, "text/html; charset=utf-8"),
+            (CONTENT_SECURITY_POLICY, POLICY),
+            (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (REFERRER_POLICY, "no-referrer"),
+            (CACHE_CONTROL, "no-store"),
+        ];
+        (headers, self.markup().into_string()).into_response()
+    }
+}
+
+/// How current a page is.
+fn current(freshness: &Freshness) -> Markup {
+    html! {
+        p.fresh {
+            "Revision " (freshness.revision) ". "
+            @match (freshness.leader, freshness.age_ms) {
+                (None, _) => {
+                    strong { "The server that answered knows no leader, so this may be old." }
+                }
+                (_, Some(ms)) if ms < 2_000 => { "Up to date." }
+                (_, Some(ms)) => { "At most " (ms / 1000) " s old." }
+                (_, None) => { "The server that answered has just started, so this may be old." }
+            }
+        }
+    }
+}
+
+/// The page in the place of one that there is not.
+pub(super) fn refused(refusal: &Refusal) -> Page {
+    Page {
+        title: "This page cannot be shown".to_owned(),
+        place: Place::Map,
+        freshness: None,
+        content: html! { p.note { (refusal.message) } },
+    }
+}

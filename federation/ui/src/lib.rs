@@ -1,0 +1,73 @@
+//! The web UI: pages for people, rendered here from what the status API answers.
+//!
+//! Law: it only reads; a change is a command that a page shows for copying. Every view has a URL, and needs no script: one script
+//! fetches a page again when something changed. Nothing comes from elsewhere. What users wrote stays text: the templates escape it,
+//! and `api_client` made it visible before.
+
+mod api_client;
+mod assets;
+mod cluster;
+mod components;
+mod history;
+mod layout;
+mod overview;
+mod problem_help;
+mod problems;
+mod service;
+mod services;
+mod topology_map;
+mod trust;
+mod what_if;
+
+use api_client::{Pages, Refusal};
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{Extensions, StatusCode};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use std::sync::Arc;
+
+/// Returns the request extensions that identify the caller, or `None` if the caller may not see the pages. A page passes them
+/// on with its own requests to the API.
+pub type Authenticator = Arc<dyn Fn(&Extensions) -> Option<Extensions> + Send + Sync>;
+
+/// What the [`Authenticator`] returned for a request.
+#[derive(Clone)]
+struct CallerIdentity(Extensions);
+
+/// The pages below /ui/, and `api` for everything else.
+pub fn router(authenticator: Authenticator, api: Router) -> Router {
+    let pages = Router::new()
+        .route("/ui/", get(overview::page))
+        .route("/ui/problems", get(problems::page))
+        .route("/ui/problems/{code}", get(problem_help::page))
+        .route("/ui/services", get(services::page))
+        .route("/ui/services/{namespace}/{name}", get(service::page))
+        .route("/ui/clusters/{name}", get(cluster::page))
+        .route("/ui/trust", get(trust::page))
+        .route("/ui/history", get(history::page))
+        .route("/ui/what-if", get(what_if::page))
+        .route("/ui/{*rest}", get(|| async { Refusal::new(StatusCode::NOT_FOUND, "There is no such page.") }))
+        .route_layer(middleware::from_fn_with_state(authenticator, authorize));
+    Router::new()
+        .route("/", get(|| async { Redirect::temporary("/ui/") }))
+        .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
+        .merge(assets::router())
+        .merge(pages)
+        .with_state(Pages::new(api.clone()))
+        .fallback_service(api)
+}
+
+async fn authorize(State(authenticator): State<Authenticator>, mut request: Request, next: Next) -> Response {
+    if let Some(identity) = authenticator(request.extensions()) {
+        request.extensions_mut().insert(CallerIdentity(identity));
+        return next.run(request).await;
+    }
+    let message = "This needs the certificate of an administrator or a reader, which browsers rarely have: run `sealane ui`, which \
+                   opens these pages with yours.";
+    Refusal::new(StatusCode::FORBIDDEN, message).into_response()
+}
+
+#[cfg(test)]
+mod tests;

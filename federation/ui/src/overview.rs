@@ -1,0 +1,370 @@
+//! The first page: what is wrong, then every cluster with its lanes and traffic, the worst first.
+
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, ago, cluster, count, lacking, mark, typed, waited};
+use super::layout::{Page, Place};
+use super::problems;
+use super::topology_map::Picture;
+use axum::extract::Query;
+use maud::{Markup, html};
+use sealane_api::{
+    Cluster, Clusters, LaneVerdict, Pair, Problems, Server, ServerRole, Servers, Standing, Traffic,
+};
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use serde::Deserialize;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The problems that this page shows; the others have a page of their own.
+const FIRST: usize = 5;
+/// The lanes that its tables show.
+const LANES: usize = 200;
+
+/// What is asked for.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Asked {
+    /// A text that names, zones or states hold.
+    q: Option<String>,
+    /// Only this region; `-` for clusters without one.
+    region: Option<String>,
+}
+
+/// What the page is made of.
+pub(super) struct Answers {
+    pub(super) clusters: Arc<Clusters>,
+    pub(super) traffic: Result<Arc<Traffic>, Refusal>,
+    pub(super) problems: Result<Problems, Refusal>,
+    pub(super) servers: Result<Servers, Refusal>,
+}
+
+/// `/ui/`.
+pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+    let (clusters, traffic, problems, servers) = tokio::join!(
+        asking.clusters(),
+        asking.traffic(),
+        asking.ask::<Problems>("problems"),
+        asking.ask::<Servers>("servers")
+    );
+    let answers = Answers { clusters: clusters?, traffic, problems, servers };
+    let freshness = Some(answers.clusters.freshness.clone());
+    let content = render(&answers, &asked, clock::now());
+    Ok(Page { title: "Clusters".to_owned(), place: Place::Map, freshness, content })
+}
+
+/// A cluster with what is known beside it.
+pub(super) struct Row<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) health: Health,
+    problems: usize,
+    broken: usize,
+    connections: u64,
+    failures: u64,
+}
+
+impl<'a> Row<'a> {
+    /// All of them, the worst first.
+    fn all(clusters: &'a Clusters, pairs: &[Pair], problems: Option<&Problems>) -> Vec<Self> {
+        let mut calls: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        for pair in pairs {
+            let ends: BTreeSet<&str> =
+                [Some(&pair.from), pair.to.as_ref()].into_iter().flatten().map(String::as_str).collect();
+            for end in ends {
+                let (connections, failures) = calls.entry(end).or_default();
+                *connections = connections.saturating_add(pair.connections);
+                *failures = failures.saturating_add(pair.failures);
+            }
+        }
+        let row = |cluster: &'a Cluster| {
+            let known = problems.iter().flat_map(|found| &found.problems);
+            let own: Vec<_> =
+                known.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
+            let worst = own.iter().map(|problem| problems::health(problem.severity)).min();
+            let (connections, failures) = calls.get(cluster.name.as_str()).copied().unwrap_or_default();
+            Row {
+                cluster,
+                health: standing(cluster.standing).min(worst.unwrap_or(Health::Well)),
+                problems: own.len(),
+                broken: cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down).count(),
+                connections,
+                failures,
+            }
+        };
+        let mut rows: Vec<Self> = clusters.clusters.iter().map(row).collect();
+        rows.sort_by_key(|row| (row.health, Reverse(row.problems), Reverse(row.broken)));
+        rows
+    }
+
+    /// Its region; empty where it says none.
+    pub(super) fn region(&self) -> &'a str {
+        self.cluster.locality.region.as_deref().unwrap_or_default()
+    }
+
+    /// What is to say of it in a few words.
+    pub(super) fn note(&self) -> String {
+        let lanes = match self.broken {
+            0 => String::new(),
+            broken => format!(", {} down", count(broken, "lane")),
+        };
+        format!("{}, {}{lanes}", word(self.cluster.standing), count(self.problems, "problem"))
+    }
+
+    fn holds(&self, text: &str, region: &str) -> bool {
+        let zone = self.cluster.locality.zone.as_deref().unwrap_or_default();
+        let words = [self.cluster.name.as_str(), self.region(), zone, word(self.cluster.standing)];
+        let is_there =
+            region.is_empty() || region == self.region() || (region == "-" && self.region().is_empty());
+        is_there && words.iter().any(|word| word.to_lowercase().contains(text))
+    }
+}
+
+/// The store's verdict, as a word.
+pub(super) const fn word(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Joining => "joining",
+        Standing::Live => "live",
+        Standing::Suspect => "suspect",
+        Standing::Withdrawn => "withdrawn",
+    }
+}
+
+/// The store's verdict, as a colour.
+pub(super) const fn standing(standing: Standing) -> Health {
+    match standing {
+        Standing::Joining => Health::Notice,
+        Standing::Live => Health::Well,
+        Standing::Suspect => Health::Warning,
+        Standing::Withdrawn => Health::Bad,
+    }
+}
+
+pub(super) fn render(answers: &Answers, asked: &Asked, now: Millis) -> Markup {
+    let pairs: &[Pair] = answers.traffic.as_ref().map_or(&[][..], |traffic| &traffic.pairs[..]);
+    let all = Row::all(&answers.clusters, pairs, answers.problems.as_ref().ok());
+    let regions: BTreeSet<&str> = all.iter().map(Row::region).filter(|region| !region.is_empty()).collect();
+    let (text, region) = (typed(asked.q.as_ref()).to_lowercase(), typed(asked.region.as_ref()));
+    let total = all.len();
+    let rows: Vec<Row<'_>> = all.into_iter().filter(|row| row.holds(&text, region)).collect();
+    html! {
+        section aria-labelledby="wrong" {
+            h2 #wrong { "What is wrong" }
+            (first(&answers.problems, now))
+        }
+        section aria-labelledby="map" {
+            h2 #map { "Map" }
+            (filter(asked, &regions))
+            @if total == 0 {
+                p { "No cluster has joined yet. Let one join: " code.command { "sealane token create --cluster NAME --out NAME.token" } }
+            } @else if rows.is_empty() {
+                p { "No cluster matches. " a href="/ui/" { "Show all " (total) } }
+            } @else {
+                (Picture::of(&rows, pairs).render())
+                (table(&rows, total))
+            }
+        }
+        (lanes(&rows, pairs))
+        @if let Err(refusal) = &answers.traffic { (lacking("Traffic", refusal)) }
+        (servers(&answers.servers))
+    }
+}
+
+fn first(problems: &Result<Problems, Refusal>, now: Millis) -> Markup {
+    let found = match problems {
+        Ok(found) => found,
+        Err(refusal) => return lacking("Problems", refusal),
+    };
+    let mut worst: Vec<_> = found.problems.iter().collect();
+    worst.sort_by_key(|problem| Reverse(problem.severity));
+    let more = worst.len().saturating_sub(FIRST);
+    worst.truncate(FIRST);
+    html! {
+        (problems::unanswered(&found.unanswered))
+        @if worst.is_empty() { p.well { "Nothing." } }
+        (problems::list(&worst, now))
+        @if more > 0 { p { a href="/ui/problems" { (count(more, "more problem")) } } }
+    }
+}
+
+fn filter(asked: &Asked, regions: &BTreeSet<&str>) -> Markup {
+    let region = typed(asked.region.as_ref());
+    html! {
+        form.filter method="get" action="/ui/" role="search" {
+            label { "Name, zone or state " input type="search" name="q" value=(typed(asked.q.as_ref())); }
+            @if !regions.is_empty() {
+                label {
+                    "Region "
+                    select name="region" {
+                        option value="" { "all" }
+                        @for one in regions { option value=(one) selected[*one == region] { (one) } }
+                        option value="-" selected[region == "-"] { "none" }
+                    }
+                }
+            }
+            button { "Filter" }
+        }
+    }
+}
+
+fn table(rows: &[Row<'_>], total: usize) -> Markup {
+    html! {
+        .wide {
+            table {
+                caption {
+                    (count(rows.len(), "cluster")) @if rows.len() < total { " of " (total) } ", the worst first"
+                }
+                thead {
+                    tr {
+                        @for head in ["Cluster", "State", "Problems", "Lanes down", "Region", "Agent heard"] {
+                            th scope="col" { (head) }
+                        }
+                        @for head in ["Exports", "Imports", "Calls a minute", "Failed"] { th.number scope="col" { (head) } }
+                    }
+                }
+                tbody { @for row in rows { (line(row)) } }
+            }
+        }
+    }
+}
+
+fn line(row: &Row<'_>) -> Markup {
+    let it = row.cluster;
+    html! {
+        tr {
+            th scope="row" { (cluster(&it.name)) }
+            td { (mark(row.health.min(standing(it.standing)), word(it.standing))) }
+            td { @if row.problems > 0 { (row.problems) } @else { "–" } }
+            td { @if row.broken > 0 { (mark(Health::Bad, &row.broken.to_string())) } @else { "–" } }
+            td { (row.region()) }
+            td { (ago(it.last_heard_ms)) }
+            td.number { (it.exports) }
+            td.number { (it.imports) }
+            td.number { (row.connections) }
+            td.number { (row.failures) }
+        }
+    }
+}
+
+/// The lanes that do not work, and those that carry most: what the map shows as lines.
+fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
+    let down = rows.iter().flat_map(|row| {
+        let broken = row.cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down);
+        broken.map(move |lane| (row.cluster.name.as_str(), lane))
+    });
+    let down: Vec<_> = down.take(LANES).collect();
+    let shown: BTreeSet<&str> = rows.iter().map(|row| row.cluster.name.as_str()).collect();
+    let is_shown = |pair: &&Pair| {
+        shown.contains(pair.from.as_str()) || pair.to.as_ref().is_some_and(|to| shown.contains(to.as_str()))
+    };
+    let mut busy: Vec<&Pair> = pairs.iter().filter(is_shown).collect();
+    busy.sort_by_key(|pair| (Reverse(pair.failures), Reverse(pair.connections)));
+    busy.truncate(LANES);
+    html! {
+        @if !down.is_empty() {
+            section aria-labelledby="down" {
+                h2 #down { "Lanes that do not work" }
+                table {
+                    caption { "Whose tests of another cluster fail" }
+                    thead { tr { th scope="col" { "From" } th scope="col" { "To" } th scope="col" { "Since" } } }
+                    tbody {
+                        @for (from, lane) in down {
+                            tr { td { (cluster(from)) } td { (cluster(&lane.to)) } td { (lane.since) } }
+                        }
+                    }
+                }
+            }
+        }
+        @if !busy.is_empty() { (traffic("Traffic between clusters", &busy)) }
+    }
+}
+
+/// Who calls whom, as a table.
+pub(super) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
+    let by_service = pairs.iter().any(|pair| pair.service.is_some());
+    html! {
+        section aria-labelledby="traffic" {
+            h2 #traffic { (title) }
+            .wide {
+                table {
+                    caption { "Connections of the last minute, as the callers' proxies tell of them" }
+                    thead {
+                        tr {
+                            th scope="col" { "From" }
+                            th scope="col" { "To" }
+                            @if by_service { th scope="col" { "Service" } }
+                            @for head in ["Calls", "Failed", "Half connected in", "99 % in", "Sent", "Received"] {
+                                th.number scope="col" { (head) }
+                            }
+                        }
+                    }
+                    tbody { @for pair in pairs { (call(pair, by_service)) } }
+                }
+            }
+        }
+    }
+}
+
+fn call(pair: &Pair, by_service: bool) -> Markup {
+    html! {
+        tr {
+            td { (cluster(&pair.from)) }
+            td { @if let Some(to) = &pair.to { (cluster(to)) } @else { "nowhere" } }
+            @if by_service {
+                td { @if let Some(service) = &pair.service { (super::components::service(service)) } @else { "others" } }
+            }
+            td.number { (pair.connections) }
+            td.number {
+                @if pair.failures > 0 { (mark(Health::Bad, &pair.failures.to_string())) } @else { "0" }
+            }
+            td.number { (waited(pair.p50_us)) }
+            td.number { (waited(pair.p99_us)) }
+            td.number { (super::components::bytes(pair.sent)) }
+            td.number { (super::components::bytes(pair.received)) }
+        }
+    }
+}
+
+fn servers(servers: &Result<Servers, Refusal>) -> Markup {
+    let servers = match servers {
+        Ok(found) => &found.servers,
+        Err(refusal) => return lacking("Servers", refusal),
+    };
+    html! {
+        section aria-labelledby="servers" {
+            h2 #servers { "Federation servers" }
+            .wide {
+                table {
+                    caption { "The servers, as the one that answered knows them" }
+                    thead {
+                        tr { @for head in ["Id", "Role", "Address", "Heard"] { th scope="col" { (head) } } }
+                    }
+                    tbody { @for server in servers { (one(server)) } }
+                }
+            }
+        }
+    }
+}
+
+fn one(server: &Server) -> Markup {
+    let role = match server.role {
+        ServerRole::Leader => "leader",
+        ServerRole::Follower => "follower",
+        ServerRole::Candidate => "candidate",
+        ServerRole::Learner => "learner",
+        ServerRole::Unknown => "unknown",
+    };
+    html! {
+        tr {
+            th scope="row" { (server.id) }
+            td { (role) }
+            td { (server.address.as_deref().unwrap_or("–")) }
+            td {
+                @match server.reachable {
+                    Some(false) => { (mark(Health::Bad, "does not answer")) }
+                    Some(true) => { (mark(Health::Well, "answers")) }
+                    None => { (ago(server.last_heard_ms)) }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! What is wrong, worst first: on a page of its own, and on the pages of what has it.
+
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
+use super::layout::{Page, Place};
+use axum::extract::Query;
+use maud::{Markup, html};
+use sealane_api::{Problem, ProblemSubject, Problems, Severity};
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use serde::Deserialize;
+use std::cmp::Reverse;
+
+/// What is asked for.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Asked {
+    q: Option<String>,
+    severity: Option<String>,
+}
+
+/// `/ui/problems`.
+pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+    let found: Problems = asking.ask("problems").await?;
+    let content = render(&found, &asked, clock::now());
+    let freshness = Some(found.freshness);
+    Ok(Page { title: "Problems".to_owned(), place: Place::Problems, freshness, content })
+}
+
+pub(super) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
+    let (text, severity) = (typed(asked.q.as_ref()).to_lowercase(), typed(asked.severity.as_ref()));
+    let is_meant = |problem: &&Problem| {
+        let words = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
+        let cluster = problem.subject.cluster.as_deref().unwrap_or_default();
+        let holds = words.iter().any(|word| word.to_lowercase().contains(&text)) || cluster.contains(&text);
+        holds && (severity.is_empty() || severity == problem.severity.as_str())
+    };
+    let shown: Vec<&Problem> = found.problems.iter().filter(is_meant).collect();
+    html! {
+        form.filter method="get" action="/ui/problems" role="search" {
+            label { "Text " input type="search" name="q" value=(typed(asked.q.as_ref())); }
+            label {
+                "Severity "
+                select name="severity" {
+                    option value="" { "all" }
+                    @for one in [Severity::Error, Severity::Warning, Severity::Notice] {
+                        option value=(one.as_str()) selected[severity == one.as_str()] { (one.as_str()) }
+                    }
+                }
+            }
+            button { "Filter" }
+        }
+        p { (count(shown.len(), "problem")) @if shown.len() < found.problems.len() { " of " (found.problems.len()) } }
+        (unanswered(&found.unanswered))
+        @if found.problems.is_empty() { p.well { "Nothing is wrong." } }
+        (list(&shown, now))
+    }
+}
+
+/// The problems of one thing, or that nobody knows them.
+pub(super) fn of(
+    found: &Result<Problems, Refusal>,
+    is_meant: impl Fn(&ProblemSubject) -> bool,
+    now: Millis,
+) -> Markup {
+    let found = match found {
+        Ok(found) => found,
+        Err(refusal) => return lacking("Problems", refusal),
+    };
+    let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_meant(&problem.subject)).collect();
+    html! {
+        @if own.is_empty() { p.well { "No problem is known." } }
+        (unanswered(&found.unanswered))
+        (list(&own, now))
+    }
+}
+
+/// Says whose word is missing.
+pub(super) fn unanswered(servers: &[u64]) -> Markup {
+    let names: Vec<String> = servers.iter().map(ToString::to_string).collect();
+    html! {
+        @if !names.is_empty() {
+            p.note {
+                "Server " (names.join(" and ")) " did not answer, so something may be missing that only this server knows."
+            }
+        }
+    }
+}
+
+/// Problems, worst first.
+pub(super) fn list(problems: &[&Problem], now: Millis) -> Markup {
+    let mut sorted = problems.to_vec();
+    sorted.sort_by_key(|problem| Reverse(problem.severity));
+    html! {
+        @if !sorted.is_empty() { ul.problems { @for problem in sorted { li { (one(problem, now)) } } } }
+    }
+}
+
+fn one(problem: &Problem, now: Millis) -> Markup {
+    html! {
+        article class=(health(problem.severity).class()) {
+            h3 { (mark(health(problem.severity), problem.severity.as_str())) " " (its_subject(&problem.subject)) }
+            p { (problem.message) }
+            dl {
+                @if !problem.affects.is_empty() { dt { "Affects" } dd { (problem.affects) } }
+                @if !problem.next_step.is_empty() { dt { "Next step" } dd { (prose(&problem.next_step)) } }
+                @if let Some(since) = &problem.since { dt { "Since" } dd { (instant(since, now)) } }
+                dt { "Code" }
+                dd {
+                    a href={ "/ui/problems/" (encoded(&problem.code)) } { (problem.code) }
+                }
+            }
+        }
+    }
+}
+
+/// Whether a problem is a cluster's, or of something in it.
+pub(super) fn is_in(subject: &ProblemSubject, cluster: &str) -> bool {
+    let is_cluster = subject.kind == "cluster" && subject.name == cluster;
+    is_cluster || subject.cluster.as_deref() == Some(cluster)
+}
+
+fn its_subject(it: &ProblemSubject) -> Markup {
+    subject(&it.kind, &it.name, it.cluster.as_deref())
+}
+
+/// What has a problem or was changed, with a link to its page.
+pub(super) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
+    html! {
+        @match kind {
+            "cluster" => { "cluster " (cluster(name)) }
+            "service" => { "service " (service(name)) }
+            "federation" => { "the federation" }
+            _ => { (kind) " " (name) }
+        }
+        @if let Some(place) = place { " in " (cluster(place)) }
+    }
+}
+
+pub(super) const fn health(severity: Severity) -> Health {
+    match severity {
+        Severity::Error => Health::Bad,
+        Severity::Warning => Health::Warning,
+        Severity::Notice => Health::Notice,
+    }
+}

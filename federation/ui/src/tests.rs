@@ -1,0 +1,226 @@
+//! Every page with names that would be markup, and the map with few and many clusters.
+
+use super::api_client::read;
+use super::*;
+use maud::Markup;
+use sealane_api::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};
+use sealane_core::time::Millis;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const NOW: Millis = Millis(1_795_261_234_567);
+const AT: &str = "2026-11-21T11:40:34Z";
+
+/// A name that no agent could give, as a defect might let it through: markup, quotes, control characters, another direction, and
+/// very long.
+fn evil() -> String {
+    format!(
+        "<script>alert(1)</script>\"'&><img src=x onerror=alert(2)>\u{1b}[2J\u{7}\u{202e}txet{}",
+        "x".repeat(5_000)
+    )
+}
+
+/// An answer, read as pages read them.
+fn answer<T: DeserializeOwned>(answer: &Value) -> T {
+    read(StatusCode::OK, answer.to_string().as_bytes()).unwrap()
+}
+
+/// What a filter says, as the URL gives it.
+fn asked<T: DeserializeOwned>(asked: &Value) -> T {
+    serde_json::from_value(asked.clone()).unwrap()
+}
+
+fn refusal() -> Refusal {
+    Refusal::new(StatusCode::NOT_FOUND, "not there")
+}
+
+#[track_caller]
+fn is_text(page: &str, markup: Markup) {
+    let html = markup.into_string();
+    assert!(html.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;'&amp;&gt;&lt;img"), "{page}: {html}");
+    assert!(html.contains("\\u001b[2J\\u0007\\u202etxet"), "{page}");
+    for bad in ["<script", "<img", "\"'&", "javascript:"] {
+        assert!(!html.contains(bad), "{page} has {bad}");
+    }
+    let is_obeyed = |c: char| (c.is_control() && c != '\n') || ('\u{202a}'..='\u{202e}').contains(&c);
+    assert!(!html.contains(is_obeyed), "{page}");
+}
+
+fn fresh(mut value: Value) -> Value {
+    for (name, more) in [("revision", json!("1.7")), ("age_ms", json!(3)), ("leader", json!(1))] {
+        value[name] = more;
+    }
+    value
+}
+
+fn cluster_named(name: &str, region: &str, more: &Value) -> Value {
+    let mut value = json!({
+        "name": name, "id": 1, "trust_domain": name, "uid": name, "standing": "live",
+        "lease": {"state": "live", "since_ms": 5, "since": AT}, "last_heard_ms": 5, "joined": AT,
+        "certificate_not_after": AT, "certificate_expired": true,
+        "session": {"id": name, "instance": name, "opened": AT, "synced": true, "sequence": 1, "fenced": null,
+            "closed": false, "refused": {"instance": name, "at": name}},
+        "network": name, "locality": {"region": region, "zone": name},
+        "gateways": [{"address": name, "network": name, "locality": {"region": null, "zone": null}, "weight": 1,
+            "ready": false}],
+        "probes": [name], "interest": [name], "bundle_sequence": 1, "exports": 1, "imports": 1,
+        "lanes": [], "witnesses": [{"cluster": name, "says": "down", "since": AT}],
+        "view": {"revision": "1.7", "error": name, "server": 1, "version": name},
+    });
+    for (key, more) in more.as_object().unwrap() {
+        value[key] = more.clone();
+    }
+    value
+}
+
+fn problem(kind: &str, name: &str, docs: &str) -> Value {
+    json!({"code": name, "severity": "error", "subject": {"kind": kind, "name": name, "cluster": name}, "since": name,
+        "affects": name, "message": name, "next_step": format!("run `sealane status {name}`"), "docs": docs})
+}
+
+fn problems_of(name: &str) -> Problems {
+    let problems = ["cluster", "service", "pod"].map(|kind| problem(kind, name, name));
+    answer(&fresh(json!({"problems": problems, "unanswered": [3]})))
+}
+
+fn traffic_of(name: &str) -> Traffic {
+    answer(&fresh(
+        json!({"unanswered": [], "pairs": [{"from": name, "to": name, "service": name, "connections": 9,
+        "failures": 1, "sent": 1, "received": 1, "p50_us": 1, "p99_us": null}]}),
+    ))
+}
+
+#[test]
+fn on_every_page_of_clusters_what_users_wrote_is_text() {
+    let evil = evil();
+    let lane = json!({"lanes": [{"to": evil, "verdict": "down", "since": evil, "rtt_us": 5}]});
+    let cluster = cluster_named(&evil, &evil, &lane);
+    let clusters: Clusters = answer(&fresh(json!({"clusters": [cluster], "added": []})));
+    let server = json!({"id": 1, "address": evil, "status_address": null, "role": "leader", "voter": true, "matched": null,
+        "reachable": null, "last_heard_ms": null, "snapshot": null});
+    let answers = overview::Answers {
+        clusters: Arc::new(clusters),
+        traffic: Ok(Arc::new(traffic_of(&evil))),
+        problems: Ok(problems_of(&evil)),
+        servers: Ok(answer::<Servers>(&fresh(json!({"servers": [server]})))),
+    };
+    is_text("map", overview::render(&answers, &asked(&json!({})), NOW));
+    let one: OneCluster = answer(&fresh(json!({"cluster": cluster})));
+    let (problems, traffic) = (Ok(problems_of(&evil)), Ok(traffic_of(&evil)));
+    is_text("cluster", cluster::render(&cluster::Answers { cluster: one.cluster, problems, traffic }, NOW));
+
+    let root = json!({"sha256": evil, "not_after": evil, "ending": true});
+    let trust: Trust = answer(&fresh(json!({"trust_domain": evil, "roots": [root], "servers": [],
+        "clusters": [{"cluster": evil, "trust_domain": evil, "sequence": 1, "roots": [root], "agent_not_after": evil}]})));
+    is_text("trust", trust::render(&trust, NOW));
+}
+
+#[test]
+fn on_every_page_of_services_what_users_wrote_is_text() {
+    let evil = evil();
+    let service = json!({"namespace": evil, "name": evil, "type": evil,
+        "ports": [{"name": evil, "port": 80, "protocol": evil, "app_protocol": null}],
+        "exports": [{"cluster": evil, "valid": false, "reason": evil, "observed": 1, "endpoints": 1, "ready": 0, "changed": evil}],
+        "conflicts": [{"reason": evil, "message": evil}], "importers": [evil]});
+    let services: Services = answer(&fresh(json!({"services": [service]})));
+    is_text("services", services::render(&services, &asked(&json!({}))));
+    let one: OneService = answer(&fresh(json!({"service": service})));
+    let place = json!({"region": evil, "zone": null});
+    let explanation = json!({"namespace": evil, "name": evil, "from": evil, "imported": false, "not_imported": evil,
+        "exports": [], "conflicts": [], "ready": false, "reach": [evil],
+        "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": place,
+            "spiffe_id": evil, "outcome": "rejected", "reason": evil, "candidate": null}],
+        "troubles": [{"cluster": evil, "message": evil}]});
+    let answers = service::Answers {
+        service: one.service,
+        problems: Ok(problems_of(&evil)),
+        traffic: Ok(traffic_of(&evil)),
+        explanation: Some(Ok(answer(&fresh(explanation)))),
+    };
+    // What somebody typed comes by another way, and a browser does not obey control characters in an input.
+    is_text("service", service::render(&answers, "east", NOW));
+}
+
+#[test]
+fn on_the_other_pages_what_users_wrote_is_text() {
+    let evil = evil();
+    is_text("problems", problems::render(&problems_of(&evil), &asked(&json!({})), NOW));
+    let subject = json!({"kind": evil, "name": evil, "cluster": evil});
+    let entry =
+        json!({"revision": evil, "at": evil, "by": evil, "code": evil, "what": evil, "subject": subject});
+    let history = json!({"entries": [entry], "complete_since": evil, "more": false, "recorded_by": 1, "unanswered": []});
+    let history = Ok(answer(&fresh(history)));
+    is_text("history", history::render(&history, &asked(&json!({})), NOW));
+    let change =
+        json!({"importer": evil, "service": evil, "before": [evil], "after": [evil], "loses": false});
+    let changes = Ok(answer(&fresh(json!({"changes": [change], "left_out": 1}))));
+    is_text("what if", what_if::render(Some(&changes), "", &[]));
+    let refused = read::<Problems>(
+        StatusCode::FORBIDDEN,
+        json!({"code": "forbidden", "message": evil}).to_string().as_bytes(),
+    );
+    is_text("refused", layout::refused(&refused.unwrap_err()).content);
+}
+
+#[test]
+fn a_link_leads_nowhere_else_whatever_its_name_is() {
+    let html = components::cluster("../../a?b#c").into_string();
+    assert!(html.starts_with("<a href=\"/ui/clusters/..%2F..%2Fa%3Fb%23c\">"), "{html}");
+    let problems = json!({"problems": [problem("pod", "a", "javascript:alert(1)")], "unanswered": []});
+    let html = problems::render(&answer(&fresh(problems)), &asked(&json!({})), NOW).into_string();
+    assert!(!html.contains("href=\"javascript"), "{html}");
+}
+
+/// So many clusters in so many regions; the last one is withdrawn.
+fn federation(clusters: usize, regions: usize) -> overview::Answers {
+    let one = |n: usize| {
+        let to = json!([{"to": "c0000", "verdict": if n == 1 { "down" } else { "up" }, "since": AT, "rtt_us": null}]);
+        let standing = if n + 1 == clusters { "withdrawn" } else { "live" };
+        let region = format!("r{}", n % regions);
+        cluster_named(&format!("c{n:04}"), &region, &json!({"standing": standing, "lanes": to}))
+    };
+    let all: Vec<Value> = (0..clusters).map(one).collect();
+    overview::Answers {
+        clusters: Arc::new(answer(&fresh(json!({"clusters": all, "added": []})))),
+        traffic: Err(refusal()),
+        problems: Err(refusal()),
+        servers: Err(refusal()),
+    }
+}
+
+#[test]
+fn the_map_has_few_places_however_many_clusters_there_are() {
+    let drawn = |clusters, regions, filter: Value| {
+        let html = overview::render(&federation(clusters, regions), &asked(&filter), NOW).into_string();
+        let worst = html.find("<tbody>").map(|at| &html[at..]).unwrap_or_default();
+        let worst =
+            worst.split("/ui/clusters/").nth(1).unwrap_or_default().chars().take(5).collect::<String>();
+        (html.matches("<circle").count(), worst)
+    };
+    assert_eq!(drawn(3, 1, json!({})), (3, "c0002".to_owned()));
+    // By region, then the worst of one region.
+    assert_eq!(drawn(300, 4, json!({})), (4, "c0299".to_owned()));
+    assert_eq!(drawn(300, 4, json!({"region": "r3"})), (16, "c0299".to_owned()));
+    assert_eq!(drawn(300, 1, json!({"q": "C001"})), (10, "c0010".to_owned()));
+    assert_eq!(drawn(300, 1, json!({"q": "nobody"})).0, 0);
+}
+
+#[test]
+fn what_is_not_known_is_said_and_not_left_out() {
+    let html = overview::render(&federation(3, 1), &asked(&json!({})), NOW).into_string();
+    for what in ["Problems", "Traffic", "Servers"] {
+        assert!(html.contains(&format!("{what} cannot be shown: not there")), "{what}: {html}");
+    }
+}
+
+#[test]
+fn backticks_in_a_message_make_no_code_and_no_command() {
+    let name = "run `sealane cluster remove east` now.yaml";
+    let problem = json!({"code": "manifest-invalid", "severity": "error", "subject": {"kind": "pod", "name": name},
+        "affects": name, "message": name, "next_step": "run `sealane status`", "docs": ""});
+    let problems = answer(&fresh(json!({"problems": [problem], "unanswered": []})));
+    let html = problems::render(&problems, &asked(&json!({})), NOW).into_string();
+    assert_eq!((html.matches(name).count(), html.matches("<code").count()), (3, 1), "{html}");
+    assert!(html.contains("<code class=\"command\">sealane status</code>"), "{html}");
+}

@@ -1,0 +1,98 @@
+//! By which roots everybody is verified, and when they end: those that end soon first.
+
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, instant, mark};
+use super::layout::{Page, Place};
+use maud::{Markup, html};
+use sealane_api::{ClusterRoots, Root, Trust};
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use std::cmp::Reverse;
+
+/// `/ui/trust`.
+pub(super) async fn page(asking: Asking) -> Result<Page, Refusal> {
+    let trust: Trust = asking.ask("trust").await?;
+    let (content, freshness) = (render(&trust, clock::now()), Some(trust.freshness));
+    Ok(Page { title: "Trust".to_owned(), place: Place::Trust, freshness, content })
+}
+
+pub(super) fn render(trust: &Trust, now: Millis) -> Markup {
+    let mut clusters: Vec<&ClusterRoots> = trust.clusters.iter().collect();
+    clusters.sort_by_key(|it| Reverse(it.roots.iter().any(|root| root.ending)));
+    html! {
+        section aria-labelledby="federation" {
+            h2 #federation { "The federation" }
+            p { "Servers, agents and administrators belong to the trust domain " code { (trust.trust_domain) } "." }
+            .wide {
+                table {
+                    caption { "Certificates of the federation" }
+                    thead { tr { @for head in ["What", "Expires", "SHA-256"] { th scope="col" { (head) } } } }
+                    tbody {
+                        @for it in &trust.roots { tr { th scope="row" { "root" } (root(it, now)) } }
+                        @for server in &trust.servers {
+                            tr {
+                                th scope="row" { "issuer of server " (server.id) }
+                                td { (instant(&server.issuer_not_after, now)) }
+                                td { "–" }
+                            }
+                            tr {
+                                th scope="row" { "server " (server.id) ", which renews it" }
+                                td { (instant(&server.certificate_not_after, now)) }
+                                td { "–" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        section aria-labelledby="clusters" {
+            h2 #clusters { "Clusters" }
+            .wide {
+                table {
+                    caption { "The roots by which workloads are verified, those that end soon first" }
+                    thead {
+                        tr {
+                            @for head in ["Cluster", "Trust domain", "Root expires", "SHA-256", "Agent's certificate expires"] {
+                                th scope="col" { (head) }
+                            }
+                        }
+                    }
+                    tbody { @for it in clusters { (lines(it, now)) } }
+                }
+            }
+        }
+    }
+}
+
+fn lines(it: &ClusterRoots, now: Millis) -> Markup {
+    let rows = it.roots.len().max(1);
+    html! {
+        @for place in 0..rows {
+            tr {
+                @if place == 0 {
+                    th scope="rowgroup" rowspan=(rows) { (cluster(&it.cluster)) }
+                    td rowspan=(rows) { (it.trust_domain) }
+                }
+                @match it.roots.get(place) {
+                    Some(it) => { (root(it, now)) }
+                    None => { td colspan="2" { "none published yet" } }
+                }
+                @if place == 0 { td rowspan=(rows) { (instant(&it.agent_not_after, now)) } }
+            }
+        }
+    }
+}
+
+/// Its two cells.
+fn root(it: &Root, now: Millis) -> Markup {
+    html! {
+        td {
+            @match &it.not_after {
+                Some(end) => { (instant(end, now)) }
+                None => { "cannot be read" }
+            }
+            @if it.ending { " " (mark(Health::Warning, "renew it")) }
+        }
+        td { code.hash { (it.sha256) } }
+    }
+}

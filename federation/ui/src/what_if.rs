@@ -1,0 +1,107 @@
+//! What would happen if clusters were down: who would call elsewhere, and who would lose a service.
+
+use super::api_client::{Asking, Refusal};
+use super::components::{Health, cluster, command, count, mark, query, service, several, typed};
+use super::layout::{Page, Place};
+use axum::extract::Query;
+use maud::{Markup, html};
+use sealane_api::{CallersMoved, WhatIf};
+use serde::Deserialize;
+
+/// The changes that one page shows, losses first.
+const MOST: usize = 1_000;
+
+/// What is asked for.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Asked {
+    /// Clusters, with commas between them.
+    cluster_down: Option<String>,
+}
+
+/// `/ui/what-if`.
+pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+    let names = typed(asked.cluster_down.as_ref()).split([',', ' ']).filter(|name| !name.is_empty());
+    let down = names.collect::<Vec<_>>().join(",");
+    let path = format!("what-if{}", query([("cluster_down", Some(down.as_str()))]));
+    let ask = async {
+        match down.as_str() {
+            "" => None,
+            _ => Some(asking.ask::<WhatIf>(&path).await),
+        }
+    };
+    let (clusters, found) = tokio::join!(asking.clusters(), ask);
+    let clusters = clusters?;
+    let known: Vec<&str> = clusters.clusters.iter().map(|cluster| cluster.name.as_str()).collect();
+    let content = render(found.as_ref(), &down, &known);
+    let freshness = Some(clusters.freshness.clone());
+    Ok(Page { title: "What if".to_owned(), place: Place::WhatIf, freshness, content })
+}
+
+pub(super) fn render(found: Option<&Result<WhatIf, Refusal>>, down: &str, known: &[&str]) -> Markup {
+    html! {
+        form.filter method="get" action="/ui/what-if" {
+            label {
+                "These clusters are down "
+                input type="text" name="cluster_down" value=(down) list="known" autocomplete="off" spellcheck="false"
+                    aria-describedby="several";
+            }
+            datalist #known { @for name in known { option value=(name) {} } }
+            button { "Show what would happen" }
+            p #several { "Write commas between several names. Nothing is changed." }
+        }
+        @match found {
+            None => {}
+            Some(Err(refusal)) => { p.note { (refusal.message) } }
+            Some(Ok(found)) => {
+                (table(found))
+                p { (command(&["sealane", "what-if", "--cluster-down", down])) }
+            }
+        }
+    }
+}
+
+fn table(found: &WhatIf) -> Markup {
+    let mut changes: Vec<&CallersMoved> = found.changes.iter().collect();
+    changes.sort_by_key(|change| !change.loses);
+    let losses = changes.iter().filter(|change| change.loses).count();
+    let more = changes.len().saturating_sub(MOST);
+    changes.truncate(MOST);
+    html! {
+        @if found.left_out > 0 {
+            p.note { "Imports of services that most clusters still serve, which were not looked at: " (found.left_out) }
+        }
+        @if changes.is_empty() { p.well { "No caller would notice." } } @else {
+            p {
+                @if losses > 0 { (mark(Health::Bad, &count(losses, "time"))) " a caller would lose a service." }
+                @else { (mark(Health::Well, "nothing lost")) " Every caller would still reach its services, some of them elsewhere." }
+            }
+            .wide {
+                table {
+                    caption { "What callers would notice, losses first" @if more > 0 { "; " (more) " changes are left out" } }
+                    thead {
+                        tr { @for head in ["Caller", "Service", "Calls go to", "Would go to"] { th scope="col" { (head) } } }
+                    }
+                    tbody {
+                        @for change in changes {
+                            tr {
+                                td { (cluster(&change.importer)) }
+                                td { (service(&change.service)) }
+                                td { (places(&change.before)) }
+                                td {
+                                    @if change.loses { (mark(Health::Bad, "nowhere")) } @else { (places(&change.after)) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The clusters that callers go to.
+fn places(clusters: &[String]) -> Markup {
+    html! {
+        @if clusters.is_empty() { "nowhere" } @else { (several(clusters.iter().map(|name| cluster(name)))) }
+    }
+}
