@@ -340,8 +340,8 @@ pub enum ClusterCommand {
     #[command(after_help = crate::install::cluster_add::HELP)]
     Add(Box<AddArgs>),
     /// Confirm that clusters really are gone after most of them fell silent at once, so that their leases expire.
-    #[command(after_help = examples::CONFIRM_LAPSES)]
-    ConfirmLapses,
+    #[command(alias = "confirm-lapses", after_help = examples::EXPIRE_LEASES)]
+    ExpireLeases,
     /// Remove a cluster from the federation: its agent is disconnected, and other clusters no longer see its services
     /// or trust its certificates.
     #[command(after_help = examples::REMOVE_CLUSTER)]
@@ -393,6 +393,26 @@ mod tests {
         }
         let help = described.clone().try_get_matches_from(["sealane", "clusters", "--help"]).unwrap_err();
         assert!(help.to_string().starts_with("Show all clusters"), "{help}");
+    }
+
+    #[test]
+    fn released_names_parse_as_the_new_ones_and_are_hidden() {
+        for flag in ["--credentials", "--context"] {
+            for line in [["sealane", flag, "admin", "status"], ["sealane", "status", flag, "admin"]] {
+                assert_eq!(Args::parse_from(line).global.context, Some("admin".into()), "{line:?}");
+            }
+        }
+        for name in ["expire-leases", "confirm-lapses"] {
+            let command = Args::parse_from(["sealane", "cluster", name]).command;
+            assert!(matches!(command, Command::Cluster(ClusterCommand::ExpireLeases)), "{name}");
+        }
+        let help = Args::try_parse_from(["sealane", "cluster", "--help"]).unwrap_err().to_string();
+        for shown in ["--credentials", "SEALANE_CREDENTIALS", "expire-leases"] {
+            assert!(help.contains(shown), "{shown}: {help}");
+        }
+        for hidden in ["--context", "SEALANE_CONTEXT", "confirm-lapses"] {
+            assert!(!help.contains(hidden), "{hidden}: {help}");
+        }
     }
 
     #[test]
@@ -462,7 +482,9 @@ mod tests {
         ];
         for path in silent {
             assert_eq!(globals(path), 0, "{path:?}");
-            for option in [&["--context", "east"][..], &["-o", "json"], &["--consistent"]] {
+            for option in
+                [&["--context", "east"][..], &["--credentials", "admin"], &["-o", "json"], &["--consistent"]]
+            {
                 let line = [&["sealane"], path, option].concat();
                 let said = Args::try_parse_from(&line).unwrap_err().to_string();
                 assert!([option[0], "--output"].iter().any(|name| said.contains(name)), "{line:?}: {said}");

@@ -2,12 +2,13 @@
 
 pub mod check;
 pub mod clusters;
-pub mod confirm;
 pub mod diagnose;
+pub mod expire_leases;
 pub mod explain;
 pub mod history;
 pub mod problem;
 pub mod proxies;
+pub mod raise_version;
 pub mod reader;
 pub mod remove;
 pub mod services;

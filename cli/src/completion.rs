@@ -6,12 +6,13 @@
 
 mod candidates;
 
+use crate::options::credentials_dir;
 use anyhow::Result;
 use candidates::{Next, What, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
 use sealane_agent::kubernetes::kubeconfig;
-use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::credentials::Context as AdminContext;
 use sealane_client::output;
 use sealane_client::rest::StatusClient;
 use std::path::{Path, PathBuf};
@@ -90,9 +91,8 @@ fn kube_contexts() -> Vec<String> {
 
 /// The names of all services or clusters; none where the servers do not say them soon.
 async fn asked(words: &[String], services: bool) -> Vec<String> {
-    let given = words.iter().skip_while(|word| *word != "--context").nth(1).map(PathBuf::from);
-    let from_environment = || std::env::var_os("SEALANE_CONTEXT").map(PathBuf::from);
-    let directory = given.or_else(from_environment).unwrap_or_else(default_directory);
+    let is_flag = |word: &String| ["--credentials", "--context"].contains(&word.as_str());
+    let directory = credentials_dir(words.iter().skip_while(|word| !is_flag(word)).nth(1).map(PathBuf::from));
     let found = timeout(PATIENCE, known(&directory, services)).await;
     found.ok().and_then(Result::ok).unwrap_or_default()
 }

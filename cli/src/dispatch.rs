@@ -7,16 +7,15 @@ use crate::commands::reader::ReaderCommand;
 use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{Hub, Servers};
-use crate::options::GlobalArgs;
+use crate::options::{GlobalArgs, credentials_from_env};
 use crate::{backup, commands, completion, dns, install, uninstall};
 use anyhow::{Context, Result, bail, ensure};
-use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::Failure;
 use sealane_client::output::Format;
 use sealane_client::rest::StatusClient;
 use sealane_demo::{echo_app, harness};
 use std::future::Future;
-use std::path::Path;
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
@@ -32,7 +31,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     if let Some(context) = &global.federation_context {
         ensure!(
             !names_directory(&global),
-            "--context and --federation-context each say which federation is asked: give only one of them"
+            "--credentials and --federation-context each say which federation is asked: give only one of them"
         );
         if !is_for_here(&command) {
             let hub = Hub::new(context);
@@ -97,7 +96,7 @@ fn is_for_here(command: &Command) -> bool {
 fn refuse(global: &GlobalArgs, has_format: bool) -> Result<()> {
     ensure!(
         !names_directory(global) && global.federation_context.is_none(),
-        "this command does not ask the federation's servers, so --context and --federation-context have no effect here. \
+        "this command does not ask the federation's servers, so --credentials and --federation-context have no effect here. \
          For the context of a kubeconfig, use --kube-context"
     );
     ensure!(
@@ -122,10 +121,12 @@ fn federation(args: FederationArgs) -> Result<()> {
     }
 }
 
-/// Whether the command line has --context, and not only the environment.
+/// Whether the command line has --credentials, and not only the environment.
 fn names_directory(global: &GlobalArgs) -> bool {
-    global.context.is_some()
-        && global.context.as_deref().map(Path::as_os_str) != std::env::var_os("SEALANE_CONTEXT").as_deref()
+    global
+        .context
+        .as_ref()
+        .is_some_and(|dir| credentials_from_env(std::env::var_os).all(|named| named != *dir))
 }
 
 async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
@@ -146,7 +147,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             _ => {}
         }
     }
-    let directory = global.context.clone().unwrap_or_else(default_directory);
+    let directory = global.credentials_dir();
     let context = AdminContext::load(&directory)?;
     context.check_expiry()?;
     let format = global.output;
@@ -171,10 +172,14 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             install::cluster_add::run(Servers::Dialled(&context), &args, format).await
         }
         Command::Upgrade(args) => commands::upgrade::run(Servers::Dialled(&context), args, format).await,
-        Command::Cluster(ClusterCommand::ConfirmLapses) => commands::confirm::lapses(&context, format).await,
+        Command::Cluster(ClusterCommand::ExpireLeases) => {
+            commands::expire_leases::lapses(&context, format).await
+        }
         Command::Backup(args) => backup::backup(&context, &args, format).await,
         Command::Diagnose(args) => commands::diagnose::run(&client, &args, format).await,
-        Command::Server(ServerCommand::RaiseVersion) => commands::confirm::version(&context, format).await,
+        Command::Server(ServerCommand::RaiseVersion) => {
+            commands::raise_version::version(&context, format).await
+        }
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
         command => return show(client.consistent(global.consistent), command, format).await,
     };

@@ -1,16 +1,24 @@
 //! Options that several commands share.
 
 use clap::Args as ClapArgs;
+use sealane_client::credentials::default_directory;
 use sealane_client::output::Format;
 use sealane_core::name::{ClusterName, ServiceKey};
+use std::ffi::OsString;
 use std::path::PathBuf;
+
+/// The environment variable for `--credentials`.
+const CREDENTIALS_ENV: &str = "SEALANE_CREDENTIALS";
+/// The released name of [`CREDENTIALS_ENV`]. It still works, but the help does not show it.
+const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 
 /// What every operator command takes.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct GlobalArgs {
     /// The administrator's context: a directory with a certificate, its key and the addresses of the servers [default:
     /// ~/.sealane].
-    #[arg(long, global = true, env = "SEALANE_CONTEXT", value_name = "DIR")]
+    // `--context` is the released name. Charts and scripts still use it.
+    #[arg(long = "credentials", alias = "context", global = true, env = CREDENTIALS_ENV, value_name = "DIR")]
     pub context: Option<PathBuf>,
     /// Ask the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
     /// server's pod, so it needs `kubectl`, and no administrator's context.
@@ -22,6 +30,26 @@ pub struct GlobalArgs {
     /// Wait until the server has everything that was acknowledged before this command, so that the answer is not old.
     #[arg(long, global = true)]
     pub consistent: bool,
+}
+
+impl GlobalArgs {
+    /// The directory with the caller's credentials.
+    pub(crate) fn credentials_dir(&self) -> PathBuf {
+        credentials_dir(self.context.clone())
+    }
+}
+
+/// The credentials directory: from the flag, else from the environment, else the default.
+pub(crate) fn credentials_dir(flag: Option<PathBuf>) -> PathBuf {
+    flag.or_else(|| credentials_from_env(std::env::var_os).next()).unwrap_or_else(default_directory)
+}
+
+/// The credentials directories that the environment names, by precedence.
+pub(crate) fn credentials_from_env(
+    lookup: impl Fn(&'static str) -> Option<OsString>,
+) -> impl Iterator<Item = PathBuf> {
+    let values = [CREDENTIALS_ENV, LEGACY_CREDENTIALS_ENV].into_iter().filter_map(lookup);
+    values.filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// A service, as one cluster sees it.
@@ -42,5 +70,23 @@ pub(crate) fn pattern(text: &str) -> Result<String, String> {
             Err("a pattern has no comma and no space: for several patterns, repeat the option".to_owned())
         }
         false => Ok(text.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_variables_name_the_credentials_and_the_new_one_wins() {
+        let first = |env: &[(&str, &str)]| {
+            let lookup =
+                |name| env.iter().find(|(key, _)| *key == name).map(|(_, value)| OsString::from(value));
+            credentials_from_env(lookup).next()
+        };
+        let (new, old) = (("SEALANE_CREDENTIALS", "new"), ("SEALANE_CONTEXT", "old"));
+        assert_eq!(first(&[old, new]), Some("new".into()));
+        assert_eq!(first(&[old]), Some("old".into()));
+        assert_eq!(first(&[("SEALANE_CONTEXT", "")]), None);
     }
 }

@@ -94,7 +94,7 @@ groups:
             Most clusters fell silent at once
           description: >-
             The cause may be the servers or their network, so no cluster is withdrawn for now. If the clusters are really gone,
-            run `sealane cluster confirm-lapses`.
+            run `sealane cluster expire-leases`.
           runbook_url: docs/problems.md#most-clusters-silent
       - alert: SealaneClusterGone
         expr: >-

@@ -127,7 +127,7 @@ impl Context {
             || !file.try_exists().with_context(unreadable)?
         {
             bail!(
-                "there is no administrator's context in {}: give its directory with --context or SEALANE_CONTEXT \
+                "there is no administrator's context in {}: give its directory with --credentials or SEALANE_CREDENTIALS \
                  (`sealane federation init --admin-out DIR` creates the first one). If the servers run on Kubernetes, \
                  give the kubeconfig context of their cluster with --federation-context",
                 directory.display()
@@ -368,7 +368,7 @@ mod tests {
             let said = Context::load(&place).unwrap_err().to_string();
             assert!(
                 said.starts_with("there is no administrator's context in /")
-                    && said.contains("SEALANE_CONTEXT"),
+                    && said.contains("SEALANE_CREDENTIALS"),
                 "{said}"
             );
             assert!(said.ends_with("their cluster with --federation-context"), "{said}");

@@ -152,7 +152,7 @@ async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
 fn exports(binary: &Path, context: &Path) -> String {
     let [folder, context] =
         [binary.parent().unwrap_or(binary), context].map(|p| quoted(&p.to_string_lossy()));
-    format!("export PATH={folder}:\"$PATH\" SEALANE_CONTEXT={context}")
+    format!("export PATH={folder}:\"$PATH\" SEALANE_CREDENTIALS={context}")
 }
 
 #[cfg(test)]
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn another_terminal_finds_the_program_also_in_a_folder_with_spaces() {
         let said = exports(Path::new("/my work/target/demo/sealane"), Path::new("/tmp/demo/admin"));
-        assert_eq!(said, r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CONTEXT=/tmp/demo/admin"#);
+        assert_eq!(said, r#"export PATH='/my work/target/demo':"$PATH" SEALANE_CREDENTIALS=/tmp/demo/admin"#);
     }
 
     #[tokio::test]

@@ -75,10 +75,10 @@ A file that says what is supposed of each cluster has any of these fields:
       not_exported: [shop/pay]
       objects: []                             # Services and ServiceExports";
 
-/// `sealane cluster confirm-lapses`.
-pub(super) const CONFIRM_LAPSES: &str = "\
+/// `sealane cluster expire-leases`.
+pub(super) const EXPIRE_LEASES: &str = "\
 Example:
-  sealane cluster confirm-lapses
+  sealane cluster expire-leases
 
 When more than half of all clusters fall silent at once, the cause may be the servers or their network. Then no lease \
 expires, and `sealane status` shows a warning. Run this command only if the clusters really are gone.

@@ -7,20 +7,25 @@ const REFUSAL: &str = "this command does not ask the federation's servers, so th
                        --kube-context for the context of a kubeconfig)";
 
 /// Options that stand in the places of the global ones: clap leaves out a global option where there is one of its name.
-pub(super) fn none() -> [Arg; 4] {
-    let [context, federation, consistent] = but_output();
+pub(super) fn none() -> [Arg; 5] {
+    let [context, legacy_context, federation, consistent] = but_output();
     let output = Arg::new("output")
         .long("output")
         .short('o')
         .hide(true)
         .value_parser(|_: &str| Err::<sealane_client::output::Format, _>(REFUSAL));
-    [context, federation, output, consistent]
+    [context, legacy_context, federation, output, consistent]
 }
 
 /// The same, for a command that prints in either format.
-pub(super) fn but_output() -> [Arg; 3] {
+pub(super) fn but_output() -> [Arg; 4] {
     [
         Arg::new("context")
+            .long("credentials")
+            .hide(true)
+            .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REFUSAL)),
+        // Not an alias, so that the error names the flag that was typed.
+        Arg::new("legacy_context")
             .long("context")
             .hide(true)
             .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REFUSAL)),

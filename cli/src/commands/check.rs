@@ -12,7 +12,7 @@ use crate::options::GlobalArgs;
 use anyhow::{Result, ensure};
 use clap::Args;
 use report::Report;
-use sealane_client::credentials::{Context as AdminContext, default_directory};
+use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_trust::egress::Target;
@@ -115,7 +115,7 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
         groups.extend(host::groups(&before.listen, &before.reach, !names_cluster).await);
         return Report::new(groups).print(format);
     }
-    let context = AdminContext::load(&global.context.unwrap_or_else(default_directory))?;
+    let context = AdminContext::load(&global.credentials_dir())?;
     let (Some(service), Some(from)) = (service, from) else {
         let mut client = StatusClient::new(context).consistent(global.consistent);
         client.refresh_members().await;

@@ -82,7 +82,9 @@ pub(super) fn next(root: &Command, words: &[String]) -> Next {
 /// The option of that name.
 fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let is_it = |arg: &&Arg| match word.strip_prefix("--") {
-        Some(long) => arg.get_long() == Some(long),
+        Some(long) => {
+            arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long))
+        }
         // With more letters, the value is in the same word.
         None => {
             arg.get_short().is_some_and(|short| word.strip_prefix('-') == Some(short.to_string().as_str()))
@@ -178,6 +180,7 @@ mod tests {
         assert_eq!(what("--context /tmp clusters ea"), What::Cluster);
         assert_eq!(what("proxies --kube-context "), What::KubeContext);
         assert_eq!(what("status --context "), What::Path);
+        assert_eq!(what("status --credentials "), What::Path);
         // As bash and as the others cut it.
         let next = |before: &str, typed: &str| Next {
             before: before.to_owned(),

@@ -1,6 +1,6 @@
 //! `--federation-context`: runs this command line in a server's pod.
 
-use crate::args::Command;
+use crate::args::{ClusterCommand, Command};
 use crate::backup::{Checked, Place, spare_terminal};
 use crate::commands::token::TokenCommand;
 use crate::k8s::hub::{EXEC, Hub, PROGRAM};
@@ -41,7 +41,8 @@ impl Hub {
             spare_terminal()?;
             backup = Some(Checked::new(io::stdout().lock()));
         }
-        let words = EXEC.iter().chain(&PROGRAM).map(OsString::from).chain(own(arguments));
+        let words =
+            EXEC.iter().chain(&PROGRAM).map(OsString::from).chain(released_spelling(command, own(arguments)));
         let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
         let ended = self.cluster().hand_over(words, |said| self.instead(said), through)?;
         if let Some(backup) = backup.filter(|_| ended.success()) {
@@ -66,6 +67,16 @@ fn own(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     words
 }
 
+/// Replaces the name of a renamed command by its released name, because the pod may run an older version.
+fn released_spelling(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+    if matches!(command, Command::Cluster(ClusterCommand::ExpireLeases))
+        && let Some(name) = words.iter_mut().find(|word| *word == "expire-leases")
+    {
+        *name = "confirm-lapses".into();
+    }
+    words
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,6 +90,16 @@ mod tests {
         };
         assert_eq!(words("sealane clusters --federation-context hub east"), "clusters east");
         assert_eq!(words("sealane --federation-context=hub -o json status"), "-o json status");
+    }
+
+    #[test]
+    fn the_pod_gets_the_released_name_of_a_command() {
+        let sent = |line: &str| {
+            let command = Args::parse_from(line.split(' ')).command;
+            released_spelling(&command, own(line.split(' ').map(OsString::from)))
+        };
+        assert_eq!(sent("sealane cluster expire-leases"), ["cluster", "confirm-lapses"]);
+        assert_eq!(sent("sealane clusters expire-leases"), ["clusters", "expire-leases"]);
     }
 
     #[test]

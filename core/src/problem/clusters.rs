@@ -102,7 +102,7 @@ fn most_silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Option<Problem> 
         since: Some(since),
         affects,
         message: format!("the servers stopped hearing {who} all at once, {evidence}"),
-        next_step: "check the network of the servers. If the clusters really are gone, run `sealane cluster confirm-lapses`"
+        next_step: "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`"
             .to_owned(),
     })
 }

@@ -395,7 +395,7 @@ fn say_suspicion(before: bool, after: bool) {
     match (before, after) {
         (false, true) => tracing::warn!(
             "most clusters fell silent at once, so the cause may be this side: no lease expires until the clusters are \
-             heard again, or an administrator runs `sealane cluster confirm-lapses`"
+             heard again, or an administrator runs `sealane cluster expire-leases`"
         ),
         (true, false) => tracing::info!("enough clusters are heard again: leases expire as usual"),
         _ => {}

@@ -150,7 +150,7 @@ fn warnings(
     if suspected {
         all.push(
             "most clusters fell silent at once, so the cause may be the servers or their network: no lease expires for \
-             now. If the clusters really are gone, run `sealane cluster confirm-lapses`"
+             now. If the clusters really are gone, run `sealane cluster expire-leases`"
                 .to_owned(),
         );
     }

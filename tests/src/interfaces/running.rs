@@ -84,6 +84,10 @@ impl Scenario {
         for command in COMMANDS {
             let keys = keys::of_value(&self.run(command).await?);
             found.extend(keys.iter().map(|key| format!("json sealane {command} {key}")));
+            // The help hides this variable. `run` names the credentials by it alone, so an answer proves that it works.
+            if command == "status" && !keys.is_empty() {
+                found.insert("env SEALANE_CONTEXT".to_owned());
+            }
         }
         Ok(found)
     }

@@ -85,7 +85,7 @@ impl Shell {
             .env("PATH", std::env::join_paths(folders)?)
             .env("HOME", home)
             .env("ROOT", root)
-            .env("SEALANE_CONTEXT", context)
+            .env("SEALANE_CREDENTIALS", context)
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);
         let output = command.output().await.with_context(|| format!("cannot run {}", self.name))?;

@@ -25,7 +25,7 @@ const FURTHER: [(&str, &[&str], &[&str]); 9] = [
     ("what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
     ("history.md", &[], &[]),
     ("diagnose.md", &[], &[]),
-    ("ui.md", &[], &["sealane --context anna status"]),
+    ("ui.md", &[], &["sealane --credentials anna status"]),
     ("certificates.md", &[], &["sealane check shop/cart --from east"]),
     ("failure-modes.md", &[LOSE_SERVERS], &["sealane token create --cluster south --out south.token"]),
     ("backup.md#Make a backup", &[], &[]),
@@ -205,6 +205,7 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
         command.env("HOME", home.path()).env("PATH", format!("{}:{path}", home.path().display()));
         command
             .current_dir(home.path())
+            .env_remove("SEALANE_CREDENTIALS")
             .env_remove("SEALANE_CONTEXT")
             .stdin(Stdio::null())
             .kill_on_drop(true);

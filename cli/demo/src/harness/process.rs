@@ -93,6 +93,7 @@ impl Launcher {
         command
             .args(arguments)
             .stdin(Stdio::null())
+            .env_remove("SEALANE_CREDENTIALS")
             .env_remove("SEALANE_CONTEXT")
             .env("SEALANE_LOG", &self.filter)
             .env("NO_COLOR", "1")

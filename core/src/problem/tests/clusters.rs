@@ -99,7 +99,7 @@ fn two_clusters_of_three_that_are_gone_are_named_together() {
             "3 calls from east failed in the last minute; no other cluster has shop/cart",
             "the servers stopped hearing 2 of 3 clusters (west and north) all at once, and other clusters do not reach west and \
          north either",
-            "check the network of the servers. If the clusters really are gone, run `sealane cluster confirm-lapses`",
+            "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);

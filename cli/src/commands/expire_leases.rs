@@ -1,10 +1,10 @@
-//! `sealane cluster confirm-lapses` and `sealane server raise-version`.
+//! `sealane cluster expire-leases`.
 
 use anyhow::Result;
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::output::{self, Format};
-use sealane_proto::federation::v1::{ConfirmLapsesRequest, RaiseVersionRequest};
+use sealane_proto::federation::v1::ConfirmLapsesRequest;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -26,24 +26,5 @@ pub async fn lapses(context: &AdminContext, format: Format) -> Result<()> {
         0 => "there is nothing to confirm: no lease is held back".to_owned(),
         1 => "1 lease expired".to_owned(),
         count => format!("{count} leases expired"),
-    })
-}
-
-#[derive(Debug, Serialize)]
-struct Raised {
-    version: u32,
-}
-
-/// Confirms that every server was upgraded for good.
-///
-/// # Errors
-/// When a server does not understand the newest version, or does not answer.
-pub async fn version(context: &AdminContext, format: Format) -> Result<()> {
-    let mut client = admin::connect(context)?;
-    let reply =
-        admin::write(context, async || Ok(client.raise_version(RaiseVersionRequest {}).await?.into_inner()))
-            .await?;
-    output::print(format, &Raised { version: reply.version }, |r| {
-        format!("the federation is now at command version {}", r.version)
     })
 }
