@@ -4,7 +4,7 @@ use super::expose::GATEWAYS;
 use crate::k8s::hub::Servers;
 use crate::k8s::tools::Cluster;
 use anyhow::Result;
-use sealane_agent::gateways::ADDRESS;
+use sealane_core::labels::ADDRESS;
 use sealane_core::state::Grant;
 use serde::Serialize;
 use serde_json::Value;

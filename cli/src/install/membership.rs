@@ -4,8 +4,8 @@ use super::client_only::AGENT;
 use crate::k8s::hub::Servers;
 use crate::k8s::tools::{Cluster, Refused};
 use anyhow::{Result, bail, ensure};
-use sealane_agent::desired::{MANAGED_BY, MANAGER};
 use sealane_api::Cluster as Member;
+use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::ClusterName;
 use serde_json::Value;
 
