@@ -18,9 +18,8 @@ pub use serve::{Listeners, Running, Settings, start, start_with};
 
 use crate::args::{Args, Command, RunArgs};
 use anyhow::Context;
-use sealane_federation_consensus::NodeConfig;
-use sealane_federation_consensus::WalConfig;
-use sealane_trust::acceptor;
+use sealane_federation_consensus::{NodeConfig, WalConfig};
+use sealane_runtime::acceptor;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -23,11 +23,11 @@ use sealane_federation_consensus::state_machine::{Fatal, Record, StateMachine};
 use sealane_federation_consensus::store::record_stream::{Decoder, Encoder, Flaw};
 use sealane_proto::BACKUP;
 use sealane_proto::store::v1::{BackupHead, BackupSeal};
+use sealane_runtime::error_text::system;
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::cause::system;
 use sealane_trust::clock;
-use sealane_trust::statement::{Signed, StatementError};
+use sealane_trust::signed_statement::{Signed, StatementError};
 use sealane_trust::tls::Identity;
 use std::io::{self, Read, Write};
 

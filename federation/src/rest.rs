@@ -33,10 +33,9 @@ use axum::extract::{FromRequestParts, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
-use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use sealane_api::{ApiError, ErrorCode, Freshness};
 use sealane_core::state::State as Facts;
 use sealane_core::text::visible;
@@ -243,7 +242,7 @@ pub(crate) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-pub(crate) fn locality(of: &sealane_core::endpoint::Locality) -> sealane_api::Locality {
+pub(crate) fn locality(of: &sealane_core::model::endpoint::Locality) -> sealane_api::Locality {
     let text = |name: &Option<sealane_core::name::TopologyName>| name.as_ref().map(ToString::to_string);
     sealane_api::Locality { region: text(&of.region), zone: text(&of.zone) }
 }

@@ -25,7 +25,7 @@ pub use peer::PeerService;
 pub use servers::ServersService;
 
 use crate::context::Serving;
-use sealane_core::command::{Refusal, RefusalCode};
+use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::{Invalid, hello};
 use tonic::Status;

@@ -2,7 +2,7 @@
 
 use crate::output::ago;
 use sealane_api::{Problem, Severity};
-use sealane_core::problem::Code;
+use sealane_core::diagnostics::problem::Code;
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use sealane_trust::clock;

@@ -15,7 +15,7 @@ use console::Console;
 use harness::Lab;
 use harness::wait::Late;
 use sealane_client::output::quoted;
-use sealane_trust::cause::causes;
+use sealane_runtime::error_text::causes;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};

@@ -15,7 +15,7 @@ use report::Report;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_trust::egress::Target;
+use sealane_runtime::egress::Target;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use sealane_client::output::{self, Format};
-use sealane_core::problem::{Code, Part};
+use sealane_core::diagnostics::problem::{Code, Part};
 use serde::Serialize;
 
 /// The example of `--help`.

@@ -13,7 +13,7 @@ use clap::Args;
 use kube::Client;
 use sealane_client::credentials::{Context as AdminContext, Reach};
 use sealane_client::rest::StatusClient;
-use sealane_trust::grpc::causes;
+use sealane_runtime::error_text::causes;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};

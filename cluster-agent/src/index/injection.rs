@@ -3,8 +3,8 @@
 use super::written::ContainerStatus;
 use super::{INBOUND_PORT, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::diagnostics::summary::short;
 use sealane_core::labels::{INJECTED_UID, LABEL, MIRROR, PROXY, PROXY_UID, RULES, STATUS, USER};
-use sealane_core::summary::short;
 
 /// Whether a pod has an injected sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]

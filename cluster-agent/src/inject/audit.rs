@@ -5,9 +5,9 @@
 use crate::config::ProxyStatus;
 use crate::experience::Experiences;
 use crate::index::{Index, Injection, Pod, PodKey};
+use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, short};
 use sealane_core::labels::LABEL;
 use sealane_core::name::Namespace;
-use sealane_core::summary::{SidecarFault, SidecarFaultKind, short};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;

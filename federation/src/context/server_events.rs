@@ -2,7 +2,7 @@
 
 use super::Serving;
 use crate::history;
-use sealane_core::history::{Change, leads, started};
+use sealane_core::diagnostics::history::{Change, leads, started};
 
 impl Serving {
     /// Has the history write down what this server sees now.

@@ -4,7 +4,7 @@
 
 use super::entry_builder::Entry;
 use super::{Memory, Query};
-use sealane_core::history::Kind;
+use sealane_core::diagnostics::history::Kind;
 use sealane_core::time::{Millis, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,9 +69,9 @@ fn once(mut seen: Vec<Entry>) -> Vec<Entry> {
 mod tests {
     use super::*;
     use crate::history::entry_builder;
-    use sealane_core::history::{Change, leads, started};
+    use sealane_core::diagnostics::history::{Change, leads, started};
+    use sealane_core::diagnostics::problem::Subject;
     use sealane_core::identity::ServerId;
-    use sealane_core::problem::Subject;
 
     fn seen(second: u64, by: u64, change: Change) -> Entry {
         entry_builder::entry(Revision::default(), Millis(second * 1_000), &format!("server {by}"), change)

@@ -12,7 +12,7 @@ use sealane_api::ErrorCode;
 use sealane_core::identity::Principal;
 use sealane_core::time::Millis;
 use sealane_federation_ui::Authenticator;
-use sealane_trust::acceptor::Peer;
+use sealane_runtime::acceptor::Peer;
 use std::sync::Arc;
 
 /// Somebody who may ask. Whoever may not, is none of these.

@@ -1,19 +1,18 @@
 //! `/problems`: what is wrong in the federation, from the state and from what all servers know.
 //!
-//! What is a problem is decided in [`sealane_core::problem`]. Here are its facts, and since when it was seen.
+//! What is a problem is decided in [`sealane_core::diagnostics::problem`]. Here are its facts, and since when it was seen.
 
 mod gauges;
 
-use super::Json;
-use super::{Reading, Who, openapi};
+use super::{Json, Reading, Who, openapi};
 use crate::context::Serving;
 use crate::identity::expiry;
 use crate::metrics::Watched;
 use crate::summaries::Collected;
 use crate::summaries::problem_cache::Latest;
 use sealane_api as api;
-use sealane_core::history::Roll;
-use sealane_core::problem::{Certificates, Facts, Problem, Severity, Subject, find};
+use sealane_core::diagnostics::history::Roll;
+use sealane_core::diagnostics::problem::{Certificates, Facts, Problem, Severity, Subject, find};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, rfc3339};
@@ -190,8 +189,8 @@ fn subject(subject: &Subject) -> api::ProblemSubject {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::problem::Code;
     use sealane_core::name::ClusterName;
-    use sealane_core::problem::Code;
 
     #[test]
     fn a_problem_is_told_with_its_code_its_subject_and_where_it_is_explained() {

@@ -1,17 +1,16 @@
 //! `/services` and the endpoints that a cluster gets.
 
-use super::Json;
 use super::cluster::named;
 use super::explain::in_use;
 use super::pagination::{Asked, OneOf, Paging};
-use super::{Reading, Refused, count, locality};
+use super::{Json, Reading, Refused, count, locality};
 use axum::extract::{Path, Query};
 use sealane_api as api;
 use sealane_api::{CandidatePath, Tier};
 use sealane_core::compute::{Computation, Merged, explain as weigh, merge};
 use sealane_core::identity::ClusterId;
+use sealane_core::model::service::{self, Export};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey, ServiceName};
-use sealane_core::service::Export;
 use sealane_core::state::{Cluster, Shard, State};
 use sealane_core::view::{self, Candidate};
 use serde::Deserialize;
@@ -207,7 +206,7 @@ fn importers(computation: &Computation<'_>, key: &ServiceKey, state: &State) -> 
     state.clusters.values().filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
 }
 
-fn port(port: &sealane_core::service::Port) -> api::Port {
+fn port(port: &sealane_core::model::service::Port) -> api::Port {
     api::Port {
         name: port.name.to_string(),
         port: port.port,
@@ -236,9 +235,9 @@ pub(super) fn conflict(conflict: &view::Conflict) -> api::Conflict {
 /// `unreached` says whether no client gets there.
 pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> api::Candidate {
     let tier = match candidate.tier {
-        view::Tier::Local => Tier::Local,
-        view::Tier::Remote => Tier::Remote,
-        view::Tier::Avoided => Tier::Avoided,
+        service::Tier::Local => Tier::Local,
+        service::Tier::Remote => Tier::Remote,
+        service::Tier::Avoided => Tier::Avoided,
     };
     let (cluster, draining) = (candidate.cluster.to_string(), candidate.draining);
     match &candidate.path {

@@ -1,21 +1,20 @@
 //! `/status` and `/servers`.
 
-use super::Json;
 use super::cluster::standing;
 use super::problems::{CLOCK_OFF_MS, clock_off, found, told, unanswered};
-use super::{Reading, Who, count};
+use super::{Json, Reading, Who, count};
 use crate::identity::expiry;
 use crate::summaries::Collected;
 use sealane_api as api;
 use sealane_api::ServerRole;
 use sealane_core::command::VERSION;
+use sealane_core::compute::liveness;
+use sealane_core::diagnostics::problem;
 use sealane_core::identity::ServerId;
-use sealane_core::liveness;
 use sealane_core::name::ClusterName;
-use sealane_core::problem;
 use sealane_core::state::State;
 use sealane_federation_consensus::status::{RaftStatus, Role};
-use sealane_proto::trouble;
+use sealane_proto::service_errors;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -267,7 +266,7 @@ fn manifests(reading: &Reading, all: &mut Vec<String>) {
 
 /// What the agent of a cluster said that it can not read, as warnings.
 fn unread(cluster: &ClusterName, said: &str) -> impl Iterator<Item = String> {
-    trouble::unread(said).map(move |sentence| {
+    service_errors::unread(said).map(move |sentence| {
         format!("the agent of cluster {cluster} cannot use all of its manifests: {sentence}")
     })
 }

@@ -4,7 +4,7 @@ mod first_seen;
 
 use super::Collected;
 use first_seen::Since;
-use sealane_core::problem::Problem;
+use sealane_core::diagnostics::problem::Problem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The problems that were found lately. Many ask at once, and find the same.

@@ -1,7 +1,7 @@
 //! How a server fares, as it says so itself.
 
 use crate::identity::pki::Pki;
-use sealane_core::problem::Health;
+use sealane_core::diagnostics::problem::Health;
 use sealane_core::time::Millis;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;

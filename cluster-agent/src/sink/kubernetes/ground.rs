@@ -18,7 +18,7 @@ use kube::api::{
     PostParams, Preconditions,
 };
 use sealane_core::labels::{MANAGED_BY, MANAGER};
-use sealane_core::service::IpFamily;
+use sealane_core::model::service::IpFamily;
 use serde_json::{Value, json};
 
 /// The group of ClusterProperties.

@@ -4,8 +4,8 @@ use crate::metrics::Watched;
 use crate::rest::service::weigh_service;
 use crate::summaries::Collected;
 use sealane_core::compute::Computation;
+use sealane_core::diagnostics::problem::Problem;
 use sealane_core::identity::ServerId;
-use sealane_core::problem::Problem;
 use sealane_core::state::State;
 use std::collections::BTreeMap;
 

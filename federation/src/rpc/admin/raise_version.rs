@@ -2,9 +2,10 @@
 
 use crate::context::Serving;
 use crate::rpc::{refused, unexpected};
-use sealane_core::command::{Action, Reply, VERSION};
+use sealane_core::command::{Action, VERSION};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::ServiceAccount;
+use sealane_core::reply::Reply;
 use sealane_proto::servers::v1 as peers;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use std::collections::BTreeSet;
