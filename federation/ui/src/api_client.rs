@@ -2,14 +2,11 @@
 //!
 //! Law: a page shows what the API answers and nothing else, and everything in an answer was made visible here before a page sees it.
 
-use super::layout;
-use crate::CallerIdentity;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{Extensions, Request, StatusCode};
-use axum::response::{IntoResponse, Response};
 use sealane_api::{ApiError, Clusters, Services, Traffic};
 use sealane_core::text::visible;
 use sealane_runtime::acceptor::Peer;
@@ -59,11 +56,9 @@ impl Refusal {
     }
 }
 
-impl IntoResponse for Refusal {
-    fn into_response(self) -> Response {
-        (self.status, layout::refused(&self)).into_response()
-    }
-}
+/// What the `Authenticator` returned for a request.
+#[derive(Clone)]
+pub(super) struct CallerIdentity(pub(super) Extensions);
 
 /// Whoever asks for a page, and the way to the answers for them.
 pub(super) struct Asking {

@@ -125,3 +125,9 @@ pub(super) fn refused(refusal: &Refusal) -> Page {
         content: html! { p.note { (refusal.message) } },
     }
 }
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.status, refused(&self)).into_response()
+    }
+}

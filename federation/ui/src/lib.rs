@@ -6,20 +6,11 @@
 
 mod api_client;
 mod assets;
-mod cluster;
 mod components;
-mod history;
 mod layout;
-mod overview;
-mod problem_help;
-mod problems;
-mod service;
-mod services;
-mod topology_map;
-mod trust;
-mod what_if;
+mod pages;
 
-use api_client::{Pages, Refusal};
+use api_client::{CallerIdentity, Pages, Refusal};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{Extensions, StatusCode};
@@ -32,22 +23,18 @@ use std::sync::Arc;
 /// on with its own requests to the API.
 pub type Authenticator = Arc<dyn Fn(&Extensions) -> Option<Extensions> + Send + Sync>;
 
-/// What the [`Authenticator`] returned for a request.
-#[derive(Clone)]
-struct CallerIdentity(Extensions);
-
 /// The pages below /ui/, and `api` for everything else.
 pub fn router(authenticator: Authenticator, api: Router) -> Router {
     let pages = Router::new()
-        .route("/ui/", get(overview::page))
-        .route("/ui/problems", get(problems::page))
-        .route("/ui/problems/{code}", get(problem_help::page))
-        .route("/ui/services", get(services::page))
-        .route("/ui/services/{namespace}/{name}", get(service::page))
-        .route("/ui/clusters/{name}", get(cluster::page))
-        .route("/ui/trust", get(trust::page))
-        .route("/ui/history", get(history::page))
-        .route("/ui/what-if", get(what_if::page))
+        .route("/ui/", get(pages::overview::page))
+        .route("/ui/problems", get(pages::problems::page))
+        .route("/ui/problems/{code}", get(pages::problem_help::page))
+        .route("/ui/services", get(pages::services::page))
+        .route("/ui/services/{namespace}/{name}", get(pages::service::page))
+        .route("/ui/clusters/{name}", get(pages::cluster::page))
+        .route("/ui/trust", get(pages::trust::page))
+        .route("/ui/history", get(pages::history::page))
+        .route("/ui/what-if", get(pages::what_if::page))
         .route("/ui/{*rest}", get(|| async { Refusal::new(StatusCode::NOT_FOUND, "There is no such page.") }))
         .route_layer(middleware::from_fn_with_state(authenticator, authorize));
     Router::new()

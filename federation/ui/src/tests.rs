@@ -1,6 +1,7 @@
 //! Every page with names that would be markup, and the map with few and many clusters.
 
 use super::api_client::read;
+use super::pages::{cluster, history, overview, problems, service, services, trust, what_if};
 use super::*;
 use maud::Markup;
 use sealane_api::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};

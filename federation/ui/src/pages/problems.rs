@@ -1,8 +1,8 @@
 //! What is wrong, worst first: on a page of its own, and on the pages of what has it.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
-use super::layout::{Page, Place};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
+use crate::layout::{Page, Place};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{Problem, ProblemSubject, Problems, Severity};
@@ -13,20 +13,20 @@ use std::cmp::Reverse;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     q: Option<String>,
     severity: Option<String>,
 }
 
 /// `/ui/problems`.
-pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let found: Problems = asking.ask("problems").await?;
     let content = render(&found, &asked, clock::now());
     let freshness = Some(found.freshness);
     Ok(Page { title: "Problems".to_owned(), place: Place::Problems, freshness, content })
 }
 
-pub(super) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
+pub(crate) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
     let (text, severity) = (typed(asked.q.as_ref()).to_lowercase(), typed(asked.severity.as_ref()));
     let is_meant = |problem: &&Problem| {
         let words = [&problem.message, &problem.affects, &problem.code, &problem.subject.name];
@@ -57,7 +57,7 @@ pub(super) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
 }
 
 /// The problems of one thing, or that nobody knows them.
-pub(super) fn of(
+pub(crate) fn of(
     found: &Result<Problems, Refusal>,
     is_meant: impl Fn(&ProblemSubject) -> bool,
     now: Millis,
@@ -75,7 +75,7 @@ pub(super) fn of(
 }
 
 /// Says whose word is missing.
-pub(super) fn unanswered(servers: &[u64]) -> Markup {
+pub(crate) fn unanswered(servers: &[u64]) -> Markup {
     let names: Vec<String> = servers.iter().map(ToString::to_string).collect();
     html! {
         @if !names.is_empty() {
@@ -87,7 +87,7 @@ pub(super) fn unanswered(servers: &[u64]) -> Markup {
 }
 
 /// Problems, worst first.
-pub(super) fn list(problems: &[&Problem], now: Millis) -> Markup {
+pub(crate) fn list(problems: &[&Problem], now: Millis) -> Markup {
     let mut sorted = problems.to_vec();
     sorted.sort_by_key(|problem| Reverse(problem.severity));
     html! {
@@ -114,7 +114,7 @@ fn one(problem: &Problem, now: Millis) -> Markup {
 }
 
 /// Whether a problem is a cluster's, or of something in it.
-pub(super) fn is_in(subject: &ProblemSubject, cluster: &str) -> bool {
+pub(crate) fn is_in(subject: &ProblemSubject, cluster: &str) -> bool {
     let is_cluster = subject.kind == "cluster" && subject.name == cluster;
     is_cluster || subject.cluster.as_deref() == Some(cluster)
 }
@@ -124,7 +124,7 @@ fn its_subject(it: &ProblemSubject) -> Markup {
 }
 
 /// What has a problem or was changed, with a link to its page.
-pub(super) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
+pub(crate) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
     html! {
         @match kind {
             "cluster" => { "cluster " (cluster(name)) }
@@ -136,7 +136,7 @@ pub(super) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
     }
 }
 
-pub(super) const fn health(severity: Severity) -> Health {
+pub(crate) const fn health(severity: Severity) -> Health {
     match severity {
         Severity::Error => Health::Bad,
         Severity::Warning => Health::Warning,

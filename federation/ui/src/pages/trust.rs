@@ -1,8 +1,8 @@
 //! By which roots everybody is verified, and when they end: those that end soon first.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, cluster, instant, mark};
-use super::layout::{Page, Place};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, cluster, instant, mark};
+use crate::layout::{Page, Place};
 use maud::{Markup, html};
 use sealane_api::{ClusterRoots, Root, Trust};
 use sealane_core::time::Millis;
@@ -10,13 +10,13 @@ use sealane_trust::clock;
 use std::cmp::Reverse;
 
 /// `/ui/trust`.
-pub(super) async fn page(asking: Asking) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking) -> Result<Page, Refusal> {
     let trust: Trust = asking.ask("trust").await?;
     let (content, freshness) = (render(&trust, clock::now()), Some(trust.freshness));
     Ok(Page { title: "Trust".to_owned(), place: Place::Trust, freshness, content })
 }
 
-pub(super) fn render(trust: &Trust, now: Millis) -> Markup {
+pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
     let mut clusters: Vec<&ClusterRoots> = trust.clusters.iter().collect();
     clusters.sort_by_key(|it| Reverse(it.roots.iter().any(|root| root.ending)));
     html! {

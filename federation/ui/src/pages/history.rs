@@ -1,9 +1,9 @@
 //! What changed, when, and by whom.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{instant, query, typed};
-use super::layout::{Page, Place};
 use super::problems::{subject, unanswered};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{instant, query, typed};
+use crate::layout::{Page, Place};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{History, HistoryEntry};
@@ -18,14 +18,14 @@ const MOST: usize = 1_000;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     since: Option<String>,
     cluster: Option<String>,
     service: Option<String>,
 }
 
 /// `/ui/history`.
-pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let since = Some(typed(asked.since.as_ref())).filter(|since| !since.is_empty()).unwrap_or(SINCE);
     let (cluster, service) = (typed(asked.cluster.as_ref()), typed(asked.service.as_ref()));
     let given = [("since", Some(since)), ("cluster", Some(cluster)), ("service", Some(service))];
@@ -35,7 +35,7 @@ pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<P
     Ok(Page { title: "History".to_owned(), place: Place::History, freshness, content })
 }
 
-pub(super) fn render(found: &Result<History, Refusal>, asked: &Asked, now: Millis) -> Markup {
+pub(crate) fn render(found: &Result<History, Refusal>, asked: &Asked, now: Millis) -> Markup {
     html! {
         form.filter method="get" action="/ui/history" role="search" {
             label {

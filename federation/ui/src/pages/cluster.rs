@@ -1,11 +1,11 @@
 //! One cluster: its problems, its agent, its ways to others, and what it calls.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{
+use super::{overview, problems};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{
     Health, ago, cluster, command, count, encoded, instant, lacking, mark, query, several, waited,
 };
-use super::layout::{Page, Place};
-use super::{overview, problems};
+use crate::layout::{Page, Place};
 use axum::extract::Path;
 use maud::{Markup, html};
 use sealane_api::{Cluster, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays};
@@ -14,14 +14,14 @@ use sealane_trust::clock;
 use std::cmp::Reverse;
 
 /// What the page is made of.
-pub(super) struct Answers {
-    pub(super) cluster: Cluster,
-    pub(super) problems: Result<Problems, Refusal>,
-    pub(super) traffic: Result<Traffic, Refusal>,
+pub(crate) struct Answers {
+    pub(crate) cluster: Cluster,
+    pub(crate) problems: Result<Problems, Refusal>,
+    pub(crate) traffic: Result<Traffic, Refusal>,
 }
 
 /// `/ui/clusters/{name}`.
-pub(super) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Page, Refusal> {
     let (one, traffic) = (
         format!("clusters/{}", encoded(&name)),
         format!("traffic{}", query([("cluster", Some(name.as_str()))])),
@@ -36,7 +36,7 @@ pub(super) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Pag
     Ok(Page { title: format!("Cluster {name}"), place: Place::Map, freshness: Some(freshness), content })
 }
 
-pub(super) fn render(answers: &Answers, now: Millis) -> Markup {
+pub(crate) fn render(answers: &Answers, now: Millis) -> Markup {
     let it = &answers.cluster;
     let name = it.name.as_str();
     html! {

@@ -1,8 +1,8 @@
 //! All services, those with trouble first.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, cluster, count, mark, query, service, several, typed};
-use super::layout::{Page, Place};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, cluster, count, mark, query, service, several, typed};
+use crate::layout::{Page, Place};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{Service, Services};
@@ -15,7 +15,7 @@ const NAMED: usize = 5;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     q: Option<String>,
     /// `trouble` for those that have some.
     show: Option<String>,
@@ -23,14 +23,14 @@ pub(super) struct Asked {
 }
 
 /// `/ui/services`.
-pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let services = asking.services().await?;
     let (freshness, content) = (Some(services.freshness.clone()), render(&services, &asked));
     Ok(Page { title: "Services".to_owned(), place: Place::Services, freshness, content })
 }
 
 /// What is wrong with a service, as far as the store knows.
-pub(super) fn trouble(service: &Service) -> (Health, &'static str) {
+pub(crate) fn trouble(service: &Service) -> (Health, &'static str) {
     let valid = || service.exports.iter().filter(|export| export.valid);
     match () {
         () if valid().next().is_none() => (Health::Bad, "no valid export"),
@@ -43,7 +43,7 @@ pub(super) fn trouble(service: &Service) -> (Health, &'static str) {
     }
 }
 
-pub(super) fn render(services: &Services, asked: &Asked) -> Markup {
+pub(crate) fn render(services: &Services, asked: &Asked) -> Markup {
     let text = typed(asked.q.as_ref()).to_lowercase();
     let only_trouble = typed(asked.show.as_ref()) == "trouble";
     let holds = |service: &Service| {

@@ -1,10 +1,11 @@
 //! The first page: what is wrong, then every cluster with its lanes and traffic, the worst first.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, ago, cluster, count, lacking, mark, typed, waited};
-use super::layout::{Page, Place};
+pub(crate) mod topology_map;
+
 use super::problems;
-use super::topology_map::Picture;
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, ago, cluster, count, lacking, mark, typed, waited};
+use crate::layout::{Page, Place};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{
@@ -16,6 +17,7 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use topology_map::Picture;
 
 /// The problems that this page shows; the others have a page of their own.
 const FIRST: usize = 5;
@@ -24,7 +26,7 @@ const LANES: usize = 200;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     /// A text that names, zones or states hold.
     q: Option<String>,
     /// Only this region; `-` for clusters without one.
@@ -32,15 +34,15 @@ pub(super) struct Asked {
 }
 
 /// What the page is made of.
-pub(super) struct Answers {
-    pub(super) clusters: Arc<Clusters>,
-    pub(super) traffic: Result<Arc<Traffic>, Refusal>,
-    pub(super) problems: Result<Problems, Refusal>,
-    pub(super) servers: Result<Servers, Refusal>,
+pub(crate) struct Answers {
+    pub(crate) clusters: Arc<Clusters>,
+    pub(crate) traffic: Result<Arc<Traffic>, Refusal>,
+    pub(crate) problems: Result<Problems, Refusal>,
+    pub(crate) servers: Result<Servers, Refusal>,
 }
 
 /// `/ui/`.
-pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let (clusters, traffic, problems, servers) = tokio::join!(
         asking.clusters(),
         asking.traffic(),
@@ -54,9 +56,9 @@ pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<P
 }
 
 /// A cluster with what is known beside it.
-pub(super) struct Row<'a> {
-    pub(super) cluster: &'a Cluster,
-    pub(super) health: Health,
+pub(crate) struct Row<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) health: Health,
     problems: usize,
     broken: usize,
     connections: u64,
@@ -97,12 +99,12 @@ impl<'a> Row<'a> {
     }
 
     /// Its region; empty where it says none.
-    pub(super) fn region(&self) -> &'a str {
+    pub(crate) fn region(&self) -> &'a str {
         self.cluster.locality.region.as_deref().unwrap_or_default()
     }
 
     /// What is to say of it in a few words.
-    pub(super) fn note(&self) -> String {
+    pub(crate) fn note(&self) -> String {
         let lanes = match self.broken {
             0 => String::new(),
             broken => format!(", {} down", count(broken, "lane")),
@@ -120,7 +122,7 @@ impl<'a> Row<'a> {
 }
 
 /// The store's verdict, as a word.
-pub(super) const fn word(standing: Standing) -> &'static str {
+pub(crate) const fn word(standing: Standing) -> &'static str {
     match standing {
         Standing::Joining => "joining",
         Standing::Live => "live",
@@ -130,7 +132,7 @@ pub(super) const fn word(standing: Standing) -> &'static str {
 }
 
 /// The store's verdict, as a colour.
-pub(super) const fn standing(standing: Standing) -> Health {
+pub(crate) const fn standing(standing: Standing) -> Health {
     match standing {
         Standing::Joining => Health::Notice,
         Standing::Live => Health::Well,
@@ -139,7 +141,7 @@ pub(super) const fn standing(standing: Standing) -> Health {
     }
 }
 
-pub(super) fn render(answers: &Answers, asked: &Asked, now: Millis) -> Markup {
+pub(crate) fn render(answers: &Answers, asked: &Asked, now: Millis) -> Markup {
     let pairs: &[Pair] = answers.traffic.as_ref().map_or(&[][..], |traffic| &traffic.pairs[..]);
     let all = Row::all(&answers.clusters, pairs, answers.problems.as_ref().ok());
     let regions: BTreeSet<&str> = all.iter().map(Row::region).filter(|region| !region.is_empty()).collect();
@@ -279,7 +281,7 @@ fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
 }
 
 /// Who calls whom, as a table.
-pub(super) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
+pub(crate) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
     let by_service = pairs.iter().any(|pair| pair.service.is_some());
     html! {
         section aria-labelledby="traffic" {
@@ -310,7 +312,7 @@ fn call(pair: &Pair, by_service: bool) -> Markup {
             td { (cluster(&pair.from)) }
             td { @if let Some(to) = &pair.to { (cluster(to)) } @else { "nowhere" } }
             @if by_service {
-                td { @if let Some(service) = &pair.service { (super::components::service(service)) } @else { "others" } }
+                td { @if let Some(service) = &pair.service { (crate::components::service(service)) } @else { "others" } }
             }
             td.number { (pair.connections) }
             td.number {
@@ -318,8 +320,8 @@ fn call(pair: &Pair, by_service: bool) -> Markup {
             }
             td.number { (waited(pair.p50_us)) }
             td.number { (waited(pair.p99_us)) }
-            td.number { (super::components::bytes(pair.sent)) }
-            td.number { (super::components::bytes(pair.received)) }
+            td.number { (crate::components::bytes(pair.sent)) }
+            td.number { (crate::components::bytes(pair.received)) }
         }
     }
 }

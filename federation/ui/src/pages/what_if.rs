@@ -1,8 +1,8 @@
 //! What would happen if clusters were down: who would call elsewhere, and who would lose a service.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, cluster, command, count, mark, query, service, several, typed};
-use super::layout::{Page, Place};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, cluster, command, count, mark, query, service, several, typed};
+use crate::layout::{Page, Place};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{CallersMoved, WhatIf};
@@ -13,13 +13,13 @@ const MOST: usize = 1_000;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     /// Clusters, with commas between them.
     cluster_down: Option<String>,
 }
 
 /// `/ui/what-if`.
-pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
+pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let names = typed(asked.cluster_down.as_ref()).split([',', ' ']).filter(|name| !name.is_empty());
     let down = names.collect::<Vec<_>>().join(",");
     let path = format!("what-if{}", query([("cluster_down", Some(down.as_str()))]));
@@ -37,7 +37,7 @@ pub(super) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<P
     Ok(Page { title: "What if".to_owned(), place: Place::WhatIf, freshness, content })
 }
 
-pub(super) fn render(found: Option<&Result<WhatIf, Refusal>>, down: &str, known: &[&str]) -> Markup {
+pub(crate) fn render(found: Option<&Result<WhatIf, Refusal>>, down: &str, known: &[&str]) -> Markup {
     html! {
         form.filter method="get" action="/ui/what-if" {
             label {

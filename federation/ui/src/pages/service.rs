@@ -1,10 +1,10 @@
 //! One service: its problems, who exports and who calls it, and why the calls of one cluster go where they go.
 
-use super::api_client::{Asking, Refusal};
-use super::components::{Health, cluster, command, encoded, lacking, mark, prose, query, several, typed};
-use super::layout::{Page, Place};
 use super::problems;
 use super::{overview, services};
+use crate::api_client::{Asking, Refusal};
+use crate::components::{Health, cluster, command, encoded, lacking, mark, prose, query, several, typed};
+use crate::layout::{Page, Place};
 use axum::extract::{Path, Query};
 use maud::{Markup, html};
 use sealane_api::{
@@ -17,21 +17,21 @@ use serde::Deserialize;
 
 /// What is asked for.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     /// The calling cluster whose ways are explained.
     from: Option<String>,
 }
 
 /// What the page is made of.
-pub(super) struct Answers {
-    pub(super) service: Service,
-    pub(super) problems: Result<Problems, Refusal>,
-    pub(super) traffic: Result<Traffic, Refusal>,
-    pub(super) explanation: Option<Result<Explanation, Refusal>>,
+pub(crate) struct Answers {
+    pub(crate) service: Service,
+    pub(crate) problems: Result<Problems, Refusal>,
+    pub(crate) traffic: Result<Traffic, Refusal>,
+    pub(crate) explanation: Option<Result<Explanation, Refusal>>,
 }
 
 /// `/ui/services/{namespace}/{name}`.
-pub(super) async fn page(
+pub(crate) async fn page(
     asking: Asking,
     Path((namespace, name)): Path<(String, String)>,
     Query(asked): Query<Asked>,
@@ -60,7 +60,7 @@ pub(super) async fn page(
     Ok(Page { title, place: Place::Services, freshness: Some(freshness), content })
 }
 
-pub(super) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
+pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
     let it = &answers.service;
     let name = format!("{}/{}", it.namespace, it.name);
     let (health, word) = services::trouble(it);

@@ -1,8 +1,8 @@
 //! The map: clusters on a ring, and the lanes between them. With many clusters it shows their regions, or the worst ones, so that it
 //! can be read with 3 and with 300. The tables below it say the same in words.
 
-use super::components::{Health, count, encoded};
-use super::overview::Row;
+use super::Row;
+use crate::components::{Health, count, encoded};
 use maud::{Markup, html};
 use sealane_api::{LaneVerdict, Pair};
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ const NAME: usize = 20;
 
 /// What stands on the ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Node {
-    pub(super) name: String,
+pub(crate) struct Node {
+    pub(crate) name: String,
     url: String,
     health: Health,
     /// What is to say of it.
@@ -28,25 +28,25 @@ pub(super) struct Node {
 
 /// The lanes between two places, in both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Edge {
-    pub(super) up: usize,
-    pub(super) down: usize,
-    pub(super) connections: u64,
-    pub(super) failures: u64,
+pub(crate) struct Edge {
+    pub(crate) up: usize,
+    pub(crate) down: usize,
+    pub(crate) connections: u64,
+    pub(crate) failures: u64,
 }
 
 /// What is drawn.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Picture {
-    pub(super) nodes: Vec<Node>,
-    pub(super) edges: BTreeMap<(usize, usize), Edge>,
+pub(crate) struct Picture {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) edges: BTreeMap<(usize, usize), Edge>,
     /// How many clusters have no room.
-    pub(super) left_out: usize,
+    pub(crate) left_out: usize,
 }
 
 impl Picture {
     /// Draws clusters that are sorted, the worst first.
-    pub(super) fn of(rows: &[Row<'_>], pairs: &[Pair]) -> Self {
+    pub(crate) fn of(rows: &[Row<'_>], pairs: &[Pair]) -> Self {
         let mut regions: BTreeMap<&str, Vec<&Row<'_>>> = BTreeMap::new();
         for row in rows {
             regions.entry(row.region()).or_default().push(row);
@@ -68,7 +68,7 @@ impl Picture {
     }
 
     /// The drawing. Who can not see it has the tables.
-    pub(super) fn render(&self) -> Markup {
+    pub(crate) fn render(&self) -> Markup {
         let at = |place: usize| position(place, self.nodes.len());
         let said = format!(
             "{}, {}",

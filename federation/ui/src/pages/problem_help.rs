@@ -1,15 +1,15 @@
 //! What a kind of problem means, and how to solve it: a page for each code, from the text that is built in.
 
-use super::api_client::Refusal;
-use super::components::prose;
-use super::layout::{Page, Place};
+use crate::api_client::Refusal;
+use crate::components::prose;
+use crate::layout::{Page, Place};
 use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use sealane_core::diagnostics::problem::{Code, Part};
 
 /// `/ui/problems/CODE`.
-pub(super) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {
+pub(crate) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {
     let missing = || Refusal::new(StatusCode::NOT_FOUND, "This server knows no problem of that name.");
     let code = Code::named(&name).ok_or_else(missing)?;
     let content = render(&code.explained());

@@ -1,0 +1,11 @@
+//! One module for each page.
+
+pub(crate) mod cluster;
+pub(crate) mod history;
+pub(crate) mod overview;
+pub(crate) mod problem_help;
+pub(crate) mod problems;
+pub(crate) mod service;
+pub(crate) mod services;
+pub(crate) mod trust;
+pub(crate) mod what_if;
