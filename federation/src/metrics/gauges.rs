@@ -5,7 +5,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use sealane_core::diagnostics::problem::{Code, Health, Problem, Severity};
+use sealane_core::diagnostics::problem::{Code, Health, Severity};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;

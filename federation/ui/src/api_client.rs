@@ -9,7 +9,6 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, Request, StatusCode};
 use sealane_api::{ApiError, Clusters, Services, Traffic};
 use sealane_core::text::visible;
-use sealane_runtime::acceptor::Peer;
 use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::sync::{Arc, Weak};
