@@ -1,14 +1,9 @@
 //! The command line.
 
 mod examples;
-mod unasked;
+mod unused_globals;
 
-use crate::app::AppArgs;
-use crate::app::call::CallArgs;
-use crate::app::overhear::OverhearArgs;
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
-use crate::capture::CaptureArgs;
-use crate::commands::add::AddArgs;
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
 use crate::commands::history::HistoryArgs;
@@ -22,18 +17,23 @@ use crate::commands::upgrade::UpgradeArgs;
 use crate::commands::watch::Watch;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
-use crate::demo::DemoArgs;
+use crate::controller::KubernetesCommand;
 use crate::dns::DnsCommand;
-use crate::exit;
+use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
-use crate::kubernetes::KubernetesCommand;
-use crate::output::Format;
+use crate::options::{GlobalArgs, ServiceFrom};
 use crate::uninstall::UninstallArgs;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
+use sealane_capture::CaptureArgs;
+use sealane_client::exit;
 use sealane_core::diagnostics::problem::Code;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_demo::DemoArgs;
+use sealane_demo::echo_app::AppArgs;
+use sealane_demo::echo_app::call::CallArgs;
+use sealane_demo::echo_app::sniff::OverhearArgs;
 use sealane_log::LogArgs;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -95,38 +95,19 @@ fn after_help() -> String {
     format!("{}\n\n{}", examples::ALL, exit::HELP)
 }
 
-/// What every operator command takes.
-#[derive(Debug, Clone, ClapArgs)]
-pub struct GlobalArgs {
-    /// The administrator's context: a directory with a certificate, its key and the addresses of the servers [default:
-    /// ~/.sealane].
-    #[arg(long, global = true, env = "SEALANE_CONTEXT", value_name = "DIR")]
-    pub context: Option<PathBuf>,
-    /// Ask the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
-    /// server's pod, so it needs `kubectl`, and no administrator's context.
-    #[arg(long, global = true, value_name = "CONTEXT")]
-    pub federation_context: Option<String>,
-    /// The format of the output.
-    #[arg(short, long, global = true, value_enum, default_value_t)]
-    pub output: Format,
-    /// Wait until the server has everything that was acknowledged before this command, so that the answer is not old.
-    #[arg(long, global = true)]
-    pub consistent: bool,
-}
-
 /// What to do.
 // Deferred: a sidecar stands in every pod, and would keep in memory what makes the arguments of all other commands.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum Command {
     /// Run a whole federation on this machine and test that it works.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Demo(DemoArgs),
     /// Show what is wrong, worst first, with cause and next step; then the servers, the leader and the clusters.
     #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
     /// Explain a problem by its code: what it means, and how to solve it. No server is asked.
-    #[command(after_help = problem::HELP, args = unasked::but_output())]
+    #[command(after_help = problem::HELP, args = unused_globals::but_output())]
     Problem {
         /// The code, as `sealane status` shows it.
         #[arg(value_parser = problem::code())]
@@ -188,7 +169,7 @@ pub enum Command {
     WhatIf(WhatIfArgs),
     /// Show the sidecars and gateways of a Kubernetes cluster with their versions, and which of them are older than those
     /// that new pods get.
-    #[command(after_help = proxies::HELP, args = unasked::but_output())]
+    #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
     /// Show the federation in a browser: problems, clusters, services, certificates and changes.
     #[command(after_help = ui::HELP)]
@@ -209,45 +190,45 @@ pub enum Command {
     #[command(after_help = backup::HELP)]
     Backup(BackupArgs),
     /// Create the first server of a federation that was lost, from a backup.
-    #[command(after_help = backup::RESTORE_HELP, args = unasked::none())]
+    #[command(after_help = backup::RESTORE_HELP, args = unused_globals::none())]
     Restore(Box<RestoreFromArgs>),
     /// Show which versions the servers and the clusters run, and in which order to upgrade them.
     #[command(after_help = examples::UPGRADE)]
     Upgrade(UpgradeArgs),
     /// Make names of `clusterset.local` resolve in a Kubernetes cluster.
-    #[command(subcommand, args = unasked::but_output())]
+    #[command(subcommand, args = unused_globals::but_output())]
     Dns(DnsCommand),
     /// Install federation servers on Kubernetes; or create, join and run them.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Federation(FederationArgs),
     /// Run a cluster's agent.
     ///
     /// It tells the federation what the cluster exports, brings imported services into the cluster, and configures the
     /// cluster's proxies.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Agent(sealane_agent::Args),
     /// Run a proxy: a sidecar or a gateway.
     ///
     /// As a sidecar, it encrypts and admits the connections of one pod. As a gateway, it passes on connections from other
     /// networks to its cluster.
-    #[command(args = unasked::none())]
+    #[command(args = unused_globals::none())]
     Proxy(Box<sealane_proxy::Args>),
     /// Remove everything that Sealane's agents wrote into a Kubernetes cluster. The chart does this by itself when it
     /// is uninstalled.
-    #[command(after_help = crate::uninstall::HELP, args = unasked::none())]
+    #[command(after_help = crate::uninstall::HELP, args = unused_globals::none())]
     Uninstall(UninstallArgs),
     /// Commands that the Helm charts run.
-    #[command(subcommand, args = unasked::none())]
+    #[command(subcommand, args = unused_globals::none())]
     Kubernetes(KubernetesCommand),
     /// Print the script that completes commands, options and names in a shell.
-    #[command(after_help = completion::HELP, args = unasked::none())]
+    #[command(after_help = completion::HELP, args = unused_globals::none())]
     Completion {
         /// The shell.
         #[arg(value_enum)]
         shell: Shell,
     },
     /// Say what the last word of a command line may become, for the scripts of `sealane completion`.
-    #[command(name = "__complete", hide = true, args = unasked::none())]
+    #[command(name = "__complete", hide = true, args = unused_globals::none())]
     Complete {
         /// The words up to the cursor, without the program's name.
         #[arg(last = true)]
@@ -347,17 +328,6 @@ pub enum FederationCommand {
     Server(sealane_federation::args::Command),
 }
 
-/// A service, as one cluster sees it.
-#[derive(Debug, Clone, ClapArgs)]
-pub struct ServiceFrom {
-    /// The service that is called.
-    #[arg(value_name = "NAMESPACE/NAME")]
-    pub service: ServiceKey,
-    /// The cluster where the caller is.
-    #[arg(long, value_name = "CLUSTER")]
-    pub from: ClusterName,
-}
-
 /// `sealane cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -367,11 +337,11 @@ pub enum ClusterCommand {
     /// Without --kube-context, the command installs nothing. It prints what the cluster's agent must know, as values for
     /// the chart sealane-cluster. If the cluster was added before, the command changes its issuer and subject. `sealane
     /// cluster remove` takes the permission back.
-    #[command(after_help = crate::commands::add::HELP)]
+    #[command(after_help = crate::install::cluster_add::HELP)]
     Add(Box<AddArgs>),
     /// Confirm that clusters really are gone after most of them fell silent at once, so that their leases expire.
-    #[command(after_help = examples::CONFIRM_LAPSES)]
-    ConfirmLapses,
+    #[command(alias = "confirm-lapses", after_help = examples::EXPIRE_LEASES)]
+    ExpireLeases,
     /// Remove a cluster from the federation: its agent is disconnected, and other clusters no longer see its services
     /// or trust its certificates.
     #[command(after_help = examples::REMOVE_CLUSTER)]
@@ -406,6 +376,7 @@ fn server_id(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_client::output::Format;
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -422,6 +393,26 @@ mod tests {
         }
         let help = described.clone().try_get_matches_from(["sealane", "clusters", "--help"]).unwrap_err();
         assert!(help.to_string().starts_with("Show all clusters"), "{help}");
+    }
+
+    #[test]
+    fn released_names_parse_as_the_new_ones_and_are_hidden() {
+        for flag in ["--credentials", "--context"] {
+            for line in [["sealane", flag, "admin", "status"], ["sealane", "status", flag, "admin"]] {
+                assert_eq!(Args::parse_from(line).global.context, Some("admin".into()), "{line:?}");
+            }
+        }
+        for name in ["expire-leases", "confirm-lapses"] {
+            let command = Args::parse_from(["sealane", "cluster", name]).command;
+            assert!(matches!(command, Command::Cluster(ClusterCommand::ExpireLeases)), "{name}");
+        }
+        let help = Args::try_parse_from(["sealane", "cluster", "--help"]).unwrap_err().to_string();
+        for shown in ["--credentials", "SEALANE_CREDENTIALS", "expire-leases"] {
+            assert!(help.contains(shown), "{shown}: {help}");
+        }
+        for hidden in ["--context", "SEALANE_CONTEXT", "confirm-lapses"] {
+            assert!(!help.contains(hidden), "{hidden}: {help}");
+        }
     }
 
     #[test]
@@ -491,7 +482,9 @@ mod tests {
         ];
         for path in silent {
             assert_eq!(globals(path), 0, "{path:?}");
-            for option in [&["--context", "east"][..], &["-o", "json"], &["--consistent"]] {
+            for option in
+                [&["--context", "east"][..], &["--credentials", "admin"], &["-o", "json"], &["--consistent"]]
+            {
                 let line = [&["sealane"], path, option].concat();
                 let said = Args::try_parse_from(&line).unwrap_err().to_string();
                 assert!([option[0], "--output"].iter().any(|name| said.contains(name)), "{line:?}: {said}");

@@ -6,19 +6,19 @@
 mod cluster;
 mod corefile;
 mod delegation;
-mod found;
+mod observed;
 mod plan;
-mod stub;
+mod stub_domains;
 
 pub use cluster::Cluster;
-pub use found::Distribution;
+pub use observed::Distribution;
 pub use plan::{Change, Method, Plan, Setting, Write};
 
-use crate::kubernetes::Access;
-use crate::output::{self, Format};
+use crate::k8s::Access;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use plan::Part;
+use sealane_client::output::{self, Format};
 use sealane_core::name::Namespace;
 
 /// `sealane dns`.

@@ -5,43 +5,37 @@
 
 mod admission;
 mod aws;
-mod belongs;
 mod charts;
+mod cidr_overlap;
+mod client_only;
 mod cluster;
+pub mod cluster_add;
 mod crds;
+mod dns_setup;
+mod expose;
 mod lanes;
-mod names;
-mod orphans;
-mod overlap;
+mod membership;
+mod orphaned_gateways;
 mod platform;
-mod reach;
 mod release;
 mod rollout;
 mod servers;
-mod uncalled;
 
 pub(crate) use admission::forget;
 pub use cluster::run as cluster;
+pub use expose::Expose;
 pub(crate) use platform::Platform;
-pub use reach::Expose;
-pub(crate) use rollout::selector;
 pub use servers::{HELP as SERVERS_HELP, InstallArgs, run as federation};
 
-use crate::output::{self, Format};
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Context, Result, ensure};
 use aws::Metadata;
 use clap::Args;
 use release::Release;
-use sealane_core::text::visible;
+use sealane_client::output::{self, Format, say};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// How long a workload may take until it is ready.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// How something is installed.
 #[derive(Debug, Default, Args)]
@@ -102,12 +96,6 @@ fn readable(path: &Path) -> Result<()> {
 async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     say(what);
     work.await.with_context(|| format!("cannot {what}"))
-}
-
-/// Tells how far it is.
-pub(crate) fn say(text: &str) {
-    // Whoever closed standard error does not want to know.
-    let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
 }
 
 /// Makes the namespace where there is none.

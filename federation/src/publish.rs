@@ -13,12 +13,13 @@ mod channel;
 
 pub use channel::{Channel, Cursor, Digest, Encoded, Encodings, ResumeError, Round};
 
-use crate::consensus::replica::Replica;
-use crate::machine::Machine;
+use crate::metrics::Counts;
+use crate::replication::state_machine::Machine;
 use sealane_core::compute::{Computation, incremental};
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
+use sealane_federation_consensus::replica::Replica;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1::watch_reply::Kind;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -72,15 +73,6 @@ pub enum News {
     Own,
     /// Whatever was written.
     Any,
-}
-
-/// What the publisher does, in numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counts {
-    /// Watchers of views.
-    pub watchers: usize,
-    /// Items of views, each of one cluster, that were computed anew because of a change.
-    pub recomputed: u64,
 }
 
 #[derive(Debug)]

@@ -4,7 +4,8 @@
 //! which. The called proxy decides for each stream anew. A stream that is slow delays no other: each has a window of its own,
 //! and the session's window has room for all of them. On a slow link, one that has much to send keeps a [`pace`].
 //!
-//! What decides is pure: [`choice`], [`slots`], [`refusal`], [`conduct`], [`frames`], the ways of [`moving`] and the bounds of [`held`].
+//! What decides is pure: [`selection`], [`slots`], [`proxy_status`], [`rapid_reset`], [`frames`], the state of [`migration`] and
+//! the limits of [`memory_budget`].
 
 pub(crate) mod flow_control;
 pub(crate) mod frames;

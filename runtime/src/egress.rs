@@ -1,6 +1,6 @@
 //! The way out of this machine's network: directly, or through a forward proxy (HTTP or SOCKS) as the environment says.
 //!
-//! Which connection takes which way is decided by `rules`, over plain text. What is spoken to a proxy is in `tunnel`:
+//! Which connection takes which way is decided by `proxy_env`, over plain text. What is spoken to a proxy is in `tunnel`:
 //! it is asked for a tunnel and sees nothing of what goes through it, because TLS begins behind it.
 
 mod dns_cache;

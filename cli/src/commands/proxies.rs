@@ -4,11 +4,11 @@
 //! `kubectl` says what runs; what follows from that is pure.
 
 use super::watch::Watch;
-use crate::exit::Failure;
-use crate::output::{self, Format, or_dash, quoted};
-use crate::programs::{Cluster, NAMESPACE};
+use crate::k8s::tools::{Cluster, NAMESPACE};
 use anyhow::{Context, Result};
 use clap::Args;
+use sealane_client::exit::Failure;
+use sealane_client::output::{self, Format, or_dash, quoted};
 use sealane_core::labels;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,12 +1,12 @@
 //! `sealane reader create`: a context for a colleague who may read everything and change nothing. The key is made here, and the
 //! servers see only its request.
 
-use super::admin;
-use crate::context::{Context as AdminContext, Reach};
-use crate::hub::{OTHER_VERSION, Servers};
-use crate::output::{self, Format};
+use crate::k8s::hub::{OTHER_VERSION, Servers};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use sealane_client::admin;
+use sealane_client::credentials::{Context as AdminContext, Reach};
+use sealane_client::output::{self, Format};
 use sealane_core::name::{ServiceAccount, TrustDomain};
 use sealane_core::time::Millis;
 use sealane_proto::federation::v1::CreateReaderRequest;
@@ -26,7 +26,7 @@ Examples:
   sealane reader create anna --out anna
   sealane reader create wall --out wall --ttl 7d --federation-context hub
 
-Give the whole directory to the reader, by a way that nobody else can read. With `--context DIR` the reader can run `sealane \
+Give the whole directory to the reader, by a way that nobody else can read. With `--credentials DIR` the reader can run `sealane \
 status`, `sealane ui` and every other command that changes nothing. The certificate cannot be taken back before it expires.";
 
 /// `sealane reader`.

@@ -1,10 +1,11 @@
 //! `sealane token create`: the secret is made here, and the servers see only its hash.
 
-use super::admin;
-use crate::context::Context as AdminContext;
-use crate::output::{self, Format};
+use crate::options::pattern;
 use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;
@@ -184,16 +185,6 @@ fn scope(args: &CreateArgs) -> Scope {
             imports: args.imports.clone(),
         }),
         None => Scope::Server(ServerScope {}),
-    }
-}
-
-/// One pattern. What else it may be, the servers say.
-pub(super) fn pattern(text: &str) -> Result<String, String> {
-    match text.contains([',', ' ']) {
-        true => {
-            Err("a pattern has no comma and no space: for several patterns, repeat the option".to_owned())
-        }
-        false => Ok(text.to_owned()),
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Law: a ConfigMap is written at the version that was read. Where somebody else was faster, everything is looked at again.
 
-use super::found::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
+use super::observed::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
 use super::plan::{self, Change, Method, Plan, Refusal, Write};
-use crate::kubernetes::ask;
+use crate::k8s::ask;
 use anyhow::{Context, Result, bail};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,

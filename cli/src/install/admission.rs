@@ -4,17 +4,17 @@
 //! Law: an object that somebody else wrote stays as it is. The servers let the cluster join before there is an object, so nobody
 //! is held up who may not write one.
 
-use super::belongs::found;
 use super::lanes::{MANAGER, is_own};
+use super::membership::found;
 use super::{say, step};
-use crate::commands::add::AddArgs;
-use crate::hub::{Hub, Servers};
-use crate::programs::{Cluster, NAMESPACE, Refused};
+use crate::install::cluster_add::AddArgs;
+use crate::k8s::hub::{Hub, Servers};
+use crate::k8s::tools::{Cluster, NAMESPACE, Refused};
 use anyhow::{Result, bail, ensure};
+use sealane_api::Clusters;
 use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::ClusterName;
 use sealane_core::state::Grant;
-use sealane_federation::rest::types::Clusters;
 use sealane_proto::federation::v1::add_cluster_request::Issuer;
 use serde_json::{Value, json};
 
@@ -197,11 +197,11 @@ fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::add::AGENT;
+    use crate::install::cluster_add::AGENT;
     use crate::install::lanes::tests::member;
     use anyhow::anyhow;
     use clap::Parser;
-    use sealane_federation::rest::types::{Added, Freshness};
+    use sealane_api::{Added, Freshness};
     use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys};
 
     #[derive(Debug, Parser)]

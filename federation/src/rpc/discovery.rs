@@ -4,9 +4,10 @@
 //! channel, where a newer value replaces the older.
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
-use super::leaderless::LeaderlessTimer;
-use super::streams::Streams;
-use super::{AgentIdentity, Serving, invalid};
+use super::leader_timeout::LeaderlessTimer;
+use super::stream_limit::Streams;
+use super::{AgentIdentity, invalid};
+use crate::context::Serving;
 use crate::metrics::{Call, ViewMessage};
 use crate::publish::{News, NotMember, PullError, ResumeError, Watcher};
 use crate::summaries::Connection;

@@ -1,8 +1,8 @@
 //! What servers ask of each other besides raft.
 
-use super::who::{is_member_server, removed};
-use super::{Serving, refused, unexpected};
-use crate::consensus::replica::ChangeError;
+use super::auth::{is_member_server, removed};
+use super::{refused, unexpected};
+use crate::context::Serving;
 use crate::metrics::Call;
 use crate::rpc::admin::{CHANGE, change};
 use crate::summaries::AskError;
@@ -11,6 +11,7 @@ use sealane_core::command::{Action, VERSION};
 use sealane_core::identity::{ClusterId, Principal, ServerId};
 use sealane_core::name::ServiceAccount;
 use sealane_core::reply::Reply;
+use sealane_federation_consensus::error::ChangeError;
 use sealane_proto::servers::v1 as pb;
 use sealane_proto::servers::v1::servers_server::Servers;
 use sealane_proto::summary::v1::Answer;

@@ -1,0 +1,261 @@
+//! `sealane check NAMESPACE/NAME --from CLUSTER`: a proxy of the calling cluster makes the call, and tells each step.
+
+use super::CallArgs;
+use super::report::Outcome;
+use crate::commands::explain;
+use anyhow::{Result, bail};
+use sealane_api::Cause;
+use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
+use sealane_client::output::{self, Format};
+use sealane_client::rest::StatusClient;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::text::one_line;
+use serde::Serialize;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// A call that was tested.
+#[derive(Debug, Serialize)]
+struct Tested {
+    /// Whether it came as far as it was to.
+    ok: bool,
+    service: String,
+    from: String,
+    /// The identity of the proxy that called.
+    proxy: String,
+    /// The first that failed is the last.
+    hops: Vec<Hop>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
+    /// Why calls to an exporter fail, as far as the servers know it. This call may have gone to another one, or to a wrong pod.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    causes: Vec<Cause>,
+}
+
+/// Tests the call. The exit code says whether it came through.
+///
+/// # Errors
+/// When nobody could be asked to call.
+pub(super) async fn run(
+    client: &StatusClient,
+    (service, from): (&ServiceKey, &ClusterName),
+    args: &CallArgs,
+    format: Format,
+) -> Result<ExitCode> {
+    let call = TestCall {
+        service: service.to_string(),
+        port: args.port.map(Into::into),
+        cluster: args.to.as_ref().map(ToString::to_string),
+        http_path: args.http.clone(),
+        proxy: args.proxy.clone(),
+    };
+    let parts = client.ask(from.as_str(), &Question::Call(call)).await?;
+    let mut called = None;
+    for part in parts {
+        match part {
+            AnswerPart::Hops(hops) => called = Some(hops),
+            AnswerPart::Refused(why) => bail!("{from} did not make the call: {why}"),
+            AnswerPart::Logs(_) => {}
+        }
+    }
+    let Some(called) = called else { bail!("{from} did not make the call, and does not say why: try again") };
+    // The steps are worth telling without it.
+    let explained = client.explain(&service.to_string(), from.as_str()).await;
+    let (mut causes, nowhere) = match explained {
+        Ok(it) => (
+            it.causes,
+            if it.ready == Some(false) { it.reach } else { it.not_imported.into_iter().collect() },
+        ),
+        Err(_) => Default::default(),
+    };
+    let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
+    causes.retain(|cause| {
+        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.misleads())
+    });
+    let tested = Tested {
+        ok,
+        service: service.to_string(),
+        from: from.to_string(),
+        hint: advice(&called.hops, &causes, &nowhere),
+        proxy: called.proxy,
+        hops: called.hops,
+        causes,
+    };
+    output::print(format, &tested, text)?;
+    Ok(if tested.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn text(tested: &Tested) -> String {
+    let Tested { ok, service, from, proxy, hops, hint, causes } = tested;
+    let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
+    for hop in hops {
+        let result = if hop.failed.is_some() { Outcome::Failed } else { Outcome::Passed };
+        // Steps without a wait take next to nothing.
+        let took = match hop.took_us {
+            0..100 => String::new(),
+            us => format!(" ({:.1} ms)", Duration::from_micros(us).as_secs_f64() * 1e3),
+        };
+        let (name, at) = (one_line(hop.name.clone()), one_line(hop.at.clone()));
+        text.push_str(&format!("  {} {name:<12} {at}{took}\n", result.mark()));
+        if let Some(why) = &hop.failed {
+            text.push_str(&format!("      {}\n", one_line(why.clone())));
+        }
+    }
+    if let Some(hint) = hint {
+        text.push_str(&format!("      {}\n", one_line(hint.clone())));
+    }
+    for [why, next_step] in causes.iter().map(explain::cause) {
+        let result = if *ok { Outcome::Warning } else { Outcome::Failed };
+        text.push_str(&format!("  {} {:<12} {why}\n      {next_step}\n", result.mark(), "cause"));
+    }
+    let is_answered = hops.last().is_some_and(|hop| hop.name == "answer" && hop.failed.is_some());
+    text.push_str(match (ok, is_answered) {
+        (true, _) => "\nthe call came through",
+        (false, true) => "\nthe call came through, and its answer is an error",
+        (false, false) => "\nthe call does not come through",
+    });
+    text
+}
+
+/// What to do about the step that failed. Nothing is guessed if it went to an exporter for which a cause is known, or if
+/// the servers say why callers have `nowhere` to go.
+fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> {
+    let broken = hops.iter().find(|hop| hop.failed.is_some())?;
+    if !nowhere.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
+        return Some(nowhere.join(" "));
+    }
+    let went_to = |cause: &Cause| {
+        hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
+    };
+    if causes.iter().any(went_to) { None } else { hint(broken) }
+}
+
+/// What to do where a call broke at this step.
+fn hint(hop: &Hop) -> Option<String> {
+    let at = &hop.at;
+    // As the proxy that called says it of this address; it may have tried others as well.
+    let late = format!("the TLS handshake with {at} failed: it did not answer in time");
+    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&late)) {
+        return Some(format!(
+            "the proxy at {at} takes connections, but does not answer: see whether the sidecar of that pod, or the gateway, \
+             hangs, and restart it"
+        ));
+    }
+    let is_stranger = |why: &String| why.contains("which is not accepted here");
+    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(is_stranger) {
+        return Some(
+            "the proxy that answered has another identity than the exporter states for this pod: compare the Pod's \
+             serviceAccountName with the identity of its sidecar, and see whether another pod has this address now"
+                .to_owned(),
+        );
+    }
+    usual_hint(&hop.name).map(str::to_owned)
+}
+
+/// The same where the step alone says it.
+fn usual_hint(step: &str) -> Option<&'static str> {
+    Some(match step {
+        "view" => "`sealane explain` says why callers of this cluster have no way to the service",
+        "identity" => {
+            "the proxy needs a valid certificate: see whether its cluster's agent runs, and the proxy's log"
+        }
+        "place" => "no exporter can be called now: `sealane explain` lists them with the reasons",
+        "connection" => {
+            "see whether the gateway or pod runs, and whether a firewall or NetworkPolicy lets its port through"
+        }
+        "encryption" => {
+            "the two clusters do not accept each other's certificates: compare their clocks, and see whether \
+                         something in between ends TLS"
+        }
+        "application" => {
+            "the way is open as far as the called cluster: look at the application's pods, and at the \
+                          AccessPolicies there"
+        }
+        "answer" => "the call works, and the application answers that something is wrong: see its own log",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hop(name: &str, failed: Option<&str>) -> Hop {
+        Hop {
+            name: name.to_owned(),
+            at: "there".to_owned(),
+            took_us: 1500,
+            failed: failed.map(str::to_owned),
+        }
+    }
+
+    #[test]
+    fn the_first_broken_step_is_marked_with_reason_and_next_step() {
+        let tested = Tested {
+            ok: false,
+            service: "shop/pay".to_owned(),
+            from: "east".to_owned(),
+            proxy: "spiffe://east.test/ns/shop/sa/web".to_owned(),
+            hops: vec![hop("view", None), hop("connection", Some("refused\u{1b}[2J"))],
+            hint: hint(&hop("connection", None)),
+            causes: Vec::new(),
+        };
+        let said = text(&tested);
+        let lines: Vec<&str> = said.lines().collect();
+        assert_eq!(lines[0], "shop/pay from east, called by spiffe://east.test/ns/shop/sa/web");
+        assert_eq!(lines[1], "  ✓ view         there (1.5 ms)");
+        assert_eq!(lines[2], "  ✗ connection   there (1.5 ms)");
+        assert_eq!(lines[3], "      refused\\u001b[2J");
+        assert!(lines[4].contains("firewall"));
+        assert!(said.ends_with("the call does not come through"));
+        let answered = Tested { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..tested };
+        assert!(text(&answered).ends_with("the call came through, and its answer is an error"));
+    }
+
+    #[test]
+    fn a_proxy_that_does_not_answer_is_told_from_certificates_that_are_refused() {
+        let hint_for = |why: &str| hint(&hop("encryption", Some(why))).unwrap();
+        let late = "west direct e-1: the TLS handshake with there failed: it did not answer in time";
+        assert!(hint_for(late).starts_with("the proxy at there takes connections, but does not answer"));
+        let refused = "west direct e-1: the TLS handshake with there failed: the certificate has expired; \
+                       west gateway: the TLS handshake with elsewhere failed: it did not answer in time";
+        assert!(hint_for(refused).contains("compare their clocks"));
+        let stranger = "the peer is spiffe://west.test/ns/shop/sa/cart, which is not accepted here";
+        assert!(hint_for(stranger).contains("serviceAccountName"));
+    }
+
+    #[test]
+    fn the_servers_say_why_there_is_no_place() {
+        let nowhere = ["No gateway of west is ready.".to_owned()];
+        assert_eq!(advice(&[hop("place", Some("none"))], &[], &nowhere).as_ref(), nowhere.first());
+    }
+
+    #[test]
+    fn a_cause_that_the_servers_know_stands_in_the_place_of_a_guess() {
+        let [cluster, code, message, next_step] = ["west", "a-code", "why", "do it"].map(str::to_owned);
+        let causes = vec![Cause { cluster, code, message, next_step }];
+        let to = |at: &str| {
+            vec![Hop { at: at.to_owned(), ..hop("place", None) }, hop("connection", Some("refused"))]
+        };
+        assert!(advice(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
+        let hops = to("west directly");
+        let [service, from, proxy] = ["shop/pay", "east", "a proxy"].map(str::to_owned);
+        let said = text(&Tested {
+            ok: false,
+            service,
+            from,
+            proxy,
+            hint: advice(&hops, &causes, &[]),
+            hops,
+            causes,
+        });
+        let expected = [
+            "      refused",
+            "  ✗ cause        calls to west fail: why",
+            "      next step: do it (more: `sealane problem a-code`)",
+            "",
+            "the call does not come through",
+        ];
+        assert_eq!(said.lines().skip(3).collect::<Vec<_>>(), expected);
+    }
+}

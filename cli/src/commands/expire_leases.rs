@@ -1,0 +1,30 @@
+//! `sealane cluster expire-leases`.
+
+use anyhow::Result;
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
+use sealane_proto::federation::v1::ConfirmLapsesRequest;
+use serde::Serialize;
+
+#[derive(Debug, Serialize)]
+struct Confirmed {
+    lapsed: u32,
+}
+
+/// Confirms that the clusters that fell silent at once are gone indeed.
+///
+/// # Errors
+/// When there is no leader, or it refuses.
+pub async fn lapses(context: &AdminContext, format: Format) -> Result<()> {
+    let mut client = admin::connect(context)?;
+    let reply = admin::write(context, async || {
+        Ok(client.confirm_lapses(ConfirmLapsesRequest {}).await?.into_inner())
+    })
+    .await?;
+    output::print(format, &Confirmed { lapsed: reply.lapsed }, |c| match c.lapsed {
+        0 => "there is nothing to confirm: no lease is held back".to_owned(),
+        1 => "1 lease expired".to_owned(),
+        count => format!("{count} leases expired"),
+    })
+}
