@@ -4,17 +4,17 @@
 //! come, and is pure; here names are looked up that only a file or the servers know. When they can not be had soon, nothing is
 //! offered: there is no place for an error in the middle of a command line.
 
-mod next;
+mod candidates;
 
-use crate::args;
-use crate::client::StatusClient;
-use crate::context::{Context as AdminContext, default_directory};
-use crate::output;
+use crate::options::credentials_dir;
 use anyhow::Result;
+use candidates::{Next, What, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
-use next::{Next, What, next};
 use sealane_agent::kubernetes::kubeconfig;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output;
+use sealane_client::rest::StatusClient;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -61,8 +61,8 @@ pub fn script(shell: Shell) -> Result<()> {
 ///
 /// # Errors
 /// When standard output can not be written.
-pub async fn complete(words: &[String]) -> Result<()> {
-    let Next { before, typed, what } = next(&args::described(), words);
+pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
+    let Next { before, typed, what } = next(root, words);
     let names = match what {
         What::Path => return output::write(":path\n").map(drop),
         What::Words(words) => words,
@@ -91,9 +91,8 @@ fn kube_contexts() -> Vec<String> {
 
 /// The names of all services or clusters; none where the servers do not say them soon.
 async fn asked(words: &[String], services: bool) -> Vec<String> {
-    let given = words.iter().skip_while(|word| *word != "--context").nth(1).map(PathBuf::from);
-    let from_environment = || std::env::var_os("SEALANE_CONTEXT").map(PathBuf::from);
-    let directory = given.or_else(from_environment).unwrap_or_else(default_directory);
+    let is_flag = |word: &String| ["--credentials", "--context"].contains(&word.as_str());
+    let directory = credentials_dir(words.iter().skip_while(|word| !is_flag(word)).nth(1).map(PathBuf::from));
     let found = timeout(PATIENCE, known(&directory, services)).await;
     found.ok().and_then(Result::ok).unwrap_or_default()
 }

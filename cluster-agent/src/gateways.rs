@@ -13,13 +13,13 @@ mod refused;
 
 pub use ask::{Doorbell, keep_ringing};
 pub use home::{Home, Lookout, Ready};
-pub use outside::{ADDRESS, Outlook, Outside, follow_outside};
+pub use outside::{Outlook, Outside, follow_outside};
 pub use refused::keep_telling_refused;
 
 use crate::config::{Proxies, ProxyStatus};
 use crate::index::Index;
 use crate::news;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

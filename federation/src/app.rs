@@ -1,27 +1,25 @@
 //! The commands, and the wiring of a server.
 
-mod directory;
+mod data_dir;
 mod init;
 mod join;
 mod membership;
-mod plain;
+mod metrics_listener;
 mod recover;
 mod restore;
 mod serve;
 
-pub use directory::{Directory, Identity};
+pub use data_dir::{Directory, Identity};
 pub use init::init;
 pub use join::join;
-pub(crate) use plain::scrape;
 pub use recover::recover;
 pub use restore::restore;
 pub use serve::{Listeners, Running, Settings, start, start_with};
 
 use crate::args::{Args, Command, RunArgs};
-use crate::consensus::node::NodeConfig;
-use crate::store::log::wal::WalConfig;
 use anyhow::Context;
-use sealane_trust::acceptor;
+use sealane_federation_consensus::{NodeConfig, WalConfig};
+use sealane_runtime::acceptor;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -1,33 +1,33 @@
 //! Backups: everything that the federation agreed on, in one file that the server signs which makes it.
 //!
-//! A backup is a [`stream`](crate::store::stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
+//! A backup is a [`stream`](sealane_federation_consensus::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
 //! records comes the seal: the signature of everything before it.
 //!
 //! Law: no secret is in it. The state holds hashes of join tokens and public keys only, and the root's key stays with its owners.
 //! What no server of the federation made, or what was changed since, is refused as a whole: nobody sees a part of it.
 
 pub(crate) mod checkpoint;
-mod passing;
+mod stream_check;
 
-pub use passing::Passing;
+pub use stream_check::Passing;
 
-use crate::consensus::machine::{Fatal, Record, StateMachine};
-use crate::machine::Machine;
-use crate::memory;
-use crate::pki::Pki;
-use crate::store::stream::{Decoder, Encoder, Flaw};
+use crate::identity::pki::Pki;
+use crate::replication::memory_limit;
+use crate::replication::state_machine::Machine;
 use prost::Message;
 use sealane_core::command::VERSION;
 use sealane_core::identity::{FederationId, Principal};
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
+use sealane_federation_consensus::state_machine::{Fatal, Record, StateMachine};
+use sealane_federation_consensus::store::record_stream::{Decoder, Encoder, Flaw};
 use sealane_proto::BACKUP;
 use sealane_proto::store::v1::{BackupHead, BackupSeal};
+use sealane_runtime::error_text::system;
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::cause::system;
 use sealane_trust::clock;
-use sealane_trust::statement::{Signed, StatementError};
+use sealane_trust::signed_statement::{Signed, StatementError};
 use sealane_trust::tls::Identity;
 use std::io::{self, Read, Write};
 
@@ -133,7 +133,7 @@ impl Backup {
     /// # Errors
     /// When it is damaged, too new or too large, or no server of the federation that it names made it.
     pub fn read(input: impl Read) -> Result<Self, BackupError> {
-        Self::read_within(input, memory::for_state())
+        Self::read_within(input, memory_limit::for_state())
     }
 
     fn read_within(input: impl Read, most: u64) -> Result<Self, BackupError> {

@@ -6,38 +6,41 @@
 //!
 //! A certificate that expired, because the agent was away, is good for its own renewal: see [`standing`].
 
-mod behalf;
-mod proof;
-mod standing;
-mod token;
+mod attestation;
+mod delegated;
+mod expiry;
+mod token_file;
+pub(crate) mod wait_reason;
 
-pub(crate) use behalf::Behalves;
-pub(crate) use proof::PodFiles;
-pub(crate) use standing::{expired, turns_away};
-pub(crate) use token::{Agent, TokenError};
+pub(crate) use attestation::PodFiles;
+pub(crate) use delegated::Behalves;
+pub(crate) use expiry::{expired, turns_away};
+pub(crate) use token_file::{Agent, TokenError};
 
-use crate::admin::Awaited;
-use crate::telemetry::Metrics;
-use proof::{PodFileError, Proof, Unissued};
+use crate::telemetry::metrics::Metrics;
+use attestation::{PodFileError, Proof, Unissued};
+use expiry::Standing;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::backoff::{self, Jitter};
+use sealane_runtime::file::{self, Access, FileError};
+use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
+use sealane_runtime::key_file::{self, KeyFileError};
 use sealane_trust::bundle::{Bundle, BundleError};
 use sealane_trust::csr::{Csr, CsrError};
-use sealane_trust::file::{self, Access, FileError};
-use sealane_trust::grpc::{ChannelError, DialOptions, channel};
 use sealane_trust::key::{KeyError, PrivateKey};
 use sealane_trust::svid::Svid;
 use sealane_trust::tls::{self, FederationPeers, Identity, IdentityError};
 use sealane_trust::{clock, pem};
-use standing::Standing;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use wait_reason::Awaited;
 use zeroize::Zeroizing;
 
 /// The key that the token is used with, until there is an SVID.
@@ -73,6 +76,9 @@ pub(crate) enum IdentityRefused {
     /// The key.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// A key file could not be read or written.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
     /// The request.
     #[error(transparent)]
     Csr(#[from] CsrError),
@@ -158,7 +164,7 @@ fn policy(bundle: Bundle) -> Arc<FederationPeers> {
 
 /// How long a start waits for another identity than this one.
 fn patience(saved: &Identity, policy: &FederationPeers) -> Duration {
-    if standing::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
+    if expiry::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
 }
 
 impl Keeper {
@@ -207,7 +213,7 @@ impl Keeper {
         if let Some(token) = token.as_deref().filter(|_| wait && (saved.is_none() || known.is_none())) {
             appears(token, &awaited).await;
         }
-        let token = token.as_deref().map_or(Err(TokenError::Absent), token::Token::read);
+        let token = token.as_deref().map_or(Err(TokenError::Absent), token_file::Token::read);
         let has_expired = |identity: &Identity| identity.current().is_expired(clock::now());
         let (saved, known) = match (&token, saved, directory.as_deref()) {
             // What has expired is no reason to do without what somebody made for this proxy.
@@ -360,7 +366,7 @@ impl Keeper {
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
         let reply =
             tokio::time::timeout(CALL, call).await.map_err(|_| "the agent does not answer".to_owned())?;
-        Ok(reply.map_err(|status| sealane_trust::grpc::causes(&status))?.into_inner())
+        Ok(reply.map_err(|status| sealane_runtime::error_text::causes(&status))?.into_inner())
     }
 
     /// By the token of our pod. Where nobody can check it now, the certificate renews itself: the API server may be away for
@@ -415,7 +421,9 @@ async fn beside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
 
 fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> Option<Bundle> {
     use sealane_proto::convert::Wire;
-    let bundle = sealane_core::trust::Bundle::from_wire(message).ok().filter(|b| b.trust_domain == *own)?;
+    let bundle = sealane_core::model::trust_bundle::Bundle::from_wire(message)
+        .ok()
+        .filter(|b| b.trust_domain == *own)?;
     let roots = bundle.roots.into_iter().map(CertificateDer::from).collect();
     Bundle::new(bundle.trust_domain, roots).ok()
 }
@@ -470,16 +478,16 @@ fn save(directory: &Path, chain: &[CertificateDer<'static>], key: &PrivateKey) -
 fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused> {
     let Some(path) = directory.map(|d| d.join(TOKEN_KEY)) else { return Ok(PrivateKey::generate()?) };
     if path.exists() {
-        return Ok(PrivateKey::read_file(&path)?);
+        return Ok(key_file::read(&path)?);
     }
     let key = PrivateKey::generate()?;
-    key.write_file(&path)?;
+    key_file::write(&path, &key)?;
     Ok(key)
 }
 
 /// Gets another identity for one that still serves, by a new token; where the agent is away that can wait.
 async fn exchange(
-    token: &token::Token,
+    token: &token_file::Token,
     addresses: &[String],
     directory: &Path,
     (mark, awaited): (Option<u32>, &Awaited),
@@ -555,7 +563,7 @@ async fn ask(
 }
 
 fn pause(failures: u32, longest: Duration) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.min(12)).min(longest).mul_f64(rand::random_range(0.5..1.0))
+    backoff::delay(FIRST_PAUSE, longest, failures, Jitter::Equal)
 }
 
 /// Waits for half-life, less up to a tenth of it so that proxies started together do not renew together.

@@ -1,21 +1,18 @@
 //! Accepting: whatever happens to one connection, the next is taken.
 
 pub(crate) mod app_health;
-pub(crate) mod doors;
-pub(crate) mod explicit;
-pub(crate) mod inbound_capture;
-pub(crate) mod orig_dst;
-pub(crate) mod proof;
-pub(crate) mod proxied;
+pub(crate) mod conn_limit;
+pub(crate) mod original_dst;
+pub(crate) mod proxy_protocol;
 
-use crate::role::Context;
-use crate::tcp::reset_on_drop;
-use crate::{way, wire};
-use sealane_trust::cause::system;
+use crate::context::Context;
+use crate::io::linger::reset_on_drop;
+use crate::io::{source_addr, tcp_stream};
+use sealane_runtime::acceptor::accept_backoff;
+use sealane_runtime::error_text::system;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 /// Whether a connection for an import comes from an application here. Any other is turned away: whoever calls through this proxy
@@ -48,7 +45,7 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     };
     ip.is_loopback()
         || ip == to.ip().to_canonical()
-        || way::source(from) == Some(ip)
+        || source_addr::source(from) == Some(ip)
         || binds(from) && !binds(SocketAddr::new(nobodys, 0))
 }
 
@@ -59,9 +56,9 @@ pub(crate) async fn accept(
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
     // Where this fails, each connection is tuned by itself.
-    let _ = wire::tune(&listener);
+    let _ = tcp_stream::tune(&listener);
     let mut end = pin!(end);
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = accept_backoff();
     loop {
         let accepted = tokio::select! {
             biased;
@@ -70,8 +67,8 @@ pub(crate) async fn accept(
         };
         match accepted {
             Ok((stream, from)) => {
-                pause = Duration::from_millis(5);
-                if wire::inherit(&stream).is_ok() {
+                backoff.reset();
+                if tcp_stream::inherit(&stream).is_ok() {
                     serve(stream, from);
                 }
             }
@@ -79,8 +76,7 @@ pub(crate) async fn accept(
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(error = system(&error), "cannot accept a connection");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(Duration::from_secs(1));
+                tokio::time::sleep(backoff.pause()).await;
             }
         }
     }
@@ -89,6 +85,7 @@ pub(crate) async fn accept(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[tokio::test]
     async fn connections_are_tuned_whether_they_came_before_the_first_accept_or_after_it() {

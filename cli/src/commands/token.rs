@@ -1,18 +1,19 @@
 //! `sealane token create`: the secret is made here, and the servers see only its hash.
 
-use super::admin;
-use crate::context::Context as AdminContext;
-use crate::output::{self, Format};
+use crate::options::pattern;
 use anyhow::{Context, Result, bail};
 use clap::{ArgGroup, Args, Subcommand};
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::{self, Format};
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::time::parse_duration;
 use sealane_proto::federation::v1::create_token_request::Scope;
 use sealane_proto::federation::v1::{ClusterScope, CreateTokenReply, CreateTokenRequest, ServerScope};
+use sealane_runtime::file::{self, Access};
 use sealane_trust::bundle::RootHash;
-use sealane_trust::file::{self, Access};
-use sealane_trust::join::{JoinToken, TokenKind};
+use sealane_trust::join_token::{JoinToken, TokenKind};
 use serde::Serialize;
 use std::io::Write;
 use std::path::PathBuf;
@@ -168,7 +169,8 @@ fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateToken
     }
     token.root_hash = RootHash(hash);
     if !reply.servers.is_empty() {
-        token.endpoints = reply.servers.iter().take(sealane_trust::join::MAX_ENDPOINTS).cloned().collect();
+        token.endpoints =
+            reply.servers.iter().take(sealane_trust::join_token::MAX_ENDPOINTS).cloned().collect();
     }
     Ok(())
 }
@@ -183,16 +185,6 @@ fn scope(args: &CreateArgs) -> Scope {
             imports: args.imports.clone(),
         }),
         None => Scope::Server(ServerScope {}),
-    }
-}
-
-/// One pattern. What else it may be, the servers say.
-pub(super) fn pattern(text: &str) -> Result<String, String> {
-    match text.contains([',', ' ']) {
-        true => {
-            Err("a pattern has no comma and no space: for several patterns, repeat the option".to_owned())
-        }
-        false => Ok(text.to_owned()),
     }
 }
 

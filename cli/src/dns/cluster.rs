@@ -2,9 +2,9 @@
 //!
 //! Law: a ConfigMap is written at the version that was read. Where somebody else was faster, everything is looked at again.
 
-use super::found::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
+use super::observed::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
 use super::plan::{self, Change, Method, Plan, Refusal, Write};
-use crate::kubernetes::ask;
+use crate::k8s::ask;
 use anyhow::{Context, Result, bail};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
@@ -12,10 +12,10 @@ use kube::api::{
 };
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
-use sealane_agent::desired::MANAGED_BY;
 use sealane_agent::kubernetes::REQUEST;
 use sealane_agent::object::Object;
 use sealane_agent::ours::bears;
+use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::Namespace;
 use serde_json::{Value, json};
 use std::net::IpAddr;

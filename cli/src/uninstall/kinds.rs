@@ -1,11 +1,11 @@
 //! What agents write: which kinds, and by which label or name their objects are found.
 
-use super::ours::Proof;
-use crate::kubernetes::in_time;
+use super::ownership::Proof;
+use crate::k8s::in_time;
 use anyhow::{Context, Result};
 use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};
-use sealane_agent::desired::{MANAGED_BY, SLICE_MANAGER};
+use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER};
 
 /// One kind of objects.
 #[derive(Debug)]

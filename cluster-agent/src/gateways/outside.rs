@@ -3,17 +3,17 @@
 //! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
 
 use crate::args::parse_gateway;
-use crate::backoff::Backoff;
 use crate::kubernetes::{WATCH, why_unwatched};
 use crate::news;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use kube::runtime::watcher;
-use kube::runtime::watcher::Event;
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::labels::ADDRESS;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
-use sealane_trust::egress::without_brackets;
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::egress::without_brackets;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,8 +21,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The annotation of the Service by which its owner says where others reach the gateways.
-pub const ADDRESS: &str = "sealane.dev/gateway-address";
 /// The port of the Service that other clusters dial; the first one where none is called so.
 const PORT: &str = "gateway";
 /// The most addresses that are told: the store takes no more gateways of one cluster.
@@ -47,7 +45,7 @@ pub async fn follow_outside(client: Client, key: ServiceKey, mut outlook: Outloo
     let api: Api<Service> = Api::namespaced(client, key.namespace.as_str());
     let seconds = u32::try_from(WATCH.as_secs()).unwrap_or(u32::MAX);
     let config = watcher::Config::default().fields(&format!("metadata.name={}", key.name)).timeout(seconds);
-    let mut events = watcher(api, config).boxed();
+    let mut events = watcher::watcher(api, config).boxed();
     let (mut service, mut listing, mut is_read) = (None, None, false);
     let (mut backoff, mut has_failed) = (Backoff::new(WAITS.0, WAITS.1), false);
     loop {

@@ -9,8 +9,8 @@ use super::wish::Wish;
 use super::{Settings, again, patch};
 use crate::index::policy::Mtls;
 use crate::index::{Index, PolicyKey};
-use sealane_core::cidr::Cidr;
 use sealane_core::name::{NameError, Namespace};
+use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -222,9 +222,9 @@ fn outcome(review: &PodReview, wish: &Wish, verdict: &Verdict) -> Option<Outcome
 mod tests {
     use super::*;
     use crate::inject::plan::tests::settings;
-    use crate::inject::{LABEL, STATUS};
     use http::{Method, Request, Response};
     use kube::client::Body;
+    use sealane_core::labels::{LABEL, STATUS};
     use serde_json::json;
     use std::convert::Infallible;
 

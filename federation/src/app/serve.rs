@@ -1,38 +1,39 @@
 //! A running server: what is started, in which order, and how it ends.
 
-use super::directory::Directory;
-use super::{membership, plain};
-use crate::consensus::node::NodeConfig;
-use crate::consensus::open::{Bootstrap, Config, open};
-use crate::consensus::replica::Replica;
-use crate::consensus::transport::grpc::GrpcTransport;
-use crate::history::{History, observed};
-use crate::issuers::Issuers;
+use super::data_dir::Directory;
+use super::{membership, metrics_listener};
+use crate::context::{self, Serving};
+use crate::history::History;
+use crate::identity::jwks::Issuers;
+use crate::identity::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
 use crate::lease::{Leasing, LeasingParts};
-use crate::machine::Machine;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::pki::{LEAST_BETWEEN, LOOK, MEMBER_VALIDITY, Pki};
 use crate::publish::Publisher;
+use crate::replication::peers::Peers;
+use crate::replication::state_machine::Machine;
+use crate::replication::writer::Writer;
 use crate::rest;
-use crate::rpc::{self, Serving};
-use crate::store::log::wal::WalConfig;
+use crate::rpc;
+use crate::summaries::problem_cache::Found;
 use crate::summaries::{Summaries, SummariesParts};
-use crate::ui;
 use crate::web;
-use crate::writer::Writer;
 use sealane_core::identity::Principal;
 use sealane_core::state::State;
+use sealane_federation_consensus::NodeConfig;
+use sealane_federation_consensus::WalConfig;
+use sealane_federation_consensus::open::{Bootstrap, Config, open};
+use sealane_federation_consensus::replica::Replica;
+use sealane_federation_consensus::transport::grpc::GrpcTransport;
 use sealane_proto::federation::v1::admin_server::AdminServer;
 use sealane_proto::federation::v1::catalog_server::CatalogServer;
 use sealane_proto::federation::v1::discovery_server::DiscoveryServer;
 use sealane_proto::federation::v1::enroll_server::EnrollServer;
 use sealane_proto::peer::v1::peer_server::PeerServer;
 use sealane_proto::servers::v1::servers_server::ServersServer;
-use sealane_trust::acceptor::{Acceptor, Limits};
+use sealane_runtime::acceptor::revocation::Revocations;
+use sealane_runtime::acceptor::{Acceptor, Limits};
+use sealane_runtime::grpc::{serve, serve_http};
 use sealane_trust::clock;
-use sealane_trust::grpc::{serve, serve_http};
-use sealane_trust::revocation::Revocations;
 use sealane_trust::svid::Svid;
 use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1, ClientAuth, FederationPeers, server_config};
 use sealane_trust::verify::{Expiry, RENEW_GRACE};
@@ -158,7 +159,8 @@ pub async fn start_with(
     let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
     let (tasks, stop, revocations) = (TaskTracker::new(), CancellationToken::new(), Revocations::none());
-    let router = ui::router(serving.clone(), rest::router(serving.clone()));
+    let router =
+        sealane_federation_ui::router(rest::ui_authenticator(serving.clone()), rest::router(serving.clone()));
     let web =
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
     let web_address = web.as_ref().and_then(web::Web::address);
@@ -166,7 +168,7 @@ pub async fn start_with(
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
     tasks.spawn(until(stop.clone(), rest::problems::keep_looking(serving.clone())));
     tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
-    tasks.spawn(until(stop.clone(), observed::follow_leaders(serving.clone())));
+    tasks.spawn(until(stop.clone(), context::follow_leaders(serving.clone())));
     tasks.spawn(until(stop.clone(), keep_leaf(serving.pki.clone())));
     if let Some(context) = renew_admin {
         tasks.spawn(until(stop.clone(), keep_admin(serving.pki.clone(), context)));
@@ -174,7 +176,7 @@ pub async fn start_with(
     tasks.spawn(until(stop.clone(), revoke(serving.clone(), revocations.clone())));
     let (refusing, refused) = watch::channel(None);
     tasks.spawn(until(stop.clone(), membership::settle(serving.clone(), directory.identity, refusing)));
-    tasks.spawn(plain::serve(listeners.metrics, serving.clone(), stop.clone()));
+    tasks.spawn(metrics_listener::serve(listeners.metrics, serving.clone(), stop.clone()));
     tasks.spawn(serve(grpc(&serving, listeners.grpc, &revocations, &stop), routes(&serving)));
     tasks.spawn(serve_http(status(&serving, listeners.status, &revocations, &stop), router));
     if let Some(web) = web {
@@ -209,7 +211,7 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         pki: pki.clone(),
         storage: directory.storage(),
     });
-    Ok(Serving::new(rpc::Parts {
+    Ok(Serving::new(context::Parts {
         federation: me.federation,
         trust_domain: me.trust_domain.clone(),
         id: me.server,
@@ -217,7 +219,7 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         publisher: Publisher::new(replica.state().1.clone()),
         leasing,
         summaries,
-        found: rest::problems::Found::default(),
+        found: Found::default(),
         replica,
         writer,
         peers,
@@ -226,7 +228,6 @@ async fn assemble(directory: &Directory, settings: Settings) -> anyhow::Result<S
         metrics,
         reads: Arc::new(Semaphore::new(rest::READS)),
         backups: Arc::new(Semaphore::new(rest::BACKUPS)),
-        feed: rest::Feed::default(),
         changes: Arc::new(Semaphore::new(1)),
         began: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),

@@ -1,15 +1,15 @@
-use super::ledger::{Entry, GAP, Ledger, Mark};
-use super::notes::{Note, Notes, Taken};
+use super::entry_builder::{Entry, GAP, Ledger, Mark};
 use super::segments::{Segments, read};
 use super::{History, Query};
-use crate::consensus::machine::StateMachine;
-use crate::machine::Machine;
+use crate::replication::change_queue::{Note, Notes, Taken};
+use crate::replication::state_machine::Machine;
 use sealane_core::command::{Action, Command};
-use sealane_core::history::{EndpointChange, Told};
+use sealane_core::diagnostics::history::{EndpointChange, Told};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::TrustDomain;
 use sealane_core::state::{Limits, State};
 use sealane_core::time::{Millis, Revision};
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use std::fs;
 use std::path::Path;
@@ -116,7 +116,7 @@ fn what_finds_no_room_is_counted() {
     // Each has one change, and weighs two.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
-        notes.note(&before, &command, &after, &sealane_core::events::Events::default());
+        notes.note(&before, &command, &after, &sealane_core::apply::events::Events::default());
     }
     let taken = notes.take();
     let (kept, missed) = (taken.notes.len() as u64, taken.missed.unwrap());
@@ -236,7 +236,7 @@ fn a_disk_that_refuses_stops_the_history_alone_and_nothing_is_lost() {
     // A file where the directory should be.
     fs::write(&home, "").unwrap();
     let history = History::new(home.clone());
-    let mut keeper = super::keeper::Keeper::new(ServerId(1), history.clone());
+    let mut keeper = super::recorder::Keeper::new(ServerId(1), history.clone());
     let machine = founded();
     keeper.round(&machine, true, false);
     assert_eq!(history.complete_since(), None);

@@ -1,13 +1,13 @@
 use super::*;
-use crate::consensus::machine::StateMachine;
 use sealane_core::command::{Action, AdminAction, CatalogChange, Command};
 use sealane_core::compute::compute;
 use sealane_core::identity::{FederationId, InstanceId, Principal, SessionId};
+use sealane_core::model::service::{Export, Invalid};
 use sealane_core::name::{ClusterName, Namespace, ServiceAccount, ServiceKey, TrustDomain};
-use sealane_core::service::{Export, Invalid};
 use sealane_core::state::{Grant, Limits, TokenScope};
 use sealane_core::time::Millis;
 use sealane_core::view::ViewItem;
+use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 

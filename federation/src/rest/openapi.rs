@@ -2,9 +2,10 @@
 
 use super::Json;
 use super::{
-    ask, backup, cluster, events, explain, history, own, problems, service, status, traffic, trust, types,
+    ask, backup, cluster, events, explain, history, introspection, problems, service, status, traffic, trust,
     what_if,
 };
+use sealane_api as api;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use utoipa::OpenApi;
@@ -49,10 +50,10 @@ pub(super) struct Consistent {
         what_if::suppose,
         backup::backup,
         ask::ask,
-        own::log,
-        own::metrics,
+        introspection::log,
+        introspection::metrics,
     ),
-    components(schemas(types::NewRevision, types::FoundProblems, types::NewTraffic))
+    components(schemas(api::NewRevision, api::FoundProblems, api::NewTraffic))
 )]
 struct Api;
 

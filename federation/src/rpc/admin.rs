@@ -1,18 +1,20 @@
 //! What administrators ask for.
 
-mod add;
-mod raise;
-mod reader;
+mod add_cluster;
+mod raise_version;
+mod reader_cert;
 mod token;
 
-use super::{Serving, invalid, refused, unexpected};
-use crate::consensus::replica::ChangeError;
-use crate::consensus::status::RaftStatus;
+use super::{invalid, refused, unexpected};
+use crate::context::Serving;
 use crate::metrics::Call;
-use sealane_core::command::{self, Action, AdminAction, RefusalCode, Reply};
+use sealane_core::command::{self, Action, AdminAction};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
+use sealane_core::reply::{RefusalCode, Reply};
 use sealane_core::state::TokenScope;
+use sealane_federation_consensus::error::ChangeError;
+use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::Wire;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;

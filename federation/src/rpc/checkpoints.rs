@@ -3,20 +3,21 @@
 //! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
 //! is missing.
 
-use super::{AgentIdentity, Serving};
+use super::AgentIdentity;
 use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
-use crate::writer::{WriteError, Written};
+use crate::context::Serving;
+use crate::replication::writer::{WriteError, Written};
 use anyhow::ensure;
 use prost::Message;
 use sealane_core::command::{Action, AdminAction, CatalogChange, FormerKey, admin_key};
 use sealane_core::identity::{ClusterId, Principal};
+use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceAccount;
 use sealane_core::state::{State, TokenScope};
-use sealane_core::trust::Bundle;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::{CHECKPOINT, Wire, hello};
 use sealane_trust::CertificateDer;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};

@@ -2,24 +2,26 @@
 //!
 //! Law: a stranger without a token's secret, or a token of an added cluster's issuer, writes nothing, here or in the log.
 
-mod projected;
-mod rate;
+mod oidc;
+mod rate_limit;
 mod readmit;
 
-use super::{Serving, invalid, refused, unexpected};
+use super::{invalid, refused, unexpected};
+use crate::context::Serving;
 use crate::metrics::Call;
-use rate::Rates;
-use sealane_core::command::{Action, Joined, Reply};
+use rate_limit::Rates;
+use sealane_core::command::Action;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
+use sealane_core::reply::{Joined, Reply};
 use sealane_core::state::TokenScope;
 use sealane_core::time::Millis;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_server::Enroll;
-use sealane_trust::acceptor::source;
+use sealane_runtime::acceptor::source;
+use sealane_runtime::grpc::RemoteAddr;
 use sealane_trust::csr::Csr;
-use sealane_trust::grpc::RemoteAddr;
 use sealane_trust::issue::Validity;
 use sealane_trust::{CertificateDer, sha256};
 use std::net::{IpAddr, Ipv4Addr};
@@ -108,7 +110,7 @@ impl EnrollService {
         shown: &pb::ProjectedToken,
     ) -> Result<pb::JoinReply, Status> {
         let csr = parse(csr)?;
-        let projected::Shown { proof, id: token } = self.verified(source, shown).await?;
+        let oidc::Shown { proof, id: token } = self.verified(source, shown).await?;
         let validity = self.validity();
         let action =
             Action::JoinByIssuer { proof, key: csr.public_key_hash(), not_after: validity.not_after };

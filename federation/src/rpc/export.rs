@@ -3,18 +3,18 @@
 //! Writes are proposed as they come, up to a window, and answered in their order once they are applied. One that met
 //! an election is tried again when all before it are answered; the state knows a sequence that it has seen.
 
-use super::leaderless::LeaderlessTimer;
-use super::{AgentIdentity, Serving, invalid, refused, unexpected};
-use crate::certificates;
-use crate::writer::{WriteError, Written};
+use super::leader_timeout::LeaderlessTimer;
+use super::{AgentIdentity, invalid, refused, unexpected};
+use crate::context::Serving;
+use crate::identity::expiry;
+use crate::replication::writer::{WriteError, Written};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesOrdered, StreamExt};
-use sealane_core::command::{
-    Action, CATALOG_CHANGES, CatalogChange, CatalogError, LONG_NAMES, Reply, SessionError,
-};
+use sealane_core::command::{Action, CATALOG_CHANGES, CatalogChange, LONG_NAMES};
 use sealane_core::identity::{InstanceId, SessionId};
 use sealane_core::name::ServiceKey;
+use sealane_core::reply::{CatalogError, Reply, SessionError};
 use sealane_core::state::{Cluster, State};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
@@ -222,7 +222,7 @@ impl Export {
     /// Which certificates expire soon, where it is time to say so: an agent tells the people of its cluster.
     fn expiring(&self, number: u64) -> Option<pb::Expiring> {
         (number % EXPIRING == 1).then(|| {
-            let said = certificates::of_server(&self.serving.pki, clock::now()).into_iter();
+            let said = expiry::of_server(&self.serving.pki, clock::now()).into_iter();
             let id = self.serving.id;
             pb::Expiring { sentences: said.map(|said| format!("federation server {id}: {said}")).collect() }
         })

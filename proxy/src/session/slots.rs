@@ -5,8 +5,8 @@
 //! it believed; a slot keeps its endpoint when that number changes.
 
 use super::SLOTS;
-use crate::pick::stir;
-use sealane_core::sni::Slot;
+use crate::balance::picker::stir;
+use sealane_core::net::sni::Slot;
 
 /// The most slots with a session at a time. With their successors, they fill a caller's pool.
 const MAX_ACTIVE_SLOTS: usize = 32;
@@ -97,7 +97,7 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pick::mark;
+    use crate::balance::picker::mark;
     use proptest::prelude::*;
 
     fn slot(number: u16) -> Slot {

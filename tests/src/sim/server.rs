@@ -9,11 +9,11 @@ use super::profile::Profile;
 use super::random::Random;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::ServerId;
-use sealane_federation::consensus::machine::{Fatal, StateMachine};
-use sealane_federation::consensus::replica::ProposeError;
-use sealane_federation::consensus::sim::{
+use sealane_federation_consensus::error::ProposeError;
+use sealane_federation_consensus::sim::{
     Asked, Fault, Fit, Position, Proposed, RaftLog, Setup, StateStore, Station, fit,
 };
+use sealane_federation_consensus::state_machine::{Fatal, StateMachine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,7 +62,7 @@ pub(super) struct Server {
     pub(super) wake_at: Option<u64>,
     /// What it was last seen as: role, term, leader.
     pub(super) seen: (bool, u64, Option<u64>),
-    waiting: Vec<(Ticket, Proposed<sealane_core::command::Reply>)>,
+    waiting: Vec<(Ticket, Proposed<sealane_core::reply::Reply>)>,
     reading: Vec<(Ticket, Asked)>,
     tick: Duration,
 }

@@ -1,10 +1,10 @@
 //! `sealane completion`: real shells load the scripts, and offer commands and the names of clusters.
 
 use anyhow::{Context, Result, ensure};
-use sealane::local::{Federation, Site, SiteSpec, wait};
+use sealane_demo::harness::{Federation, Site, SiteSpec, wait};
+use sealane_runtime::egress;
 use sealane_tests::debian::{self, Program};
 use sealane_tests::{PATIENCE, binary, in_lab, skip};
-use sealane_trust::egress;
 use std::path::Path;
 use tokio::process::Command;
 
@@ -85,7 +85,7 @@ impl Shell {
             .env("PATH", std::env::join_paths(folders)?)
             .env("HOME", home)
             .env("ROOT", root)
-            .env("SEALANE_CONTEXT", context)
+            .env("SEALANE_CREDENTIALS", context)
             .stdin(std::process::Stdio::null())
             .kill_on_drop(true);
         let output = command.output().await.with_context(|| format!("cannot run {}", self.name))?;

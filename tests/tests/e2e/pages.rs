@@ -2,10 +2,10 @@
 //! test writes pictures of all pages.
 
 use anyhow::{Context, Result, ensure};
-use sealane::demo::console::Console;
-use sealane::demo::enrolment;
-use sealane::demo::world::World;
-use sealane::local::{Process, manifests, wait};
+use sealane_demo::console::Console;
+use sealane_demo::harness::{Process, manifests, wait};
+use sealane_demo::steps::enrollment;
+use sealane_demo::topology::World;
 use sealane_tests::browser::{Browser, chromium};
 use sealane_tests::{PATIENCE, in_lab, skip};
 use std::path::Path;
@@ -65,7 +65,7 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
         }
     };
     in_lab(async |lab| {
-        let world = enrolment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
         world.west.export("shop", "echo")?;
         let pictures = std::env::var_os("SEALANE_PICTURES");
         if pictures.is_none() {

@@ -11,8 +11,6 @@ mod frozen;
 
 use anyhow::{Context, Result, ensure};
 use kube::Client;
-use sealane::local::Lab;
-use sealane::local::wait::{until, until_true};
 use sealane_agent::catalog::Catalog;
 use sealane_agent::config::{Common, Given, Outbound};
 use sealane_agent::desired::Confirmed;
@@ -22,14 +20,16 @@ use sealane_agent::sink::Outcome;
 use sealane_agent::sink::kubernetes::derived::Marks;
 use sealane_agent::sink::kubernetes::{self, Inputs, SinkMetrics};
 use sealane_agent::view::Held;
-use sealane_core::endpoint::Locality;
 use sealane_core::identity::FederationId;
-use sealane_core::name::{EndpointId, ServiceKey};
-use sealane_core::service::{
-    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Traffic,
+use sealane_core::model::endpoint::Locality;
+use sealane_core::model::service::{
+    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity, Tier, Traffic,
 };
+use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::time::Revision;
-use sealane_core::view::{Candidate, Import, Path, Tier};
+use sealane_core::view::{Candidate, Import, Path};
+use sealane_demo::harness::Lab;
+use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{PATIENCE, benchmark};
 use serde_json::{Value, json};

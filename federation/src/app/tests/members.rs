@@ -1,4 +1,4 @@
-use super::bench::{Bench, Member, Session, admin_key, subscribe};
+use super::harness::{Bench, Member, Session, admin_key, subscribe};
 use crate::app::serve::FAREWELL;
 use prost::Message;
 use sealane_proto::GOODBYE;
@@ -6,7 +6,7 @@ use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::{CertificateDer, clock};
 use tonic::{Code, Status};
 
@@ -146,7 +146,7 @@ async fn a_cluster_has_a_few_streams_of_a_kind_and_no_more() {
     west.watch(&bench, 1, subscribe(&bench)).await.expect("another cluster has its own");
     let _session = east.session(&bench, 1, 1).await.expect("another kind has its own");
     watching.pop();
-    super::bench::eventually("a place that was given back", || async {
+    super::harness::eventually("a place that was given back", || async {
         east.watch(&bench, 1, subscribe(&bench)).await.ok()
     })
     .await;

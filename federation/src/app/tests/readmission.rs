@@ -1,6 +1,6 @@
 //! Members that come back by a join token.
 
-use super::bench::{Bench, Member, Session, eventually, subscribe};
+use super::harness::{Bench, Member, Session, eventually, subscribe};
 use sealane_core::time::Millis;
 use sealane_proto::READMIT;
 use sealane_proto::federation::v1 as pb;
@@ -8,9 +8,9 @@ use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_trust::clock;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::Validity;
-use sealane_trust::join::JoinToken;
+use sealane_trust::join_token::JoinToken;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::statement::Signed;
+use sealane_trust::signed_statement::Signed;
 use sealane_trust::tls::Identity;
 use tonic::{Code, Status};
 
@@ -123,7 +123,7 @@ async fn a_token_for_a_member_changes_nothing_of_what_it_may() {
             imports: Vec::new(),
         };
         let request = pb::CreateTokenRequest {
-            key: super::bench::admin_key(),
+            key: super::harness::admin_key(),
             secret_hash: sealane_trust::random::<32>().unwrap().to_vec(),
             ttl_s: 60,
             scope: Some(Scope::Cluster(scope)),

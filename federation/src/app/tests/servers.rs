@@ -1,11 +1,12 @@
-use super::bench::{Bench, PATIENCE, endpoints, eventually, export, subscribe};
+use super::harness::{Bench, PATIENCE, endpoints, eventually, export, subscribe};
 use crate::app::{Directory, join};
 use crate::metrics::Metrics;
-use crate::writer::Writer;
+use crate::replication::writer::Writer;
 use futures::StreamExt;
-use sealane_core::command::{Action, Reply};
+use sealane_core::command::Action;
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::ServiceKey;
+use sealane_core::reply::Reply;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::peer::v1::forwarded::Kind;
 use sealane_proto::peer::v1::peer_client::PeerClient;
@@ -61,7 +62,7 @@ async fn a_follower_takes_writes_and_serves_views() {
     }
     let (status, body) = bench.get(follower, "/api/v1/servers?consistent=true").await;
     assert_eq!(status, 200);
-    let servers: crate::rest::types::Servers = serde_json::from_slice(&body).unwrap();
+    let servers: sealane_api::Servers = serde_json::from_slice(&body).unwrap();
     assert_eq!(servers.servers.iter().filter(|s| s.voter && s.address.is_some()).count(), 3);
     bench.stop().await;
 }
@@ -151,11 +152,11 @@ async fn heartbeats_through_a_follower_keep_a_lease_and_show_in_every_status() {
         let cluster = eventually("the contact is known everywhere", || async {
             let (status, body) = bench.get(server, "/api/v1/clusters/east").await;
             assert_eq!(status, 200);
-            let one: crate::rest::types::OneCluster = serde_json::from_slice(&body).unwrap();
+            let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
             (one.cluster.view.is_some() && one.cluster.last_heard_ms.is_some()).then_some(one.cluster)
         })
         .await;
-        assert_eq!(cluster.lease.state, crate::rest::types::LeaseState::Live, "server {server}");
+        assert_eq!(cluster.lease.state, sealane_api::LeaseState::Live, "server {server}");
         assert!(cluster.last_heard_ms.unwrap() < 4_000, "{:?}", cluster.last_heard_ms);
         assert_eq!(cluster.view.unwrap().server, follower);
     }
@@ -188,7 +189,7 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
         for server in [leader, follower, other] {
             eventually("the newest report is known everywhere", || async {
                 let (_, body) = bench.get(server, "/api/v1/clusters/east").await;
-                let one: crate::rest::types::OneCluster = serde_json::from_slice(&body).unwrap();
+                let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
                 one.cluster
                     .view
                     .filter(|view| view.error == error && view.version.as_deref() == Some("9.8.7"))
@@ -309,7 +310,7 @@ fn put(server: u64, ahead: u64) -> bytes::Bytes {
     let (address, status_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let action = Action::PutServer { id: ServerId(server), address, status_address };
     let at = sealane_trust::clock::now().plus(ahead);
-    crate::writer::command(at, Some(Principal::Server(ServerId(server))), action).unwrap()
+    crate::replication::writer::command(at, Some(Principal::Server(ServerId(server))), action).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,21 +1,21 @@
 //! What agents sum up, questions to them, and how servers find each other out.
 
-use super::bench::{Bench, Watching, eventually, subscribe};
-use crate::rest::types::{OneCluster, OneService, Problems};
+use super::harness::{Bench, Watching, eventually, subscribe};
 use crate::summaries::AskError;
 use futures::StreamExt;
+use sealane_api::{OneCluster, OneService, Problems};
 use sealane_core::command::CatalogChange;
-use sealane_core::endpoint::{Gateway, GatewayAddress, GatewayHost};
 use sealane_core::identity::ServerId;
+use sealane_core::model::endpoint::{Gateway, GatewayAddress, GatewayHost};
 use sealane_core::name::NetworkName;
 use sealane_core::state::LaneVerdict;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::watch_request::Kind;
 use sealane_proto::hello;
 use sealane_proto::summary::v1::{Answer, Ask, LogLines, Logs, Summary, answer, ask};
+use sealane_runtime::egress::{Egress, Target};
+use sealane_runtime::grpc::time_at;
 use sealane_trust::clock;
-use sealane_trust::egress::{Egress, Target};
-use sealane_trust::grpc::time_at;
 use std::time::Duration;
 use tokio::net::TcpListener;
 

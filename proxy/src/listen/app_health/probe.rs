@@ -3,7 +3,7 @@
 //! It is written as in the pod's manifest, so that whoever injects the proxy only has to copy it. The answers are judged as the
 //! kubelet does, except that a redirect counts as an answer and is not followed.
 
-use super::unverified;
+use super::insecure_tls;
 use crate::tls::client::connect;
 use crate::tls::why;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use sealane_trust::grpc::causes;
+use sealane_runtime::error_text::causes;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
@@ -190,7 +190,7 @@ impl HttpGet {
         let status = match self.scheme {
             Scheme::Http => get(stream, request).await?,
             Scheme::Https => {
-                let tls = unverified::config().map_err(|error| error.to_string())?;
+                let tls = insecure_tls::config().map_err(|error| error.to_string())?;
                 let stream = TlsConnector::from(tls).connect(pod.into(), stream).await;
                 get(stream.map_err(|error| why(&error))?, request).await?
             }

@@ -1,18 +1,18 @@
 //! Clusters that joined a federation, as their agents do: a token each, a key, and the certificate that it brings.
 
 use anyhow::{Context, Result, bail, ensure};
-use sealane::commands::admin;
-use sealane::context::Context as AdminContext;
+use sealane_client::admin;
+use sealane_client::credentials::Context as AdminContext;
 use sealane_core::identity::FederationId;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::create_token_request::Scope;
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
 use sealane_proto::federation::v1::join_reply::Joined;
+use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::CertificateDer;
 use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
-use sealane_trust::grpc::{DialOptions, channel};
-use sealane_trust::join::{JoinToken, PinnedRoot, TokenKind};
+use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::{ALPN_H2, FederationPeers, Identity, client_config};
 use std::path::Path;

@@ -1,0 +1,354 @@
+use super::*;
+use crate::role::tests::{
+    Cluster, LOCALHOST, Proxy, by_gateway, direct, gateway_address, inbound, outbound, port_name, target,
+};
+use proptest::prelude::*;
+use sealane_core::compute::reachability::{Front, Ground};
+use sealane_core::model::service::Tier;
+use std::net::{IpAddr, Ipv4Addr};
+
+const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
+
+/// What an agent does: an import or an export comes, changes or goes.
+#[derive(Debug, Clone)]
+enum Step {
+    Import { service: u8, address: u8, candidates: u8 },
+    Export { service: u8, places: u8 },
+    Gone { service: u8, import: bool },
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => (0u8..4, 0u8..3, 0u8..3)
+            .prop_map(|(service, address, candidates)| Step::Import { service, address, candidates }),
+        2 => (0u8..4, 0u8..3).prop_map(|(service, places)| Step::Export { service, places }),
+        3 => (0u8..4, any::<bool>()).prop_map(|(service, import)| Step::Gone { service, import }),
+    ]
+}
+
+fn service(number: u8) -> ServiceKey {
+    ServiceKey::parse(&format!("shop/s{number}")).unwrap()
+}
+
+fn import(number: u8, address: u8, candidates: u8) -> Item {
+    let to = |port: u8| SocketAddr::new(LOCALHOST, 1_000 + u16::from(port));
+    let candidates = (0..candidates).map(|n| direct("west", Tier::Remote, ENDPOINT, to(n), None)).collect();
+    let Item::Outbound(mut item) = outbound(candidates) else { panic!("an import") };
+    item.import.service = service(number);
+    item.addresses = vec![IpAddr::V4(Ipv4Addr::new(240, 0, 0, address))];
+    Item::Outbound(item)
+}
+
+fn export(number: u8, places: u8) -> Item {
+    let targets =
+        (0..places).map(|n| target(ENDPOINT, None, SocketAddr::new(LOCALHOST, 2_000 + u16::from(n))));
+    let Item::Inbound(mut item) = inbound(targets.collect(), &["east"]) else { panic!("an export") };
+    item.service = service(number);
+    Item::Inbound(item)
+}
+
+fn builder() -> Builder {
+    let mut builder = Builder::new(crate::tls::tests::identity("east.test", "ns/shop/sa/web"));
+    builder.welcome(ClusterName::parse("east").unwrap());
+    builder
+}
+
+fn change(full: bool, upserts: Vec<(Key, Item)>, deletes: Vec<Key>) -> Change {
+    let upserts = upserts.into_iter().map(|(key, item)| (key, item, Default::default())).collect();
+    Change { full, upserts, deletes, ..Change::default() }
+}
+
+type Told = (
+    BTreeMap<ServiceKey, (BTreeSet<SocketAddr>, usize)>,
+    BTreeMap<ServiceKey, usize>,
+    BTreeMap<SocketAddr, ServiceKey>,
+);
+
+/// What a snapshot comes to.
+fn told(snapshot: &Snapshot) -> Told {
+    let choices = |o: &Outbound| o.ports.values().map(|p| p.choices.len()).sum::<usize>();
+    let places = |i: &Inbound| i.ports.values().map(Vec::len).sum::<usize>();
+    (
+        snapshot.outbound.iter().map(|(k, o)| (k.clone(), (o.sockets(), choices(o)))).collect(),
+        snapshot.inbound.iter().map(|(k, i)| (k.clone(), places(i))).collect(),
+        snapshot.by_socket.iter().map(|(at, k)| (*at, k.clone())).collect(),
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+    #[test]
+    fn what_follows_is_what_is_made_anew(steps in proptest::collection::vec(step(), 1..24)) {
+        let mut following = builder();
+        let mut items: BTreeMap<Key, Item> = BTreeMap::new();
+        for step in steps {
+            let (upserts, deletes) = match step {
+                Step::Import { service: n, address, candidates } => {
+                    (vec![(Key::Outbound(service(n)), import(n, address, candidates))], vec![])
+                }
+                Step::Export { service: n, places } => {
+                    (vec![(Key::Inbound(service(n)), export(n, places))], vec![])
+                }
+                Step::Gone { service: n, import: true } => (vec![], vec![Key::Outbound(service(n))]),
+                Step::Gone { service: n, import: false } => (vec![], vec![Key::Inbound(service(n))]),
+            };
+            items.extend(upserts.iter().cloned());
+            items.retain(|key, _| !deletes.contains(key));
+            let followed = following.apply(change(false, upserts, deletes));
+            let all: Vec<(Key, Item)> = items.clone().into_iter().collect();
+            let anew = builder().apply(change(true, all.clone(), vec![]));
+            prop_assert_eq!(told(&followed), told(&anew));
+            let again = following.apply(change(true, all, vec![]));
+            prop_assert_eq!(told(&again), told(&anew));
+        }
+    }
+}
+
+#[test]
+fn a_place_is_dialled_exactly_where_it_is_said_to_be_reached() {
+    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+    let at = SocketAddr::new(LOCALHOST, 15_008);
+    let id = || west.id("ns/shop/sa/cart");
+    let near = |inbound: bool, id: Option<SpiffeId>| {
+        let mut candidate = direct("west", Tier::Remote, ENDPOINT, at, id);
+        if let Path::Direct { inbound_port, .. } = &mut candidate.path {
+            *inbound_port = inbound_port.filter(|_| inbound);
+        }
+        candidate
+    };
+    let mut stray = near(false, Some(id()));
+    if let Path::Direct { stray, .. } = &mut stray.path {
+        *stray = true;
+    }
+    let candidates = [
+        stray,
+        near(true, Some(id())),
+        near(false, Some(id())),
+        near(false, None),
+        near(true, None),
+        by_gateway("west", Tier::Remote, at, &[id()]),
+    ];
+    let mut reached = 0;
+    for gateway in [true, false] {
+        for candidate in &candidates {
+            let mut peer = west.peer(false);
+            peer.probes = if gateway { vec![gateway_address(at)] } else { Vec::new() };
+            let Item::Outbound(item) = outbound(vec![candidate.clone()]) else { panic!("an import") };
+            let ground = Ground::of(&item.import, Front::Sidecars, |_| gateway);
+            let said = reachability::access(&item.import, candidate, &ground).with_sidecar.is_ok();
+
+            let mut client = Proxy::new(&east, "ns/shop/sa/web");
+            client.tell(vec![Item::Peer(east.peer(true)), Item::Peer(peer), Item::Outbound(item)]);
+            let snapshot = client.context.current.load();
+            let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
+            assert_eq!(choices.iter().any(|choice| choice.dial.is_ok()), said, "{gateway} {candidate:?}");
+            reached += usize::from(said);
+        }
+    }
+    assert_eq!(reached, 2 * 2 + 2, "an inbound proxy or a gateway, and stand-ins for two without a proxy");
+}
+
+#[test]
+fn an_endpoint_that_clients_keep_is_asked_for_by_name_and_has_one_mark_by_all_gateways() {
+    let west = Cluster::new("west");
+    let by = |port| {
+        let at = SocketAddr::new(LOCALHOST, port);
+        let mut candidate = by_gateway("west", Tier::Remote, at, &[west.id("ns/shop/sa/cart")]);
+        if let Path::Gateway { endpoints, .. } = &mut candidate.path {
+            endpoints.push((EndpointId::parse(ENDPOINT).unwrap(), None));
+        }
+        candidate
+    };
+    let choices = |affinity| {
+        let Item::Outbound(mut item) = outbound(vec![by(1), by(2)]) else { panic!("an import") };
+        item.import.session_affinity = affinity;
+        let key = item.import.service.clone();
+        let told = vec![(Key::Outbound(key.clone()), Item::Outbound(item))];
+        let snapshot = builder().apply(change(true, told, vec![]));
+        let choices = &snapshot.outbound[&key].ports[&80].choices;
+        choices.iter().map(|choice| (choice.via.kind(), choice.mark)).collect::<Vec<_>>()
+    };
+    let kept = choices(SessionAffinity::ClientIp);
+    let ways: Vec<&str> = kept.iter().map(|(via, _)| *via).collect();
+    let by_name = "gateway-to-endpoint";
+    assert_eq!(ways, [by_name, by_name, "gateway", "gateway"], "the gateways choose where no name answers");
+    assert_eq!(kept[0].1, kept[1].1);
+    let free = choices(SessionAffinity::None);
+    assert!(free.iter().all(|(via, _)| *via == "gateway") && free[0] != free[1]);
+}
+
+/// The share of each cluster's endpoints in the connections that are first tried there.
+fn shares(snapshot: &Snapshot) -> BTreeMap<(&'static str, String), u32> {
+    let mut shares = BTreeMap::new();
+    let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
+    for choice in choices {
+        let turn = match choice.turn {
+            Turn::First => "first",
+            Turn::Next => "next",
+            Turn::Draining => "draining",
+            Turn::Last => "last",
+        };
+        *shares.entry((turn, choice.cluster.to_string())).or_default() += choice.share;
+    }
+    shares
+}
+
+#[test]
+fn every_ready_endpoint_has_the_same_share() {
+    let clusters = ["east", "west", "edge"].map(Cluster::new);
+    let [east, west, edge] = &clusters;
+    let at = |port| SocketAddr::new(LOCALHOST, port);
+    // East has one endpoint with a sidecar; west has one without, for which three gateways stand in; edge has five behind one.
+    let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
+    if let Path::Direct { inbound_port, locality, .. } = &mut bare.path {
+        (*inbound_port, *locality) = (None, zone("near"));
+    }
+    let mut behind = by_gateway("edge", Tier::Remote, at(2), &[edge.id("ns/shop/sa/cart")]);
+    if let Path::Gateway { weights, .. } = &mut behind.path {
+        weights.values_mut().for_each(|weight| *weight = 5);
+    }
+    let own = direct("east", Tier::Local, ENDPOINT, at(3), Some(east.id("ns/shop/sa/cart")));
+    let mut peer = west.peer(false);
+    peer.probes = (4..7).map(|port| gateway_address(at(port))).collect();
+    let of = |traffic| {
+        let Item::Outbound(item) = outbound(vec![own.clone(), bare.clone(), behind.clone()]) else {
+            panic!("an import")
+        };
+        let mut builder = builder();
+        builder.stand(zone("near"));
+        let peers = [east.peer(true), peer.clone(), edge.peer(false)];
+        let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
+        let import =
+            (Key::Outbound(item.import.service.clone()), Item::Outbound(OutboundItem { traffic, ..item }));
+        let snapshot = builder.apply(change(true, peers.chain([import]).collect(), vec![]));
+        shares(&snapshot)
+    };
+    let expected = |all: [(&'static str, &str, u32); 3]| -> BTreeMap<_, _> {
+        all.into_iter().map(|(turn, cluster, share)| ((turn, cluster.to_owned()), share * SHARE)).collect()
+    };
+    assert_eq!(
+        of(Traffic::Local),
+        expected([("first", "east", 1), ("next", "west", 1), ("next", "edge", 5)])
+    );
+    assert_eq!(
+        of(Traffic::Spread),
+        expected([("first", "east", 1), ("first", "west", 1), ("first", "edge", 5)])
+    );
+    assert_eq!(of(Traffic::Zone), expected([("next", "east", 1), ("first", "west", 1), ("next", "edge", 5)]));
+}
+
+#[test]
+fn every_gateway_is_a_choice_and_more_gateways_attract_no_more_traffic() {
+    let [east, west, edge] = ["east", "west", "edge"].map(Cluster::new);
+    let at = |port| SocketAddr::new(LOCALHOST, port);
+    // West has one endpoint without a sidecar, and six gateways. Edge has one endpoint behind two gateways.
+    let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
+    if let Path::Direct { inbound_port, .. } = &mut bare.path {
+        *inbound_port = None;
+    }
+    let half = |port| {
+        let mut behind = by_gateway("edge", Tier::Remote, at(port), &[edge.id("ns/shop/sa/cart")]);
+        if let Path::Gateway { milli_weights, .. } = &mut behind.path {
+            milli_weights.insert(port_name(), MILLI / 2);
+        }
+        behind
+    };
+    let mut peer = west.peer(false);
+    peer.probes = (4..10).map(|port| gateway_address(at(port))).collect();
+    let Item::Outbound(item) = outbound(vec![bare, half(2), half(3)]) else { panic!("an import") };
+    let peers = [east.peer(true), peer, edge.peer(false)];
+    let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
+    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
+    assert_eq!(snapshot.outbound[&crate::role::tests::service()].ports[&80].choices.len(), 8);
+    assert_eq!(shares(&snapshot).into_values().collect::<Vec<_>>(), [SHARE, SHARE]);
+}
+
+#[test]
+fn a_gateway_is_accepted_for_the_part_of_the_calls_that_it_answers_itself() {
+    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+    let identities = [west.id("ns/shop/sa/cart"), west.id("sealane/gateway")];
+    let choices = |by: Option<(u32, u32)>| {
+        let mut behind = by_gateway("west", Tier::Remote, SocketAddr::new(LOCALHOST, 1), &identities);
+        if let Path::Gateway { weights, answered, .. } = &mut behind.path {
+            weights.insert(port_name(), 2);
+            let by = by.map(|(by_proxies, by_gateway)| Answered { by_proxies, by_gateway });
+            answered.extend(by.map(|by| (port_name(), by)));
+        }
+        let Item::Outbound(item) = outbound(vec![behind]) else { panic!("an import") };
+        let peers = [east.peer(true), west.peer(false)];
+        let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
+        let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+        let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
+        let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
+        let accepted = |choice: &Choice| choice.dial.as_ref().unwrap().accepted.len();
+        choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
+    };
+    // From a server that does not tell them apart, or where the gateway answers for all.
+    assert_eq!(choices(None), [("gateway", 2 * SHARE, 2)]);
+    assert_eq!(choices(Some((3, 0))), [("gateway", 2 * SHARE, 1)]);
+    let apart = [("gateway", 2 * SHARE * 3 / 4, 1), ("gateway-itself", 2 * SHARE / 4, 2)];
+    assert_eq!(choices(Some((3, 1))), apart);
+    let many = choices(Some((999, 1)));
+    assert!(many[1].1 > 0, "one of very many is called too: {many:?}");
+}
+
+#[test]
+fn what_drains_has_its_turn_after_all_that_is_ready() {
+    let clusters = ["east", "west", "edge"].map(Cluster::new);
+    let [east, west, edge] = &clusters;
+    let place = |cluster: &Cluster, tier, port| {
+        let (name, id) = (cluster.name, Some(cluster.id("ns/shop/sa/cart")));
+        direct(name, tier, ENDPOINT, SocketAddr::new(LOCALHOST, port), id)
+    };
+    let ending = Candidate { draining: true, ..place(east, Tier::Local, 1) };
+    let far = Candidate { draining: true, ..place(edge, Tier::Avoided, 3) };
+    let Item::Outbound(item) = outbound(vec![place(west, Tier::Remote, 2), ending, far]) else {
+        panic!("an import")
+    };
+    let peers = [east.peer(true), west.peer(false), edge.peer(false)];
+    let peers = peers.into_iter().map(|peer| (Key::Peer(peer.name.clone()), Item::Peer(peer)));
+    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
+    let turns: Vec<_> = shares(&snapshot).into_keys().collect();
+    let expected = [("draining", "east"), ("last", "edge"), ("next", "west")];
+    assert_eq!(turns, expected.map(|(turn, cluster)| (turn, cluster.to_owned())));
+}
+
+#[test]
+fn a_proxy_that_starts_makes_each_import_once() {
+    let mut builder = builder();
+    builder.stand(zone("near"));
+    let peer = Cluster::new("west").peer(false);
+    let peer = (Key::Peer(peer.name.clone()), Item::Peer(peer));
+    let upserts = vec![peer, (Key::Outbound(service(0)), import(0, 0, 1))];
+    let first = builder.apply(change(true, upserts, vec![]));
+    let next = builder.apply(change(false, vec![], vec![]));
+    assert!(Arc::ptr_eq(&first.outbound[&service(0)], &next.outbound[&service(0)]));
+}
+
+#[test]
+fn ways_by_one_gateway_to_different_identities_keep_their_sessions_when_clusters_change() {
+    let (east, west) = (Cluster::new("east"), Cluster::new("west"));
+    let to = |account| by_gateway("west", Tier::Remote, SocketAddr::new(LOCALHOST, 1), &[west.id(account)]);
+    let Item::Outbound(item) = outbound(vec![to("ns/shop/sa/cart"), to("ns/shop/sa/basket")]) else {
+        panic!("an import")
+    };
+    let told = |peer: PeerItem| (Key::Peer(peer.name.clone()), Item::Peer(peer));
+    let peers = || vec![told(east.peer(true)), told(west.peer(false))];
+    let import = (Key::Outbound(item.import.service.clone()), Item::Outbound(item));
+    let mut builder = builder();
+    let first = builder.apply(change(true, [peers(), vec![import]].concat(), vec![]));
+    let next = builder.apply(change(false, peers(), vec![]));
+    let shelves = |snapshot: &Snapshot| -> Vec<Arc<Shelf>> {
+        let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
+        choices.iter().map(|choice| Arc::clone(&choice.dial.as_ref().unwrap().shelf)).collect()
+    };
+    let (before, after) = (shelves(&first), shelves(&next));
+    assert!(!Arc::ptr_eq(&before[0], &before[1]));
+    assert!(before.iter().zip(&after).all(|(before, after)| Arc::ptr_eq(before, after)));
+}
+
+fn zone(name: &str) -> Locality {
+    Locality { region: None, zone: Some(name.parse().unwrap()) }
+}

@@ -1,0 +1,228 @@
+//! The token file that an agent wrote for this workload, and what is kept of it: where the agent is and how it is
+//! known. The secret is used once and never kept, but for its hash, by which another token is told from it.
+
+use data_encoding::{BASE64URL, BASE64URL_NOPAD, HEXLOWER};
+use sealane_core::name::{NameError, TrustDomain};
+use sealane_runtime::file::{self, Access, FileError};
+use sealane_trust::bundle::{Bundle, BundleError};
+use sealane_trust::pem::{self, PemError};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "agent.json";
+const MAX_FILE: u64 = 256 * 1024;
+/// The hash of the secret that brought the identity.
+const SPENT: &str = "token.spent";
+
+/// A token file that was refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TokenError {
+    /// None was given.
+    #[error(
+        "the proxy has no identity yet: create a token with `sealane agent workload-token`, and give its file as \
+         --token-file"
+    )]
+    Absent,
+    /// It can not be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// It is no token.
+    #[error("{path} is not a token file as `sealane agent workload-token` writes it: {why}", path = .path.display())]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// Its trust domain is none.
+    #[error("the token file is damaged: {0}")]
+    Name(#[from] NameError),
+}
+
+impl TokenError {
+    /// Whether there is no token at all, rather than one that is not fit to be used.
+    pub(crate) fn is_absent(&self) -> bool {
+        match self {
+            TokenError::Absent => true,
+            TokenError::File(error) => error.is_missing(),
+            TokenError::Format { .. } | TokenError::Name(_) => false,
+        }
+    }
+}
+
+/// Where the agent is and how it is known.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Agent {
+    /// HOST:PORT each.
+    pub(crate) addresses: Vec<String>,
+    /// The cluster's trust domain.
+    pub(crate) trust_domain: TrustDomain,
+    roots: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AgentFile {
+    agent: Vec<String>,
+    trust_domain: String,
+    roots: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct TokenFile {
+    v: u32,
+    #[serde(flatten)]
+    agent: AgentFile,
+    secret: String,
+}
+
+/// A single-use token.
+pub(crate) struct Token {
+    /// The agent that takes it.
+    pub(crate) agent: Agent,
+    secret: Vec<u8>,
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Token").field("agent", &self.agent).finish_non_exhaustive()
+    }
+}
+
+impl Token {
+    /// Reads the file.
+    ///
+    /// # Errors
+    /// When others may read it, or it is no token.
+    pub(crate) fn read(path: &Path) -> Result<Self, TokenError> {
+        let text = file::read_private_text(path, MAX_FILE)?;
+        let other = |why: String| TokenError::Format { path: path.to_owned(), why };
+        let token: TokenFile = serde_json::from_str(&text).map_err(|e| other(e.to_string()))?;
+        if token.v != 1 {
+            return Err(other(format!("it has version {}, but this proxy knows only version 1", token.v)));
+        }
+        let text = token.secret.as_bytes();
+        let secret = BASE64URL_NOPAD.decode(text).or_else(|_| BASE64URL.decode(text));
+        let secret = secret.map_err(|_| other("its secret is not base64url".to_owned()))?;
+        Ok(Token { agent: token.agent.try_into()?, secret })
+    }
+
+    /// What the agent is given.
+    pub(crate) fn secret(&self) -> &[u8] {
+        &self.secret
+    }
+
+    /// Whether it is another one than brought the identity of a directory; one that does not say which did takes this.
+    pub(crate) fn is_new(&self, directory: &Path) -> bool {
+        match file::read(&directory.join(SPENT), 64) {
+            Ok(spent) => spent != self.hash().as_bytes(),
+            Err(_) => {
+                if let Err(error) = self.spend(directory) {
+                    tracing::warn!(%error, "cannot save which token was used");
+                }
+                false
+            }
+        }
+    }
+
+    /// Notes that it brought the identity of a directory.
+    ///
+    /// # Errors
+    /// When that can not be written.
+    pub(crate) fn spend(&self, directory: &Path) -> Result<(), FileError> {
+        file::write(&directory.join(SPENT), self.hash().as_bytes(), Access::Private)
+    }
+
+    fn hash(&self) -> String {
+        HEXLOWER.encode(&sealane_trust::sha256(&self.secret))
+    }
+}
+
+impl TryFrom<AgentFile> for Agent {
+    type Error = TokenError;
+    fn try_from(file: AgentFile) -> Result<Self, TokenError> {
+        Ok(Agent {
+            addresses: file.agent,
+            trust_domain: TrustDomain::parse(&file.trust_domain)?,
+            roots: file.roots,
+        })
+    }
+}
+
+impl Agent {
+    /// One of which the addresses and the roots are given.
+    pub(crate) fn known(addresses: Vec<String>, bundle: &Bundle) -> Self {
+        let roots = vec![pem::encode_certificates(bundle.roots())];
+        Agent { addresses, trust_domain: bundle.trust_domain().clone(), roots }
+    }
+
+    /// The same agent, at addresses given by hand where there are any.
+    pub(crate) fn at(self, addresses: Vec<String>) -> Self {
+        if addresses.is_empty() { self } else { Agent { addresses, ..self } }
+    }
+
+    /// The same agent under other roots.
+    pub(crate) fn with_roots(self, bundle: &Bundle) -> Self {
+        Agent { roots: vec![pem::encode_certificates(bundle.roots())], ..self }
+    }
+
+    /// Its roots.
+    ///
+    /// # Errors
+    /// When they are none.
+    pub(crate) fn bundle(&self) -> Result<Bundle, BundleError> {
+        let parsed: Result<Vec<Vec<_>>, PemError> =
+            self.roots.iter().map(|root| pem::certificates(root.as_bytes())).collect();
+        let roots = parsed.map_err(|_| BundleError::Malformed(0))?.concat();
+        Bundle::new(self.trust_domain.clone(), roots)
+    }
+
+    /// What was saved.
+    pub(crate) fn load(directory: &Path) -> Option<Self> {
+        let bytes = file::read(&directory.join(FILE), MAX_FILE).ok()?;
+        serde_json::from_slice::<AgentFile>(&bytes).ok()?.try_into().ok()
+    }
+
+    /// Saves it.
+    ///
+    /// # Errors
+    /// When the file can not be written.
+    pub(crate) fn save(self, directory: &Path) -> Result<(), TokenError> {
+        let file = AgentFile {
+            agent: self.addresses,
+            trust_domain: self.trust_domain.to_string(),
+            roots: self.roots,
+        };
+        let path = directory.join(FILE);
+        match serde_json::to_vec_pretty(&file) {
+            Ok(text) => Ok(file::write(&path, &text, Access::Private)?),
+            Err(error) => Err(TokenError::Format { path, why: error.to_string() }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::tests::Ca;
+
+    #[test]
+    fn a_token_is_read_and_its_agent_kept_without_the_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let ca = Ca::new("west.test");
+        let roots = vec![pem::encode_certificates(ca.bundle().roots())];
+        let text = serde_json::json!({
+            "v": 1, "agent": ["127.0.0.1:9"], "trust_domain": "west.test", "roots": roots, "secret": "AAEC",
+        });
+        let path = directory.path().join("token");
+        file::write(&path, text.to_string().as_bytes(), Access::Private).unwrap();
+        let token = Token::read(&path).unwrap();
+        assert_eq!((token.secret(), token.agent.bundle().unwrap()), (&[0u8, 1, 2][..], ca.bundle()));
+        token.agent.clone().save(directory.path()).unwrap();
+        assert_eq!(Agent::load(directory.path()), Some(token.agent));
+        let kept = std::fs::read_to_string(directory.path().join(FILE)).unwrap();
+        assert!(!kept.contains("AAEC"));
+        file::write(&path, text.to_string().as_bytes(), Access::Public).unwrap();
+        assert!(matches!(Token::read(&path), Err(TokenError::File(FileError::Exposed { .. }))));
+    }
+}
