@@ -18,7 +18,7 @@ use kube::core::ObjectMeta;
 use kube::{Api, Client};
 use ours::{AGENTS, Proof};
 use pages::{PAGE, Pages};
-use sealane_agent::args::Kubernetes;
+use sealane_agent::kubernetes::Kubernetes;
 use sealane_agent::object::Object;
 use sealane_agent::ours::{has_our_entry, is_ours};
 use sealane_core::labels::MANAGER;

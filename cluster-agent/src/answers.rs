@@ -5,7 +5,7 @@
 //!
 //! Law: whoever asks gets an answer, or the reason why there is none, in time. Few questions are answered at once.
 
-use crate::config::Proxies;
+use crate::config::proxies::Proxies;
 use futures::stream::{self, StreamExt};
 use sealane_core::text::one_line;
 use sealane_proto::answer::{log, refused};

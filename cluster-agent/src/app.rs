@@ -1,5 +1,6 @@
 //! The composition root: what exists, in which order it begins, and how it ends.
 
+mod lease_holder;
 mod addressing;
 mod begin;
 mod channels;
@@ -13,22 +14,22 @@ mod source;
 mod tasks;
 mod upkeep;
 
+use crate::config::listener::proxies;
 use crate::addresses::Addresses;
 use crate::admin::{self, Admin};
 use crate::answers;
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
 use crate::ca::{self, Ca, Gate};
 use crate::catalog::Own;
-use crate::config::{ConfigService, PROBES};
+use crate::config::service::{ConfigService, PROBES};
+use crate::identity::grant::Claim;
+use crate::identity::{Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token};
 use crate::desired::Confirmed;
 use crate::dns;
 use crate::enroll::{self, GivenToken};
 use crate::experience::Sources;
 use crate::expiry;
 use crate::gateways::{self, Doorbell, Lookout, Outlook};
-use crate::identity::{
-    Claim, Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
-};
 use crate::index::Index;
 use crate::lease::Leadership;
 use crate::metrics::Metrics;
@@ -69,9 +70,6 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a connection lasts that a proxy opened with an expired certificate. It asks for its configuration on one that it
-/// opens after the renewal, so this must not be long.
-const TO_RENEW: Duration = Duration::from_secs(5);
 
 /// How long everything may take to end.
 const ENDING: Duration = Duration::from_secs(8);
@@ -92,8 +90,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
     await_agent(&args.dir).await?;
     let said = match args.status {
-        true => vec![ca::progress(&args.dir).await?],
-        false => ca::rotate(&args.dir, args.now).await?,
+        true => vec![ca::rotate::progress(&args.dir).await?],
+        false => ca::rotate::rotate(&args.dir, args.now).await?,
     };
     for sentence in said {
         writeln!(std::io::stdout().lock(), "{sentence}")?;
@@ -549,7 +547,7 @@ impl Agent {
         (leadership, pods): (&Leadership, &Pods),
     ) {
         let c = &self.channels;
-        let keeping = ca::Keeping {
+        let keeping = ca::keep::Keeping {
             ca: self.ca.clone(),
             vault: self.vault.clone(),
             state: self.state.clone(),
@@ -565,7 +563,7 @@ impl Agent {
             published: c.roots.clone(),
             told: c.root.clone(),
         };
-        tasks.spawn(ca::keep(keeping, stop.clone()));
+        tasks.spawn(ca::keep::keep(keeping, stop.clone()));
     }
 
     fn spawn_services(
@@ -595,7 +593,7 @@ impl Agent {
             pods,
             trust_domain: self.own.trust_domain.clone(),
             ttl: self.args.svid_ttl,
-            metrics: self.metrics.clone(),
+            issued: self.metrics.issued.clone(),
         };
         let config = ConfigService {
             own: self.own.clone(),
@@ -618,21 +616,6 @@ impl Agent {
     }
 }
 
-/// Where proxies come in: with a certificate of this cluster, or with none to show a token.
-pub(crate) fn proxies(
-    listener: TcpListener,
-    gate: &Gate,
-    serving: &Identity,
-    stop: &CancellationToken,
-) -> Acceptor {
-    Acceptor {
-        listener,
-        tls: tls::server_config(serving, ClientAuth::Optional(gate.policy()), &[tls::ALPN_H2]),
-        limits: Limits { drain: Duration::from_secs(2), expired_peer: TO_RENEW, ..Limits::default() },
-        revocations: gate.revocations(),
-        shutdown: stop.clone(),
-    }
-}
 
 /// The view that a former run kept. A damaged one is moved aside and said so: the store has it.
 fn last_view(state: &StateDir, membership: &Membership) -> Held {

@@ -1,5 +1,6 @@
 //! The command line, and the plain values that it becomes.
 
+use crate::kubernetes::Kubernetes;
 use crate::addresses::Range;
 use crate::ca::Given;
 use crate::catalog::{flaw_of_annotation, flaw_of_label};
@@ -267,18 +268,6 @@ pub enum Source {
     Kubernetes(Kubernetes),
 }
 
-/// How the agent stands in a Kubernetes cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kubernetes {
-    /// The file that says how the API server is reached; `None` for a pod of the cluster.
-    pub kubeconfig: Option<PathBuf>,
-    /// The file's context, where it is not the current one.
-    pub context: Option<String>,
-    /// The namespace of the agent's own Lease and Secrets, and of the AccessPolicies that apply to the whole cluster.
-    pub namespace: Namespace,
-    /// What this replica calls itself.
-    pub replica: String,
-}
 
 /// Arguments of one source were given with, or missed by, another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

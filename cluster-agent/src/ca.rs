@@ -3,18 +3,16 @@
 mod cut_off;
 mod gate;
 mod given;
-mod keep;
+pub mod keep;
 mod roots;
-mod rotate;
+pub mod rotate;
 pub mod step;
 
 pub use gate::Gate;
 pub use given::{Given, GivenError};
-pub use keep::{Keeping, Published, RootReport, keep};
 pub use roots::{Done, Request, Roots};
-pub use rotate::{RotateError, progress, rotate};
 
-use crate::identity::Seal;
+use crate::identity::seal::Seal;
 use crate::state::{StateDir, StateError};
 use arc_swap::ArcSwap;
 use sealane_core::identity::SpiffeId;

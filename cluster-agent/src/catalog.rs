@@ -10,7 +10,7 @@ pub use endpoints::{Backend, endpoint_id, locality_of};
 pub use labels::crosses;
 pub(crate) use labels::{flaw_of_annotation, flaw_of_label, is_protocol};
 
-use crate::gateways::{GatewayState, Living};
+use crate::gateway_state::{GatewayState, Living};
 use crate::index::{Index, Policy, PolicyKey, Selector, ServiceExport, Touched};
 use crate::map::{self, Shared};
 use labels::Field;
@@ -255,4 +255,6 @@ pub fn validity(shard: &Shard) -> Result<(), Invalid> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod testing;
+#[cfg(test)]
+mod tests;

@@ -2,20 +2,21 @@
 //!
 //! Pure but for the service. [`Common`] is what all proxies share; a proxy's own part is in [`slice`].
 
+pub(crate) mod listener;
+mod status;
 mod access;
 mod entrances;
 mod origins;
-mod proxies;
+pub mod proxies;
 mod questions;
-mod service;
+pub mod service;
 mod slice;
 mod wire;
 
 pub use access::Judged;
 pub use entrances::{Entrance, Entrances};
 pub use origins::{Origins, Traced};
-pub use proxies::{Proxies, ProxyStatus};
-pub use service::{ConfigService, LaneEvent, PROBES};
+pub use status::ProxyStatus;
 pub use slice::{Item, ItemKey, Role, Told};
 
 use crate::catalog::{Backend, Catalog, Own, Shard, is_protocol};
@@ -383,4 +384,6 @@ fn own_peer(own: &Own) -> TrustedPeer {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod testing;
+#[cfg(test)]
+mod tests;

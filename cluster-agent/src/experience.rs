@@ -9,21 +9,22 @@ mod window;
 pub use sum::{Besides, sum_up};
 pub use window::Window;
 
+use crate::monotonic::now_ms;
 use crate::config::ProxyStatus;
 use crate::dns::DnsMetrics;
-use crate::index::{Index, PodKey};
+use crate::index::Index;
+use sealane_core::name::{PodKey, Namespace, NetworkName};
 use crate::news;
 use crate::source::Reading;
 use crate::view::Held;
-use sealane_core::name::{Namespace, NetworkName};
 use sealane_core::summary::{Experience, Failure, Side, SidecarFault, Summary, Totals, short};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
@@ -32,11 +33,6 @@ const EVERY: Duration = Duration::from_secs(10);
 /// The same, while new failures begin. Mistakes in manifests wait as long: a file that is being written has some for a moment.
 const SOON: Duration = Duration::from_secs(1);
 
-/// Milliseconds since some moment before all others.
-pub(crate) fn now_ms() -> u64 {
-    static START: OnceLock<Instant> = OnceLock::new();
-    u64::try_from(START.get_or_init(Instant::now).elapsed().as_millis()).unwrap_or(u64::MAX)
-}
 
 /// What proxies told lately. A clone shares it.
 #[derive(Debug, Clone, Default)]

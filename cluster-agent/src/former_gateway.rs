@@ -9,8 +9,7 @@
 //! `helm upgrade --wait` ends when everything that was rendered is ready at once, and fails where the StatefulSet is gone before.
 //! So that stays until the agents are ready, too, and a little longer.
 
-use crate::kubernetes::ask_in_term;
-use crate::lease::Leadership;
+use crate::lease::{ask_in_term, Leadership};
 use crate::object::Object;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

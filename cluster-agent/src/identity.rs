@@ -5,25 +5,23 @@
 //! A gateway alone may ask for more: for certificates under which it calls for workloads of its cluster.
 
 mod bound;
-mod grant;
+pub mod grant;
 mod grants;
 mod pods;
 mod refusals;
-mod seal;
+pub(crate) mod seal;
 mod token;
 
-pub(crate) use grant::Grant;
-pub use grant::{Checked, Claim, Redeemed};
 pub use grants::Grants;
 pub use pods::Pods;
 pub(crate) use pods::{Proxied, audience};
-pub(crate) use seal::Seal;
 pub(crate) use token::vault_of;
 pub use token::{TokenFileError, await_agent, make_workload_token, write_workload_token};
 
+use grant::{Checked, Claim};
 use crate::ca::Ca;
 use crate::index::Workload;
-use crate::metrics::Metrics;
+use prometheus_client::metrics::counter::Counter;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount, TrustDomain};
 use sealane_proto::Wire;
@@ -50,7 +48,7 @@ pub struct IdentityService {
     /// How long certificates last.
     pub ttl: Duration,
     /// Where issues are counted.
-    pub metrics: Arc<Metrics>,
+    pub issued: Counter,
 }
 
 #[tonic::async_trait]
@@ -166,7 +164,7 @@ impl IdentityService {
             tracing::error!(error = %error, "cannot issue a certificate");
             Status::internal("the agent cannot issue certificates now; its log says why")
         })?;
-        self.metrics.issued.inc();
+        self.issued.inc();
         tracing::info!(spiffe_id = %id, serial = %issued.serial, not_after = issued.not_after.0, "certificate issued");
         Ok(Response::new(wire::IssueReply {
             spiffe_id: id.to_string(),

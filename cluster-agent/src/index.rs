@@ -3,6 +3,7 @@
 //! An object that did not change in those parts changes nothing here, and [`Index::apply`] then names no service, so
 //! that nobody is woken. Conversions of objects into parts refuse with the field and the reason.
 
+pub mod last_applied;
 mod backing;
 mod endpoints;
 mod export;
@@ -26,7 +27,7 @@ pub use injection::Injection;
 pub use namespace::{NamespacePart, Selector};
 pub use node::Node;
 pub use owners::{Owners, Workload};
-pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PastSidecar, Pod, PodKey};
+pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PastSidecar, Pod, };
 pub use policy::{Policy, PolicyKey};
 pub use sift::Sift;
 pub use slice::{PodRef, SERVICE_LABEL, Slice, SliceEndpoint, SliceKey, SlicePort};
@@ -37,6 +38,7 @@ pub use written::{
 pub(crate) use mistake::{mistake, other_type, wanted};
 pub(crate) use sift::misfit;
 
+use sealane_core::name::PodKey;
 use backing::Backing;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use outage::Outage;

@@ -9,7 +9,7 @@
 //! annotation. Only with the `failurePolicy` `Fail` is a pod refused, and only while the agent cannot decide.
 
 mod again;
-mod audit;
+pub mod audit;
 mod dry_run;
 mod hook;
 mod inbound;
@@ -24,11 +24,11 @@ mod strip;
 mod uid;
 mod wish;
 
-pub use audit::SidecarAudit;
 pub use resources::{Amounts, Resources};
 pub use spread::follow as follow_namespaces;
 
-use crate::ca::{Ca, CaError, Published};
+use crate::ca::{Ca, CaError};
+use crate::ca::keep::Published;
 use crate::identity::audience;
 use crate::index::Index;
 use crate::kubernetes::Bell;

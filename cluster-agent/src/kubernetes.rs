@@ -17,8 +17,7 @@ pub use review::Reviews;
 pub use why::why;
 pub(crate) use why::why_unwatched;
 
-use crate::args::Kubernetes;
-use crate::lease::WRITE;
+use std::path::PathBuf;
 use http::Request;
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy;
@@ -28,7 +27,7 @@ use kube::api::{Api, ListParams};
 use kube::client::{Body, ConfigExt};
 use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
-use sealane_core::name::{ClusterUid, NameError};
+use sealane_core::name::{ClusterUid, NameError, Namespace};
 use sealane_trust::egress::{Connector, Egress, ProxyError};
 use sealane_trust::tls;
 use std::time::Duration;
@@ -47,6 +46,19 @@ pub const WATCH: Duration = Duration::from_secs(50);
 /// How long a connection may be silent while an answer is due: a watch has its bookmark at its end at the latest.
 const SILENCE: Duration = WATCH.saturating_add(REQUEST);
 
+/// How the agent stands in a Kubernetes cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kubernetes {
+    /// The file that says how the API server is reached; `None` for a pod of the cluster.
+    pub kubeconfig: Option<PathBuf>,
+    /// The file's context, where it is not the current one.
+    pub context: Option<String>,
+    /// The namespace of the agent's own Lease and Secrets, and of the AccessPolicies that apply to the whole cluster.
+    pub namespace: Namespace,
+    /// What this replica calls itself.
+    pub replica: String,
+}
+
 /// There is no way to the API server.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -54,7 +66,7 @@ pub enum ClientError {
     #[error("--kubeconfig {path}: {}", why::kubeconfig(.source), path = .path.display())]
     Kubeconfig {
         /// The file.
-        path: std::path::PathBuf,
+        path: PathBuf,
         /// What is wrong with it.
         source: KubeconfigError,
     },
@@ -62,7 +74,7 @@ pub enum ClientError {
     #[error("--kubeconfig {path}: {source}", path = .path.display())]
     Proxy {
         /// The file.
-        path: std::path::PathBuf,
+        path: PathBuf,
         /// What is wrong with the address.
         source: ProxyError,
     },
@@ -79,19 +91,6 @@ pub(crate) fn is_overtaken(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409 || status.is_not_found())
 }
 
-/// Asks for something under the Lease, and waits no longer than one write may take; else says why there is no answer. `None`
-/// where the object was changed, made or deleted meanwhile.
-pub(crate) async fn ask_in_term<T>(
-    what: &str,
-    request: impl Future<Output = kube::Result<T>>,
-) -> Result<Option<T>, String> {
-    match timeout(WRITE, request).await {
-        Ok(Ok(answer)) => Ok(Some(answer)),
-        Ok(Err(error)) if is_overtaken(&error) => Ok(None),
-        Ok(Err(error)) => Err(format!("cannot {what}: {}", why(&error))),
-        Err(_) => Err(format!("cannot {what}: the API server did not answer within {} s", WRITE.as_secs())),
-    }
-}
 
 /// A client by a kubeconfig, else by what every pod is given. It dials nothing yet.
 ///

@@ -197,6 +197,18 @@ fn smooth(old: u32, new: u32) -> u32 {
     u32::try_from((u64::from(old) * 7 + u64::from(new)) / 8).unwrap_or(u32::MAX)
 }
 
+
+/// What a gateway's connection means to the lanes.
+#[derive(Debug, Clone, PartialEq)]
+pub enum LaneEvent {
+    /// It is there.
+    Join(Reporter),
+    /// It is gone.
+    Leave(Reporter),
+    /// It probed.
+    Report(Reporter, Vec<Probe>),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

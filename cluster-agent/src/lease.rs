@@ -12,16 +12,15 @@
 //! everybody does not end the catalog session.
 
 mod keeper;
-mod name;
 
 pub use keeper::{Keeper, LeaseStatus, keep};
-pub use name::{Name, Processes};
 
+use crate::kubernetes::{is_overtaken, why};
 use jiff::Timestamp;
 use sealane_core::identity::InstanceId;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// How long a Lease holds without being renewed.
 pub const DURATION: Duration = Duration::from_secs(10);
@@ -29,6 +28,29 @@ pub const DURATION: Duration = Duration::from_secs(10);
 pub const WRITE: Duration = Duration::from_secs(4);
 /// How often it is renewed, or looked at.
 pub const RENEW: Duration = Duration::from_secs(2);
+
+/// Asks for something under the Lease, and waits no longer than one write may take; else says why there is no answer. `None`
+/// where the object was changed, made or deleted meanwhile.
+pub(crate) async fn ask_in_term<T>(
+    what: &str,
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<Option<T>, String> {
+    match timeout(WRITE, request).await {
+        Ok(Ok(answer)) => Ok(Some(answer)),
+        Ok(Err(error)) if is_overtaken(&error) => Ok(None),
+        Ok(Err(error)) => Err(format!("cannot {what}: {}", why(&error))),
+        Err(_) => Err(format!("cannot {what}: the API server did not answer within {} s", WRITE.as_secs())),
+    }
+}
+
+/// A process, and those before it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Name {
+    /// What it calls itself: no other may have this name, not even one before it in the same pod.
+    pub own: String,
+    /// Processes that are gone.
+    pub former: Vec<String>,
+}
 
 /// What a replica may do now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

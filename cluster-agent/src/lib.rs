@@ -4,6 +4,8 @@
 //! `uplink` and `view`); what acts is in loops around it, wired in `app`. The agent dials the store and never the other way round,
 //! and with the store away it goes on from the last view, restarts included.
 
+mod monotonic;
+pub mod gateway_state;
 pub mod addresses;
 pub mod admin;
 pub mod answers;

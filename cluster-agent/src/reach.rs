@@ -9,14 +9,15 @@
 //! This sees less than a gateway's probe does: whoever has the address answers, not whoever has the identity. What it
 //! finds is a lane like any other: it keeps a cluster, lets a lease that lapsed count, and makes this cluster prefer others.
 
+mod persist;
 mod ask;
 mod offer;
 mod witness;
 
 pub use witness::Memory;
 
-use crate::config::{Common, LaneEvent};
-use crate::lanes::{Probe, Reporter};
+use crate::config::Common;
+use crate::lanes::{LaneEvent, Probe, Reporter};
 use crate::state::StateDir;
 use crate::view::{Held, Origin};
 use futures::future::BoxFuture;
@@ -123,7 +124,7 @@ pub async fn keep_asking(
     lanes: mpsc::Sender<LaneEvent>,
     stop: CancellationToken,
 ) {
-    let kept = state.answered().unwrap_or_else(|error| {
+    let kept = persist::answered(&state).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read which other clusters answered before: the agent finds out again");
         None
     });
@@ -178,7 +179,7 @@ pub async fn keep_asking(
 
 async fn keep(state: &StateDir, memories: &Memories) {
     let (state, memories) = (state.clone(), memories.clone());
-    let saved = tokio::task::spawn_blocking(move || state.set_answered(&memories)).await;
+    let saved = tokio::task::spawn_blocking(move || persist::set_answered(&state, &memories)).await;
     let error = match saved {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),

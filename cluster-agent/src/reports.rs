@@ -7,7 +7,7 @@
 mod said;
 
 use crate::config::ProxyStatus;
-use crate::kubernetes::ask_in_term;
+use crate::lease::ask_in_term;
 use crate::news;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;

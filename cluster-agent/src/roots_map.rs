@@ -3,9 +3,8 @@
 //! Law: it is written only while this replica holds the Lease. One of this name that others made stays as it is. All of them
 //! are found by their name, also those that a former run left in a namespace that needs none any more.
 
-use crate::ca::Published;
-use crate::kubernetes::ask_in_term;
-use crate::lease::Leadership;
+use crate::ca::keep::Published;
+use crate::lease::{ask_in_term, Leadership};
 use crate::news::next;
 use crate::ours::is_ours;
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -2,18 +2,13 @@
 //!
 //! The directory is 0700 and locked by the running agent. Every file in it is written whole or not at all.
 
-use crate::ca::Request;
-use crate::lease::Processes;
-use crate::reach::{Memories, Memory};
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::name::{ClusterName, NameError, TrustDomain};
 use sealane_trust::cause::system;
 use sealane_trust::file::{self, Access, FileError};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
@@ -116,23 +111,7 @@ impl Membership {
     }
 }
 
-/// What is kept of a cluster that the agent asks itself.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum AnsweredFile {
-    Known(Memory),
-    /// As written by 0647be0: the addresses that answered.
-    Addresses(Vec<SocketAddr>),
-}
 
-impl From<AnsweredFile> for Memory {
-    fn from(file: AnsweredFile) -> Self {
-        match file {
-            AnsweredFile::Known(memory) => memory,
-            AnsweredFile::Addresses(addresses) => Memory::of_addresses(&addresses),
-        }
-    }
-}
 
 /// What `workload-token` needs to know of the running agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -263,23 +242,10 @@ impl StateDir {
         Ok(())
     }
 
-    /// The last request for another root, which may be done by now.
-    ///
-    /// # Errors
-    /// When the file is there and can not be read.
-    pub(crate) fn root_request(&self) -> Result<Option<Request>, StateError> {
-        read_json(&self.root_request_path())
-    }
 
-    /// Leaves a request for another root.
-    ///
-    /// # Errors
-    /// When it can not be written.
-    pub(crate) fn set_root_request(&self, request: &Request) -> Result<(), StateError> {
-        write_json(&self.root_request_path(), request)
-    }
 
-    fn root_request_path(&self) -> PathBuf {
+    /// The file with the last root rotation request, which may be complete.
+    pub(crate) fn root_request_path(&self) -> PathBuf {
         self.0.join("ca/request.json")
     }
 
@@ -345,30 +311,11 @@ impl StateDir {
         }
     }
 
-    /// What is known of the clusters that the agent asks itself; `None` before it asked any.
-    ///
-    /// # Errors
-    /// When the file is there and can not be read.
-    pub fn answered(&self) -> Result<Option<Memories>, StateError> {
-        let path = self.answered_path();
-        let Some(file) = read_json::<BTreeMap<String, AnsweredFile>>(&path)? else { return Ok(None) };
-        let named =
-            file.into_iter().map(|(name, known)| Ok((ClusterName::parse(&name)?, Memory::from(known))));
-        let known: Result<Memories, NameError> = named.collect();
-        known.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
-    }
 
-    /// Keeps what is known of them.
-    ///
-    /// # Errors
-    /// When it can not be written.
-    pub fn set_answered(&self, known: &Memories) -> Result<(), StateError> {
-        let file: BTreeMap<&str, &Memory> =
-            known.iter().map(|(name, known)| (name.as_str(), known)).collect();
-        write_json(&self.answered_path(), &file)
-    }
 
-    fn answered_path(&self) -> PathBuf {
+    /// The file with the probe targets that answered.
+    #[must_use]
+    pub fn answered_path(&self) -> PathBuf {
         self.0.join("answered.json")
     }
 
@@ -384,20 +331,12 @@ impl StateDir {
         read_json(&self.0.join("serving.json"))
     }
 
-    /// The processes that had this directory before; `None` before there was one.
-    ///
-    /// # Errors
-    /// When the file is there and can not be read.
-    pub fn processes(&self) -> Result<Option<Processes>, StateError> {
-        read_json(&self.0.join("processes.json"))
-    }
 
-    /// Keeps which processes had this directory.
-    ///
-    /// # Errors
-    /// When it can not be written.
-    pub fn set_processes(&self, processes: &Processes) -> Result<(), StateError> {
-        write_json(&self.0.join("processes.json"), processes)
+
+    /// The file with the Lease holder names of earlier processes.
+    #[must_use]
+    pub fn processes_path(&self) -> PathBuf {
+        self.0.join("processes.json")
     }
 
     /// Keeps where the agent serves its proxies.
@@ -426,13 +365,21 @@ fn remedy(path: &Path) -> &'static str {
     }
 }
 
-fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, StateError> {
+/// Reads a JSON file of the state directory; `None` if it does not exist.
+///
+/// # Errors
+/// When the file is unreadable or damaged.
+pub fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<Option<T>, StateError> {
     let Some(bytes) = file::read_if_any(path, MAX_SMALL)? else { return Ok(None) };
     let parsed = serde_json::from_slice(&bytes);
     parsed.map(Some).map_err(|e| StateError::Damaged { path: path.to_owned(), reason: e.to_string() })
 }
 
-fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StateError> {
+/// Replaces a JSON file of the state directory atomically.
+///
+/// # Errors
+/// When the file cannot be written.
+pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), StateError> {
     let text = serde_json::to_vec_pretty(value)
         .map_err(|e| StateError::Damaged { path: path.to_owned(), reason: e.to_string() })?;
     Ok(file::write(path, &text, Access::Private)?)
@@ -476,20 +423,6 @@ mod tests {
         assert!(said.ends_with("let the cluster join again with an empty --dir"), "{said}");
     }
 
-    #[test]
-    fn who_answered_is_known_again_also_where_only_addresses_were_kept() {
-        let directory = tempfile::tempdir().unwrap();
-        let state = StateDir::create(directory.path()).unwrap();
-        assert_eq!(state.answered().unwrap(), None);
-        std::fs::write(state.answered_path(), r#"{"west": ["10.0.0.1:3306"], "edge": []}"#).unwrap();
-        let known = Memories::from([
-            ("west".parse().unwrap(), Memory::of_addresses(&["10.0.0.1:3306".parse().unwrap()])),
-            ("edge".parse().unwrap(), Memory::default()),
-        ]);
-        assert_eq!(state.answered().unwrap().as_ref(), Some(&known));
-        state.set_answered(&known).unwrap();
-        assert_eq!(state.answered().unwrap(), Some(known));
-    }
 
     #[test]
     fn one_directory_serves_one_agent() {

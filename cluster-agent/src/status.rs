@@ -7,7 +7,7 @@ mod text;
 
 pub use text::Text;
 
-use crate::ca::RootReport;
+use crate::ca::keep::RootReport;
 use crate::catalog::{Catalog, ExportReport, Shard};
 use crate::certificate::{CertificateReport, Standing};
 use crate::config::ProxyStatus;

@@ -6,21 +6,18 @@ mod access;
 mod answers;
 mod changes;
 mod export;
-mod goodbye;
+pub mod goodbye;
 mod kept;
-mod removal;
+pub mod removal;
 mod session;
 mod troubles;
 mod watch;
 
 pub use access::{AccessLines, AccessLoop, keep_telling_access};
-pub use answers::{Answers, CatalogStream, Holders, SessionReport};
+pub use answers::{Answers, CatalogStream, SessionReport};
 pub use changes::Upward;
 pub use export::{ExportLoop, keep_exporting};
-pub(crate) use goodbye::heed;
 pub use kept::{OnDisk, persist};
-pub use removal::Removal;
-pub(crate) use removal::is_removal;
 pub use troubles::Troubles;
 pub use watch::{ViewReport, ViewStream, WatchLoop, keep_watching};
 

@@ -8,7 +8,7 @@ mod secrets;
 pub use secrets::{CA, IDENTITY, SecretError, Secrets};
 
 use crate::ca::{Ca, CaError, Given, Request, Roots};
-use crate::state::{Membership, StateDir, StateError};
+use crate::state::{Membership, StateDir, StateError, read_json, write_json};
 use sealane_core::name::TrustDomain;
 use sealane_trust::file::{self, Access, FileError};
 use sealane_trust::key::{KeyError, PrivateKey};
@@ -184,7 +184,7 @@ impl Vault {
     pub async fn look(&self, known: &Roots) -> Result<Looked, VaultError> {
         let looked = match self {
             // Nobody else writes the roots there.
-            Vault::Directory(state) => Looked { roots: None, request: state.root_request()? },
+            Vault::Directory(state) => Looked { roots: None, request: read_json(&state.root_request_path())? },
             Vault::Secrets(secrets) => secrets.look(known).await?,
         };
         let done = looked.roots.as_ref().unwrap_or(known).done();
@@ -214,7 +214,7 @@ impl Vault {
     /// When it can not be written.
     pub async fn request_root(&self, request: &Request) -> Result<(), VaultError> {
         match self {
-            Vault::Directory(state) => Ok(state.set_root_request(request)?),
+            Vault::Directory(state) => Ok(write_json(&state.root_request_path(), request)?),
             Vault::Secrets(secrets) => secrets.request_root(request).await,
         }
     }

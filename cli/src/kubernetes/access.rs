@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use kube::Client;
-use sealane_agent::args::Kubernetes;
+use sealane_agent::kubernetes::Kubernetes;
 use sealane_core::name::Namespace;
 use std::ffi::OsStr;
 use std::path::PathBuf;

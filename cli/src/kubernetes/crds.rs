@@ -14,7 +14,7 @@ use decide::{CHART, Crd, Mode, Step, decide};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
-use sealane_agent::args::Kubernetes;
+use sealane_agent::kubernetes::Kubernetes;
 use sealane_agent::object::Object;
 use sealane_core::name::Namespace;
 use sealane_core::text::encoding::decode_strict;

@@ -5,7 +5,7 @@ use crate::context::Reach;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
-use sealane_agent::args::Kubernetes;
+use sealane_agent::kubernetes::Kubernetes;
 use sealane_core::name::Namespace;
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -1,19 +1,22 @@
 //! The channels between the parts of the agent. `/status` is made from them, too.
 
-use crate::ca::{Published, RootReport};
+use crate::ca::keep::{Published, RootReport};
+use crate::config::{Common, ProxyStatus};
+use crate::config::proxies::Proxies;
+use crate::gateway_state::Living;
+use crate::gateways::{Lookout, Outside};
+use crate::uplink::{AccessLines, Answers, OnDisk, Troubles, ViewStream};
+use crate::uplink::removal::Removal;
 use crate::catalog::Catalog;
 use crate::certificate::Standing;
-use crate::config::{Common, Proxies, ProxyStatus};
 use crate::dns::DnsReport;
 use crate::doors::{Doors, Listening};
 use crate::experience::Experiences;
-use crate::gateways::{Living, Lookout, Outside};
 use crate::lanes::{Lanes, Verdicts};
 use crate::lease::LeaseStatus;
 use crate::sink::Outcome;
 use crate::source::Findings;
 use crate::status::Parts;
-use crate::uplink::{AccessLines, Answers, OnDisk, Removal, Troubles, ViewStream};
 use crate::view::Held;
 use sealane_core::cidr::Cidr;
 use sealane_core::name::ServiceKey;

@@ -2,14 +2,15 @@
 
 use super::addressing::Addressing;
 use crate::backoff::Rest;
-use crate::ca::{Ca, Published};
+use crate::ca::Ca;
+use crate::ca::keep::Published;
+use crate::config::{Changed, Common, Inputs};
+use crate::lanes::{LaneEvent, Lanes, Moment, Verdicts};
 use crate::catalog::{Catalog, Own};
-use crate::config::{Changed, Common, Inputs, LaneEvent};
 use crate::desired::{Acknowledged, Confirmed, Sources};
 use crate::doors::Doors;
 use crate::gateways::Outside;
 use crate::identity::Grants;
-use crate::lanes::{Lanes, Moment, Verdicts};
 use crate::metrics::Metrics;
 use crate::sink::Outcome;
 use crate::sink::files::{self, Desired, Writer};

@@ -1,13 +1,15 @@
 //! Where the agent stands: between two directories, or in a Kubernetes cluster.
 
+use super::lease_holder;
 use super::tasks::Tasks;
-use crate::args::{Kubernetes, Source};
+use crate::kubernetes::{Kubernetes, self, Bell, Restored, Reviews};
+use crate::args::Source;
+use crate::config::proxies::Proxies;
+use crate::index::Index;
+use sealane_core::name::{PodKey, ClusterName, ClusterUid};
 use crate::backoff::Backoff;
-use crate::config::Proxies;
 use crate::enroll::Ticket;
 use crate::gateways::{Home, Outlook, Witness, follow_outside};
-use crate::index::{Index, PodKey};
-use crate::kubernetes::{self, Bell, Restored, Reviews};
 use crate::lease::{self, Keeper, Leadership, LeaseStatus, Name, Standing};
 use crate::sink::files::Writer;
 use crate::sink::kubernetes::unclaimed;
@@ -18,7 +20,6 @@ use crate::vault::{Secrets, Vault};
 use crate::waiting::Waiting;
 use anyhow::{Context, ensure};
 use sealane_core::endpoint::GatewayAddress;
-use sealane_core::name::{ClusterName, ClusterUid};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -162,7 +163,7 @@ impl Place {
         let standing = watch::Sender::new(Standing::Follower);
         let leadership = Leadership::new(standing.subscribe());
         // Each process has its own: a pod that was replaced by force may still run on a node that nobody reaches.
-        let name = Name::take(state, &args.replica)?;
+        let name = lease_holder::take(state, &args.replica)?;
         let keeper = Keeper { name, standing, told, writers: writers.clone(), restored: restored.clone() };
         tasks.spawn(lease::keep(client.clone(), args.namespace.clone(), keeper, stop.clone()));
         Ok(leadership)

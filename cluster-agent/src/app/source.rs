@@ -3,7 +3,8 @@
 use super::doubt::Doubt;
 use crate::catalog::{Catalog, Own};
 use crate::gateways::Lookout;
-use crate::index::{Index, PodKey, Touched};
+use crate::index::{Index, Touched};
+use sealane_core::name::PodKey;
 use crate::source::kubernetes::PODS;
 use crate::source::{Findings, SourceEvent};
 use sealane_trust::clock;
@@ -88,7 +89,7 @@ fn told(kept: Touched) -> Touched {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{endpoint, export, facts, key, own, pod, slice};
+    use crate::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
     use crate::index::{Change, Node, Part};
     use sealane_core::service::ServiceKind;
     use sealane_core::time::Millis;

@@ -2,7 +2,7 @@
 
 use super::place::Place;
 use super::tasks::Tasks;
-use crate::ca::Published;
+use crate::ca::keep::Published;
 use crate::lease::Leadership;
 use crate::{former_gateway, roots_map};
 use sealane_core::name::Namespace;

@@ -119,8 +119,8 @@ fn is_in(proxy: &ProxyStatus, found: &Proxied) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{held, peer};
-    use crate::index::PodKey;
+    use crate::config::testing::{held, peer};
+    use sealane_core::name::PodKey;
     use sealane_core::view::ViewItem;
 
     fn connected(role: &'static str, pod: Option<&str>, inbound_address: &str) -> ProxyStatus {

@@ -11,7 +11,7 @@ use crate::instant::rfc3339;
 use crate::lease::Leadership;
 use crate::news;
 use crate::state::StateDir;
-use crate::uplink::Holders;
+use crate::ca::step::Holders;
 use crate::vault::{Vault, VaultError};
 use crate::view::Held;
 use sealane_core::time::Millis;

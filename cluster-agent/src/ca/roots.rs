@@ -3,7 +3,7 @@
 
 use super::CaError;
 use super::step::Rest;
-use crate::identity::Seal;
+use crate::identity::seal::Seal;
 use sealane_core::name::TrustDomain;
 use sealane_core::time::Millis;
 use sealane_trust::CertificateDer;

@@ -7,12 +7,20 @@
 //! certificate can be renewed.
 
 use crate::instant::rfc3339;
-use crate::uplink::Holders;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use sealane_trust::verify::RENEW_GRACE;
 use std::fmt;
 use std::time::Duration;
+
+/// Who does not have the published roots of this cluster yet, as a server said.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holders {
+    /// The number of these roots.
+    pub sequence: u64,
+    /// The clusters with a live lease that do not have them.
+    pub missing: Vec<String>,
+}
 
 /// How many names are listed.
 const MOST: usize = 50;

@@ -2,10 +2,10 @@
 
 use super::{Own, Told};
 use crate::index::policy::Access;
-use crate::index::{Index, Node, Pod, PodKey, Slice, SliceEndpoint, SliceKey};
+use crate::index::{Index, Node, Pod, Slice, SliceEndpoint, SliceKey};
+use sealane_core::name::{PodKey, EndpointId, NetworkName, PortName, ServiceKey, TopologyName};
 use sealane_core::endpoint::{Endpoint, Locality, is_of_machine};
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::{EndpointId, NetworkName, PortName, ServiceKey, TopologyName};
 use sealane_core::service::{ExportSpec, IpFamily, Protocol, ServiceType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -121,7 +121,7 @@ pub(super) fn judged(calls: Vec<wire::JudgedCalls>, policy: impl Fn(&str) -> Opt
 mod tests {
     use super::super::InboundPort;
     use super::*;
-    use crate::config::tests::name;
+    use crate::config::testing::name;
     use std::sync::Arc;
 
     fn access(name: &str, identities: &[&str]) -> Arc<Access> {

@@ -89,7 +89,7 @@ fn moved<'a>(doors: &'a Doors, others: &'a Doors) -> impl Iterator<Item = Servic
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{World, catalog, direct, gateway_candidate, held, import, name, own, peer};
+    use super::super::testing::{World, catalog, direct, gateway_candidate, held, import, name, own, peer};
     use super::super::{Common, Item, ItemKey, Role, Told};
     use super::*;
     use crate::catalog::endpoint_id;

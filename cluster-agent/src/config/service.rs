@@ -3,16 +3,17 @@
 //! Law: a proxy gets what its certificate entitles it to. A change that is none for it sends nothing; one that takes
 //! its time gets the latest values when it is ready for more, so a slow proxy costs one delta.
 
-use super::proxies::{Proxies, ProxyStatus};
+use super::proxies::Proxies;
+use crate::config::ProxyStatus;
 use super::{Common, Origins, Role, Told, Traced, access, wire as convert};
 use crate::catalog::{Own, locality_of};
 use crate::experience::Experiences;
 use crate::index::policy::Mtls;
-use crate::index::{INBOUND_PORT, Index, PodKey, PolicyKey};
-use crate::lanes::{Probe, Reporter};
+use crate::index::{INBOUND_PORT, Index, PolicyKey};
+use sealane_core::name::{PodKey, ClusterName, Namespace};
+use crate::lanes::{LaneEvent, Probe, Reporter};
 use sealane_core::endpoint::Locality;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_server::Config;
@@ -49,16 +50,6 @@ pub const PROBES: usize = 256;
 /// The most results of one report.
 const MAX_RESULTS: usize = 4_096;
 
-/// What a gateway's connection means to the lanes.
-#[derive(Debug, Clone, PartialEq)]
-pub enum LaneEvent {
-    /// It is there.
-    Join(Reporter),
-    /// It is gone.
-    Leave(Reporter),
-    /// It probed.
-    Report(Reporter, Vec<Probe>),
-}
 
 /// The service.
 #[derive(Debug, Clone)]

@@ -2,9 +2,8 @@
 
 use super::{Common, Entrance, Inbound, InboundPort, InboundTarget, Outbound, TrustedPeer, is_strict};
 use crate::catalog::{Backend, Shard};
-use crate::index::PodKey;
+use sealane_core::name::{PodKey, ClusterName, ServiceKey};
 use crate::map::{self, Shared};
-use sealane_core::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

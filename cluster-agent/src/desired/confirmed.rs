@@ -94,7 +94,7 @@ impl Confirmed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{catalog, name, shard};
+    use crate::config::testing::{catalog, name, shard};
 
     fn at(index: u64) -> Revision {
         Revision { generation: 1, index }

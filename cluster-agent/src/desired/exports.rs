@@ -154,7 +154,7 @@ fn conflict(conflicts: &[Conflict]) -> Draft {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Common, TrustedPeer, tests};
+    use crate::config::{Common, TrustedPeer, testing};
     use sealane_core::endpoint::{GatewayAddress, GatewayHost};
     use sealane_core::service::Port;
     use std::sync::Arc;
@@ -162,19 +162,19 @@ mod tests {
     #[test]
     fn whoever_exports_is_told_where_gateways_do_not_connect_to() {
         let told = |strict: bool, gateway: bool| {
-            let mut shard = tests::shard(&["cart-0", "cart-1"]);
+            let mut shard = testing::shard(&["cart-0", "cart-1"]);
             shard.backends.values_mut().for_each(|backend| backend.endpoint.stray = true);
-            let ViewItem::Export(mut status) = tests::exported("shop/cart", &["west"]) else { panic!() };
+            let ViewItem::Export(mut status) = testing::exported("shop/cart", &["west"]) else { panic!() };
             Arc::make_mut(&mut status).strict = strict;
-            let held = tests::held(1, vec![ViewItem::Export(status.clone())]);
-            let mut world = tests::World::new(held, tests::catalog(&[("shop/cart", shard.clone())]));
+            let held = testing::held(1, vec![ViewItem::Export(status.clone())]);
+            let mut world = testing::World::new(held, testing::catalog(&[("shop/cart", shard.clone())]));
             let mut common = world.make(&Common::default());
-            let mut own = TrustedPeer::clone(&common.peers[&tests::own().cluster]);
+            let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
             let address = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };
             own.probes.extend(gateway.then_some(address));
             common.peers.insert(own.name.clone(), Arc::new(own));
             let sources = Sources { common: Arc::new(common), ..Sources::default() };
-            ready(&sources, &tests::name("shop/cart"), &shard, Some(&status)).message
+            ready(&sources, &testing::name("shop/cart"), &shard, Some(&status)).message
         };
         let usual = "other clusters that import it: 1";
         assert_eq!([told(false, true), told(true, false)], [usual, usual]);
@@ -186,16 +186,16 @@ mod tests {
     #[test]
     fn whoever_exports_is_told_which_ports_other_networks_do_not_get() {
         let told = |extra: &[(&str, Protocol)]| {
-            let mut shard = tests::shard(&["cart-0"]);
+            let mut shard = testing::shard(&["cart-0"]);
             let ports = extra.iter().map(|(name, protocol)| Port {
-                name: tests::name(name),
+                name: testing::name(name),
                 protocol: *protocol,
                 port: 53,
                 app_protocol: None,
             });
             shard.export.spec.as_mut().unwrap().ports.extend(ports);
-            let ViewItem::Export(status) = tests::exported("shop/cart", &["west"]) else { panic!() };
-            ready(&Sources::default(), &tests::name("shop/cart"), &shard, Some(&status)).message
+            let ViewItem::Export(status) = testing::exported("shop/cart", &["west"]) else { panic!() };
+            ready(&Sources::default(), &testing::name("shop/cart"), &shard, Some(&status)).message
         };
         let usual = "other clusters that import it: 1";
         assert_eq!(told(&[("dns-tcp", Protocol::Tcp)]), usual);

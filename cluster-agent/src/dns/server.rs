@@ -7,7 +7,7 @@
 use super::message::{MAX_REQUEST, Transport, respond};
 use super::metrics::DnsMetrics;
 use super::zone::Zone;
-use crate::experience::now_ms;
+use crate::monotonic::now_ms;
 use sealane_trust::acceptor;
 use std::collections::BTreeMap;
 use std::io;

@@ -5,7 +5,7 @@ mod packets;
 
 use super::*;
 use crate::catalog::{Catalog, endpoint_id};
-use crate::config::tests::{import, name};
+use crate::config::testing::{import, name};
 use crate::config::{Given, Outbound};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};

@@ -1,5 +1,5 @@
 use super::*;
-use crate::catalog::tests::pod;
+use crate::catalog::testing::pod;
 use crate::index::Change;
 use crate::source::Findings;
 use prost::Message;

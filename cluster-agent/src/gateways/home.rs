@@ -109,7 +109,7 @@ impl Lookout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{endpoint, key, pod, slice};
+    use crate::catalog::testing::{endpoint, key, pod, slice};
     use crate::index::{Change, Node, Part, SliceEndpoint};
 
     #[test]

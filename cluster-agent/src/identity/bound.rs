@@ -1,9 +1,8 @@
 //! Whose a ServiceAccount token is: the pod that the kubelet got it for. Pure.
 
-use crate::index::PodKey;
+use sealane_core::name::{PodKey, NameError, Namespace, PodUid, ServiceAccount};
 use data_encoding::BASE64URL_NOPAD;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
-use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount};
 use sealane_trust::oidc::MAX_TOKEN;
 use serde::Deserialize;
 

@@ -6,12 +6,12 @@
 
 use super::bound::Bound;
 use super::refusals::Refusals;
-use crate::index::{Index, PodKey, Workload};
+use crate::index::{Index, Workload};
+use sealane_core::name::{PodKey, PodUid, TrustDomain};
 use crate::kubernetes::{Bell, Reviews};
 use crate::source::Reading;
 use crate::source::kubernetes::PODS;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::{PodUid, TrustDomain};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;

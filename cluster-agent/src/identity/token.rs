@@ -6,8 +6,7 @@
 
 use super::grant::{Claim, Grant};
 use super::grants::grant_path;
-use crate::args::Kubernetes;
-use crate::kubernetes::{self, ClientError};
+use crate::kubernetes::{Kubernetes, self, ClientError};
 use crate::state::{ApiServer, Serving, StateDir, StateError};
 use crate::vault::{Secrets, Vault, VaultError};
 use data_encoding::BASE64URL_NOPAD;

@@ -4,8 +4,8 @@
 //! could not be reached, that is true of every node at once, and of none of the pods: kubelets take it back, but whoever
 //! believed it has withdrawn all that is healthy by then.
 
-use super::{Index, Pod, PodKey, SliceEndpoint, Touched};
-use sealane_core::name::ServiceKey;
+use super::{Index, Pod, SliceEndpoint, Touched};
+use sealane_core::name::{PodKey, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::BTreeSet;
 

@@ -3,9 +3,9 @@
 //! Law: an address has an owner only where that is certain. One that several live pods claim, because the end of the former ones
 //! is not known yet, belongs to the pod that started last, and to nobody while that one cannot be told.
 
-use super::{Index, Pod, PodKey};
+use super::{Index, Pod};
+use sealane_core::name::{PodKey, Namespace, ServiceAccount};
 use imbl::OrdMap;
-use sealane_core::name::{Namespace, ServiceAccount};
 use sealane_core::time::Millis;
 use std::fmt;
 use std::net::IpAddr;

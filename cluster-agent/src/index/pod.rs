@@ -1,5 +1,6 @@
 //! Pods.
 
+use sealane_core::name::PodKey;
 use super::policy::PodLabels;
 use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
 use k8s_openapi::api::core::v1 as core_v1;
@@ -23,20 +24,7 @@ pub(super) const NETWORK: &str = "sealane.dev/network";
 /// How long a part of a ServiceAccount's name may be in an identity.
 const LONGEST_PART: usize = 63;
 
-/// Which pod.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodKey {
-    /// Its namespace.
-    pub namespace: Namespace,
-    /// Its name.
-    pub name: String,
-}
 
-impl fmt::Display for PodKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
 
 /// What callers reach of a pod's application without its sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -4,9 +4,9 @@
 
 use crate::config::ProxyStatus;
 use crate::experience::Experiences;
-use crate::index::{Index, Injection, Pod, PodKey};
+use crate::index::{Index, Injection, Pod};
+use sealane_core::name::{PodKey, Namespace};
 use sealane_core::labels::LABEL;
-use sealane_core::name::Namespace;
 use sealane_core::summary::{SidecarFault, SidecarFaultKind, short};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};

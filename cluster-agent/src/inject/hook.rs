@@ -5,7 +5,7 @@
 //! Law: written only while the Lease is held, and nothing but `caBundle`, in the one configuration of our name.
 
 use super::dry_run;
-use crate::ca::Published;
+use crate::ca::keep::Published;
 use crate::kubernetes::{Bell, why};
 use crate::lease::{Leadership, WRITE};
 use crate::roots_map;

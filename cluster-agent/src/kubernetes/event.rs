@@ -1,7 +1,7 @@
 //! Events (`events.k8s.io/v1`) as the agent writes them.
 
 use super::REQUEST;
-use crate::index::PodKey;
+use sealane_core::name::PodKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::Event;

@@ -119,13 +119,13 @@ fn speaks_http(port: &Port) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{TrustedPeer, tests};
+    use crate::config::{TrustedPeer, testing};
     use sealane_core::endpoint::{GatewayAddress, GatewayHost};
     use sealane_core::view::{Candidate, Import, Tier, ViewItem};
     use std::sync::Arc;
 
     fn common(held: &Held) -> Common {
-        let mut world = tests::World::new(held.clone(), tests::catalog(&[]));
+        let mut world = testing::World::new(held.clone(), testing::catalog(&[]));
         world.make(&Common::default())
     }
 
@@ -133,15 +133,15 @@ mod tests {
     fn the_agent_asks_endpoints_unless_gateways_of_both_sides_do_it() {
         let gateway = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };
         let asks = |ours: bool, theirs: bool| {
-            let web = tests::import("shop/web", vec![tests::direct("west", Tier::Remote)]);
-            let ViewItem::Peer(mut peer) = tests::peer("west") else { panic!() };
+            let web = testing::import("shop/web", vec![testing::direct("west", Tier::Remote)]);
+            let ViewItem::Peer(mut peer) = testing::peer("west") else { panic!() };
             Arc::make_mut(&mut peer).probes = Arc::new(theirs.then(|| gateway.clone()).into_iter().collect());
-            let held = tests::held(1, vec![ViewItem::Import(web), ViewItem::Peer(peer)]);
+            let held = testing::held(1, vec![ViewItem::Import(web), ViewItem::Peer(peer)]);
             let mut common = common(&held);
-            let mut own = TrustedPeer::clone(&common.peers[&tests::own().cluster]);
+            let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
             own.probes.extend(ours.then(|| gateway.clone()));
             common.peers.insert(own.name.clone(), Arc::new(own));
-            offered(&held, &common).contains_key(&tests::name("west"))
+            offered(&held, &common).contains_key(&testing::name("west"))
         };
         assert_eq!(
             [asks(false, false), asks(true, false), asks(false, true), asks(true, true)],
@@ -151,7 +151,7 @@ mod tests {
 
     /// An endpoint without an inbound proxy, at this address.
     fn bare(cluster: &str, address: &str) -> Candidate {
-        let mut candidate = tests::direct(cluster, Tier::Remote);
+        let mut candidate = testing::direct(cluster, Tier::Remote);
         if let Path::Direct { address: own, inbound_port, .. } = &mut candidate.path {
             (*own, *inbound_port) = (address.parse().unwrap(), None);
         }
@@ -160,12 +160,12 @@ mod tests {
 
     /// An import whose only port is declared so.
     fn declared(service: &str, name: &str, protocol: Option<&str>, candidates: Vec<Candidate>) -> ViewItem {
-        let mut import = Import::clone(&tests::import(service, candidates));
-        import.ports[0].name = tests::name(name);
+        let mut import = Import::clone(&testing::import(service, candidates));
+        import.ports[0].name = testing::name(name);
         import.ports[0].app_protocol = protocol.map(str::to_owned);
         for candidate in &mut import.candidates {
             if let Path::Direct { ports, .. } = &mut candidate.path {
-                *ports = BTreeMap::from([(tests::name(name), 8080)]);
+                *ports = BTreeMap::from([(testing::name(name), 8080)]);
             }
         }
         ViewItem::Import(Arc::new(import))
@@ -173,7 +173,7 @@ mod tests {
 
     fn of(held: &Held, cluster: &str) -> Vec<(String, Program)> {
         let offers = offered(held, &common(held));
-        let offered = offers[&tests::name::<ClusterName>(cluster)].iter();
+        let offered = offers[&testing::name::<ClusterName>(cluster)].iter();
         offered.map(|place| (place.at.to_string(), place.program)).collect()
     }
 
@@ -181,7 +181,7 @@ mod tests {
     fn only_inbound_proxies_and_declared_http_count_as_robust() {
         let program = |name: &str, protocol: Option<&str>| {
             let import = declared("data/one", name, protocol, vec![bare("west", "10.0.0.1")]);
-            of(&tests::held(1, vec![import, tests::peer("west")]), "west")[0].1
+            of(&testing::held(1, vec![import, testing::peer("west")]), "west")[0].1
         };
         for (name, protocol) in [
             ("http", None),
@@ -204,8 +204,8 @@ mod tests {
         ] {
             assert_eq!(program(name, protocol), Program::Delicate, "{name} {protocol:?}");
         }
-        let proxied = declared("data/one", "mysql", None, vec![tests::direct("west", Tier::Remote)]);
-        let held = tests::held(1, vec![proxied, tests::peer("west")]);
+        let proxied = declared("data/one", "mysql", None, vec![testing::direct("west", Tier::Remote)]);
+        let held = testing::held(1, vec![proxied, testing::peer("west")]);
         assert_eq!(of(&held, "west"), [("10.0.0.1:15008".to_owned(), Program::Robust)]);
     }
 
@@ -215,13 +215,13 @@ mod tests {
             |addresses: &[&str]| addresses.iter().map(|address| bare("west", address)).collect::<Vec<_>>();
         let mut mysql = at(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
         mysql.push(bare("edge", "10.0.0.3"));
-        let held = tests::held(
+        let held = testing::held(
             1,
             vec![
                 declared("data/mysql", "mysql", None, mysql),
                 declared("shop/web", "http", None, at(&["10.0.0.2"])),
-                tests::peer("west"),
-                tests::peer("edge"),
+                testing::peer("west"),
+                testing::peer("edge"),
             ],
         );
         let expected = [("10.0.0.2:8080", Program::Robust), ("10.0.0.1:8080", Program::Delicate)];
@@ -231,9 +231,9 @@ mod tests {
 
     #[test]
     fn what_speaks_no_tcp_is_not_offered() {
-        let mut import = Import::clone(&tests::import("shop/dns", vec![bare("west", "10.0.0.1")]));
+        let mut import = Import::clone(&testing::import("shop/dns", vec![bare("west", "10.0.0.1")]));
         import.ports[0].protocol = Protocol::Udp;
-        let held = tests::held(1, vec![ViewItem::Import(Arc::new(import)), tests::peer("west")]);
+        let held = testing::held(1, vec![ViewItem::Import(Arc::new(import)), testing::peer("west")]);
         assert!(of(&held, "west").is_empty());
     }
 }

@@ -520,7 +520,7 @@ impl Sink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{World, catalog, exported, held, import, name, shard};
+    use crate::config::testing::{World, catalog, exported, held, import, name, shard};
     use crate::desired::conditions;
 
     #[test]

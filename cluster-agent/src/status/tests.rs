@@ -1,6 +1,6 @@
 use super::*;
 use crate::ca::Ca;
-use crate::config::tests::{catalog, name, shard};
+use crate::config::testing::{catalog, name, shard};
 use crate::lanes::{Moment, Probe, Reporter as Gateway};
 use crate::source::{Findings, Problem};
 use crate::state::{Membership, StateDir};

@@ -1,5 +1,6 @@
 //! What the store answers on the catalog stream. The rest of the agent follows it here.
 
+use crate::ca::step::Holders;
 use super::session::Answer;
 use crate::catalog::Shard;
 use crate::desired::Acknowledged;
@@ -59,14 +60,6 @@ pub struct SessionReport {
     pub error: Option<String>,
 }
 
-/// Who does not have the published roots of this cluster yet, as a server said.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holders {
-    /// The number of these roots.
-    pub sequence: u64,
-    /// The clusters with a live lease that do not have them.
-    pub missing: Vec<String>,
-}
 
 /// The channels by which the catalog stream tells the rest of the agent.
 #[derive(Debug, Clone, Default)]

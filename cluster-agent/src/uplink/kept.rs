@@ -142,7 +142,7 @@ pub async fn persist(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{exported, held};
+    use crate::config::testing::{exported, held};
     use crate::state::StateDir;
     use std::path::Path;
 

@@ -2,9 +2,9 @@
 
 use super::session::Answer;
 use super::*;
-use crate::ca::Published;
-use crate::config::Proxies;
-use crate::config::tests::{catalog, exported, name, own, shard};
+use crate::ca::keep::Published;
+use crate::config::proxies::Proxies;
+use crate::config::testing::{catalog, exported, name, own, shard};
 use crate::enroll;
 use crate::experience::{Experiences, Sources};
 use crate::lanes::Verdicts;
@@ -391,7 +391,7 @@ async fn a_silent_server_is_left_while_the_lease_still_lives() {
 async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
-    let start = crate::config::tests::held(5, vec![a.clone()]);
+    let start = crate::config::testing::held(5, vec![a.clone()]);
     let held = watch::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
     script.watching(&held, Leadership::alone());
 
@@ -413,7 +413,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     turn.say(synced(7)).await;
     let Some(watch_request::Kind::Applied(applied)) = turn.next().await.kind else { panic!("no applied") };
     assert_eq!((applied.revision, applied.error), (Some(at(7).to_wire()), String::new()));
-    let expected = crate::config::tests::held(7, vec![a, b]).items;
+    let expected = crate::config::testing::held(7, vec![a, b]).items;
     assert_eq!((held.borrow().revision, held.borrow().items.clone()), (at(7), expected.clone()));
 
     turn.say(synced(6)).await;
@@ -428,7 +428,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
 #[tokio::test]
 async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_stream() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let told = async |turn: &mut WatchTurn| match turn.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
@@ -456,7 +456,7 @@ async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_st
 #[tokio::test]
 async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
     let standing = watch::Sender::new(Standing::Follower);
     script.watching(&held, Leadership::new(standing.subscribe()));
     let mut turn = script.watch().await;
@@ -477,7 +477,7 @@ async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
 #[tokio::test]
 async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothing_new() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
@@ -549,7 +549,7 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
-    let before = crate::config::tests::held(5, vec![exported("shop/a", &["west"])]);
+    let before = crate::config::testing::held(5, vec![exported("shop/a", &["west"])]);
     let held = watch::Sender::new(Arc::new(before.clone()));
     script.watching(&held, Leadership::alone());
     tokio::spawn(persist(

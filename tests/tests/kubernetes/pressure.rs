@@ -93,7 +93,7 @@ fn with_one_seat_everything_arrives_a_little_later() {
 /// Changes the address of `shop/web` in east fifty times a second, until told to stop. Gives the last address, and how many
 /// changes a second there were.
 async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) -> Result<(String, f64)> {
-    let args = sealane_agent::args::Kubernetes {
+    let args = sealane_agent::kubernetes::Kubernetes {
         kubeconfig: Some(kubeconfig.to_owned()),
         context: None,
         namespace: "sealane-system".parse()?,

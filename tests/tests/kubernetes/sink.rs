@@ -98,7 +98,7 @@ impl Bench {
 
     /// A client as the agent has it.
     async fn client(&self) -> Result<Client> {
-        let args = sealane_agent::args::Kubernetes {
+        let args = sealane_agent::kubernetes::Kubernetes {
             kubeconfig: Some(self.plane.kubeconfig().to_owned()),
             context: None,
             namespace: "sealane-system".parse()?,

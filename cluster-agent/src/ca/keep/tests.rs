@@ -1,8 +1,7 @@
 use super::*;
 use crate::ca::given::tests::{below, company, write};
-use crate::ca::{progress, rotate};
-use crate::config::Proxies;
-use crate::config::tests::{held, name, peer};
+use crate::ca::rotate::{progress, rotate};
+use crate::config::testing::{held, name, peer};
 use crate::source::Findings;
 use crate::state::Serving;
 use sealane_core::name::TrustDomain;
@@ -40,7 +39,7 @@ impl Agent {
             life: LIFE,
             given,
             pods: Pods::new(Arc::default(), Findings::default().reading(), None, &east()),
-            proxies: Proxies::default().subscribe(),
+            proxies: watch::Sender::default().subscribe(),
             held: watch::Sender::new(Arc::new(held(1, vec![peer("west")]))).subscribe(),
             holders: holders.subscribe(),
             told: watch::Sender::default(),

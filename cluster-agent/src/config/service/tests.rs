@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::ca::{Ca, Gate};
-use crate::config::tests::{World, catalog, exported, held, name, own, pod, shard};
+use crate::config::testing::{World, catalog, exported, held, name, own, pod, shard};
 use crate::experience::Sources;
-use crate::identity::{Claim, Grants, IdentityService, Pods, write_workload_token};
+use crate::identity::grant::Claim;
+use crate::identity::{Grants, IdentityService, Pods, write_workload_token};
 use crate::index::policy::{Access, Mode};
 use crate::index::{Change, Node, Part, PartKey, Pod, Policy, Workload};
-use crate::metrics::Metrics;
 use crate::source::Findings;
 use crate::state::{Serving, StateDir};
 use crate::view::Held;
@@ -110,10 +110,10 @@ impl Agent {
             pods: Pods::new(index.clone(), findings.reading(), None, &name("east.fed")),
             trust_domain: name("east.fed"),
             ttl: Duration::from_secs(600),
-            metrics: Arc::new(Metrics::default()),
+            issued: Default::default(),
         };
         let own_identity = ca.own_identity(Duration::from_secs(600)).unwrap();
-        let acceptor = crate::app::proxies(listener, &Gate::of(&ca), &own_identity, &stop);
+        let acceptor = crate::config::listener::proxies(listener, &Gate::of(&ca), &own_identity, &stop);
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
         tokio::spawn(serve(acceptor, routes));
@@ -269,7 +269,7 @@ async fn a_proxy_gets_all_then_changes_and_reports_back() {
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
     let second = Arc::new(agent.world.make(&before));
     agent.common.send_replace(Some(second.clone()));
-    agent.world.held = held(3, vec![exported("shop/cart", &["west"]), crate::config::tests::peer("west")]);
+    agent.world.held = held(3, vec![exported("shop/cart", &["west"]), crate::config::testing::peer("west")]);
     agent.world.catalog = catalog(&[]);
     agent.common.send_replace(Some(Arc::new(agent.world.make(&second))));
     let change = delta_of(&mut replies).await;

@@ -1,6 +1,7 @@
 use super::super::tests::{pod, services, slice};
 use super::*;
-use crate::index::{Change, FieldError, Flaws, Part, PartKey, PodKey, PodRef, SliceKey};
+use crate::index::{Change, FieldError, Flaws, Part, PartKey, PodRef, SliceKey};
+use sealane_core::name::PodKey;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

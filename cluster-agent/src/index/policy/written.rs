@@ -3,7 +3,7 @@
 use super::header::misplaced_labels;
 use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
 use crate::index::{FieldError, Flaws, mistake, name_of, namespace_of};
-use crate::object::spec_with_nulls;
+use crate::index::last_applied::spec_with_nulls;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ClusterName, Namespace};
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::catalog::Shard;
 use crate::config::Common;
-use crate::config::tests::{World, catalog, exported, gateway_candidate, held, import, name, peer, shard};
+use crate::config::testing::{World, catalog, exported, gateway_candidate, held, import, name, peer, shard};
 use crate::desired::Edition;
 use sealane_core::command::{Refusal, RefusalCode};
 use sealane_core::service::Invalid;

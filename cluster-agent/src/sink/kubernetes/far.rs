@@ -230,7 +230,7 @@ pub fn read(record: &str) -> BTreeMap<u16, u16> {
 mod tests {
     use super::*;
     use crate::catalog::endpoint_id;
-    use crate::config::tests::{gateway_candidate, import, name, port};
+    use crate::config::testing::{gateway_candidate, import, name, port};
     use sealane_core::view::Candidate;
 
     #[test]

@@ -5,10 +5,10 @@
 
 use super::api::ask;
 use crate::config::ProxyStatus;
-use crate::index::{Index, PodKey};
+use crate::index::Index;
+use sealane_core::name::{PodKey, Namespace};
 use crate::kubernetes;
 use kube::Client;
-use sealane_core::name::Namespace;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;

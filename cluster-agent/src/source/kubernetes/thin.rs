@@ -274,7 +274,8 @@ impl Thin for Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{PodKey, ServiceExport};
+    use sealane_core::name::PodKey;
+use crate::index::ServiceExport;
     use sealane_core::time::Millis;
 
     fn part<T: Thin>(value: serde_json::Value) -> Result<Option<Part>, FieldError> {

@@ -5,13 +5,9 @@ use super::split::{Piece, comment, entries, only, pieces, scalar};
 use super::text;
 use super::yaml::{untyped, yaml};
 use crate::index::policy::{AccessPolicyObject, header_flaws};
-use crate::index::{
-    EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodKey, PodObject, Policy,
-    PolicyKey, SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit,
-    mistake, service,
-};
+use crate::index::{EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodObject, Policy, PolicyKey, SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, mistake, service};
+use sealane_core::name::{PodKey, Namespace, ServiceKey, ServiceName};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use sealane_core::name::{Namespace, ServiceKey, ServiceName};
 use sealane_core::text::is_near;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::config::Judged;
-use crate::config::tests::{catalog, name, pod, shard};
+use crate::config::testing::{catalog, name, pod, shard};
 use crate::index::{Change, Part, Pod};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::catalog::Own;
-use crate::config::tests::{catalog, name, own, shard};
-use crate::gateways::Living;
+use crate::config::testing::{catalog, name, own, shard};
+use crate::gateway_state::Living;
 use sealane_core::command::RefusalCode;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::EndpointId;

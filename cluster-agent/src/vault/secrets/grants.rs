@@ -3,7 +3,7 @@
 //! No secret of a token is in it, only its hash. What expired goes when the next one is made.
 
 use super::{Contents, IDENTITY, SecretError, Secrets, damaged};
-use crate::identity::{Grant, Redeemed};
+use crate::identity::grant::{Grant, Redeemed};
 use k8s_openapi::ByteString;
 use sealane_core::time::Millis;
 
@@ -77,7 +77,7 @@ fn take(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::{Checked, Claim};
+    use crate::identity::grant::{Checked, Claim};
     use std::time::Duration;
 
     fn grant(now: u64) -> Vec<u8> {

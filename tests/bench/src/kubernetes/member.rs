@@ -38,7 +38,7 @@ impl Member {
         }
         let token = lab.directory(name)?.join("join.token");
         federation.sealane(&["token", "create", "--cluster", name, "--out", &text(&token)]).await?;
-        let access = sealane_agent::args::Kubernetes {
+        let access = sealane_agent::kubernetes::Kubernetes {
             kubeconfig: Some(plane.kubeconfig().to_owned()),
             context: None,
             namespace: "sealane-system".parse()?,

@@ -1,5 +1,5 @@
 use super::*;
-use crate::config::tests::name;
+use crate::config::testing::name;
 use crate::sink::kubernetes::api::Versions;
 use crate::sink::kubernetes::derived::Marks;
 use crate::sink::kubernetes::gateways::Gateways;

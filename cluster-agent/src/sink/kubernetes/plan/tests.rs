@@ -11,7 +11,7 @@ mod strangers;
 use super::*;
 use crate::catalog::{Catalog, endpoint_id};
 use crate::config::Common;
-use crate::config::tests::{World, catalog, exported, held, import, name, port, shard};
+use crate::config::testing::{World, catalog, exported, held, import, name, port, shard};
 use crate::desired::{Edition, Subject};
 use crate::sink::kubernetes::slices::KUBE_PROXY;
 use api::Api;

@@ -2,7 +2,7 @@
 
 use super::refused::{begin, rounds_in};
 use super::*;
-use crate::config::tests::gateway_candidate;
+use crate::config::testing::gateway_candidate;
 use crate::doors::{DoorKey, Doors, Listening, Register};
 use crate::sink::kubernetes::conductor::Conductor;
 use crate::sink::kubernetes::far::{self, ENDPOINT, RECORD};

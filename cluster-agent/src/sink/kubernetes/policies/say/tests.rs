@@ -1,6 +1,6 @@
 use super::*;
-use crate::index::{Change, Part, Pod, PodKey};
-use sealane_core::name::ServiceAccount;
+use crate::index::{Change, Part, Pod};
+use sealane_core::name::{PodKey, ServiceAccount};
 use sealane_core::time::Millis;
 use serde_json::{Value, json};
 

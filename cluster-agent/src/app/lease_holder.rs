@@ -5,7 +5,8 @@
 //! kernel that gives out the lock took it from them. That is true of one kernel, since it was started; what another machine
 //! wrote into the directory says nothing.
 
-use crate::state::{StateDir, StateError};
+use crate::lease::Name;
+use crate::state::{StateDir, StateError, read_json, write_json};
 use serde::{Deserialize, Serialize};
 
 /// The kernel's name for the time since it was started.
@@ -15,37 +16,27 @@ const KEPT: usize = 16;
 
 /// The processes that had a state directory since the kernel was started, as they are kept in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Processes {
+struct Processes {
     boot: String,
     names: Vec<String>,
 }
 
-/// A process, and those before it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Name {
-    /// What it calls itself: no other may have this name, not even one before it in the same pod.
-    pub own: String,
-    /// Processes that are gone.
-    pub former: Vec<String>,
-}
 
-impl Name {
     /// One of its own for this process, which has the directory's lock.
     ///
     /// # Errors
     /// When the directory can not be written.
-    pub fn take(state: &StateDir, replica: &str) -> Result<Self, StateError> {
+    pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> {
         let boot = std::fs::read_to_string(BOOT).map(|boot| boot.trim().to_owned()).unwrap_or_default();
         // What can not be read is written anew, and nobody is known to be gone.
-        let kept = state.processes().ok().flatten();
+        let kept = read_json(&state.processes_path()).ok().flatten();
         let name =
             Name { own: format!("{replica}_{:08x}", rand::random::<u32>()), former: gone(kept, &boot) };
         let mut names = name.former.clone();
         names.push(name.own.clone());
-        state.set_processes(&Processes { boot, names: last(names) })?;
+        write_json(&state.processes_path(), &Processes { boot, names: last(names) })?;
         Ok(name)
     }
-}
 
 /// Who of those kept is gone for certain.
 fn gone(kept: Option<Processes>, boot: &str) -> Vec<String> {
@@ -80,9 +71,9 @@ mod tests {
     fn each_process_of_a_directory_has_a_name_of_its_own_and_knows_the_others() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
-        let first = Name::take(&state, "agent-0").unwrap();
-        let second = Name::take(&state, "agent-0").unwrap();
-        let third = Name::take(&state, "agent-0").unwrap();
+        let first = take(&state, "agent-0").unwrap();
+        let second = take(&state, "agent-0").unwrap();
+        let third = take(&state, "agent-0").unwrap();
         assert!(first.own.starts_with("agent-0_") && first.own != second.own);
         assert!(first.former.is_empty());
         assert_eq!(third.former, [first.own, second.own]);
