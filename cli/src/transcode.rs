@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
-use sealane_agent::kubernetes::kubeconfig;
+use sealane_agent::k8s::kubeconfig;
 use sealane_core::text::encoding;
 use sealane_trust::file::{self, Access};
 use std::ffi::OsString;

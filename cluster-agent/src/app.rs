@@ -1,63 +1,64 @@
 //! The composition root: what exists, in which order it begins, and how it ends.
 
-mod lease_holder;
-mod addressing;
-mod begin;
+mod bootstrap;
 mod channels;
-mod doubt;
-mod ending;
+mod dns_server;
+mod import_addresses;
 mod injection;
+mod lease_holder;
+pub mod legacy_gateway;
 mod loops;
-mod names;
-mod place;
+mod maintenance;
+mod node_outage;
+mod platform;
+mod shutdown;
 mod source;
 mod tasks;
-mod upkeep;
 
-use crate::config::listener::proxies;
-use crate::addresses::Addresses;
-use crate::admin::{self, Admin};
-use crate::answers;
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
-use crate::ca::{self, Ca, Gate};
-use crate::catalog::Own;
-use crate::config::service::{ConfigService, PROBES};
-use crate::identity::grant::Claim;
-use crate::identity::{Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token};
-use crate::desired::Confirmed;
+use crate::connection_stats::Sources;
 use crate::dns;
-use crate::enroll::{self, GivenToken};
-use crate::experience::Sources;
-use crate::expiry;
-use crate::gateways::{self, Doorbell, Lookout, Outlook};
-use crate::index::Index;
-use crate::lease::Leadership;
-use crate::metrics::Metrics;
-use crate::reach;
-use crate::reports;
+use crate::health::gateways::{self, Doorbell, Lookout, Outlook};
+use crate::health::peer_probe;
+use crate::identity::ca::{self, Ca, Gate};
+use crate::identity::enroll::{self, GivenToken};
+use crate::identity::expiry_warning;
+use crate::identity::federation_client::Store;
+use crate::identity::key_store::{Credentials, Vault};
+use crate::identity::state_dir::{Membership, Serving, StateDir, StateError};
+use crate::identity::token_grant::Claim;
+use crate::identity::workload::{
+    Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
+};
+use crate::k8s::leader_election::Leadership;
+use crate::model::catalog::Own;
+use crate::model::desired::Confirmed;
+use crate::model::index::Index;
+use crate::model::ip_allocator::Addresses;
+use crate::model::view::{self, Held};
+use crate::proxy_api::config_service::{ConfigService, PROBES};
+use crate::proxy_api::listener::proxies;
 use crate::sink;
 use crate::sink::files::Writer;
 use crate::sink::kubernetes::ImportAddresses;
 use crate::source::EVENTS;
-use crate::state::{Membership, Serving, StateDir, StateError};
 use crate::status::Reporter;
-use crate::store::Store;
-use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop};
-use crate::vault::{Credentials, Vault};
-use crate::view::{self, Held};
-use crate::waiting::Waiting;
-use addressing::Addressing;
+use crate::status::admin::{self, Admin};
+use crate::status::metrics::Metrics;
+use crate::status::startup::Waiting;
+use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop, diagnostics, replica_reports};
 use anyhow::{Context, bail};
-use begin::Begun;
+use bootstrap::Begun;
 use channels::Channels;
-use ending::Ending;
-use place::Place;
+use import_addresses::Addressing;
+use platform::Place;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
 use sealane_trust::acceptor::{self, Acceptor, Limits};
 use sealane_trust::tls::{self, ClientAuth, Identity};
+use shutdown::Ending;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -69,7 +70,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
 
 /// How long everything may take to end.
 const ENDING: Duration = Duration::from_secs(8);
@@ -90,8 +90,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
     await_agent(&args.dir).await?;
     let said = match args.status {
-        true => vec![ca::rotate::progress(&args.dir).await?],
-        false => ca::rotate::rotate(&args.dir, args.now).await?,
+        true => vec![crate::identity::root_rotation::command::progress(&args.dir).await?],
+        false => crate::identity::root_rotation::command::rotate(&args.dir, args.now).await?,
     };
     for sentence in said {
         writeln!(std::io::stdout().lock(), "{sentence}")?;
@@ -154,7 +154,7 @@ struct Ground {
 impl Ground {
     async fn take(args: &RunArgs, source: crate::args::Source) -> anyhow::Result<Self> {
         let listener = bind("--listen", args.listen)?;
-        let dns = names::bind(&args.dns_listen).await?;
+        let dns = dns_server::bind(&args.dns_listen).await?;
         let local = listener.local_addr()?;
         let advertised = match &args.advertise {
             Some(address) => address.clone(),
@@ -271,7 +271,7 @@ impl Agent {
         let lease = self.channels.lease.clone();
         let leadership = place.leadership(&tasks, &writers, (&self.state, lease), &stop)?;
         self.spawn_local(&tasks, &stop, addressing);
-        let watched = expiry::Watched {
+        let watched = expiry_warning::Watched {
             store: self.store.clone(),
             serving: self.serving.clone(),
             ca: self.ca.clone(),
@@ -280,7 +280,7 @@ impl Agent {
             leadership: leadership.clone(),
             bell: place.bell(),
         };
-        tasks.spawn(expiry::keep_warning(watched, stop.clone()));
+        tasks.spawn(expiry_warning::keep_warning(watched, stop.clone()));
         let index = self.spawn_source(&tasks, &stop, &place)?;
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
         let injected = self.spawn_injection(&tasks, &stop, &place, (&index, &leadership))?;
@@ -289,7 +289,7 @@ impl Agent {
             .with_gateways(place.home().map(|home| home.gateway))
             .with_bell(place.bell());
         let roots = (injected, self.channels.roots.subscribe());
-        upkeep::spawn(&place, (&tasks, &writers), roots, &leadership, &stop);
+        maintenance::spawn(&place, (&tasks, &writers), roots, &leadership, &stop);
         let witness = place.gateways(&index, &self.channels.proxies);
         tasks.spawn(gateways::follow(witness, self.channels.gateways.clone(), stop.clone()));
         self.spawn_gateways(&tasks, &stop, &place, &leadership);
@@ -396,7 +396,7 @@ impl Agent {
                 index: index.clone(),
                 network: self.own.network.clone(),
             },
-            answers: answers::Answers::new(c.proxies.clone()),
+            answers: diagnostics::Answers::new(c.proxies.clone()),
         };
         tasks.spawn(uplink::keep_watching(watch, stop.clone()));
         tasks.spawn(uplink::persist(
@@ -429,13 +429,13 @@ impl Agent {
             Place::Files { out, writer, .. } => self.spawn_output(tasks, stop, &out, writer),
             Place::Kubernetes { client, args, restored } => {
                 self.spawn_reports(tasks, stop, (&client, &args.replica), &parts.index);
-                let exchange = reports::Exchange {
+                let exchange = replica_reports::Exchange {
                     namespace: args.namespace.clone(),
                     replica: args.replica.clone(),
                     proxies: c.proxies.subscribe(),
                     others: c.others.clone(),
                 };
-                tasks.spawn(reports::keep(client.clone(), exchange, stop.clone()));
+                tasks.spawn(replica_reports::keep(client.clone(), exchange, stop.clone()));
                 let policies = sink::kubernetes::policies::Inputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
@@ -488,12 +488,12 @@ impl Agent {
             replica: replica.to_owned(),
         };
         tasks.spawn(sink::kubernetes::policies::events::keep_telling(client.clone(), refused, stop.clone()));
-        let uncaptured = sink::kubernetes::uncaptured::Inputs {
+        let uncaptured = sink::kubernetes::capture_events::Inputs {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sink::kubernetes::uncaptured::keep(client.clone(), uncaptured, stop.clone()));
+        tasks.spawn(sink::kubernetes::capture_events::keep(client.clone(), uncaptured, stop.clone()));
     }
 
     fn spawn_source(
@@ -547,7 +547,7 @@ impl Agent {
         (leadership, pods): (&Leadership, &Pods),
     ) {
         let c = &self.channels;
-        let keeping = ca::keep::Keeping {
+        let keeping = crate::identity::root_rotation::reconciler::Keeping {
             ca: self.ca.clone(),
             vault: self.vault.clone(),
             state: self.state.clone(),
@@ -563,7 +563,7 @@ impl Agent {
             published: c.roots.clone(),
             told: c.root.clone(),
         };
-        tasks.spawn(ca::keep::keep(keeping, stop.clone()));
+        tasks.spawn(crate::identity::root_rotation::reconciler::keep(keeping, stop.clone()));
     }
 
     fn spawn_services(
@@ -585,7 +585,7 @@ impl Agent {
             stop.clone(),
         ));
         let (held, common) = (c.held.subscribe(), c.common.subscribe());
-        tasks.spawn(reach::keep_asking(self.state.clone(), held, common, probes.clone(), stop.clone()));
+        tasks.spawn(peer_probe::keep_asking(self.state.clone(), held, common, probes.clone(), stop.clone()));
         let grants = Arc::new(Grants::of(&self.vault, &self.ca));
         let identity = IdentityService {
             ca: self.ca.clone(),
@@ -615,7 +615,6 @@ impl Agent {
         tasks.spawn(loops::upkeep(ca, serving, ttl, grants, stop.clone()));
     }
 }
-
 
 /// The view that a former run kept. A damaged one is moved aside and said so: the store has it.
 fn last_view(state: &StateDir, membership: &Membership) -> Held {

@@ -1,13 +1,13 @@
 //! The command line, and the plain values that it becomes.
 
-use crate::kubernetes::Kubernetes;
-use crate::addresses::Range;
-use crate::ca::Given;
-use crate::catalog::{flaw_of_annotation, flaw_of_label};
-use crate::enroll::Projected;
-use crate::index::Selector;
+use crate::identity::ca::Given;
+use crate::identity::enroll::Projected;
 use crate::inject::InjectArgs;
-use crate::sink::kubernetes::derived::Marks;
+use crate::k8s::Kubernetes;
+use crate::model::catalog::{flaw_of_annotation, flaw_of_label};
+use crate::model::index::Selector;
+use crate::model::ip_allocator::Range;
+use crate::sink::kubernetes::objects::derived::Marks;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use sealane_core::cidr::Cidr;
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};
@@ -267,7 +267,6 @@ pub enum Source {
     /// An API server.
     Kubernetes(Kubernetes),
 }
-
 
 /// Arguments of one source were given with, or missed by, another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

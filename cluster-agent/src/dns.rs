@@ -8,25 +8,25 @@
 //! elsewhere and do not keep; for a family that the import will never have an address of it is that there is none. What is
 //! not of this zone is REFUSED. Nothing that a stranger sends makes the server hold more than the bounds in [`server`] say.
 
-mod absent;
 mod answer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod check;
 mod entry;
 mod message;
 mod metrics;
+mod nxdomain_stats;
 pub mod server;
 mod zone;
 
-pub use absent::Absent;
 pub use answer::Answer;
 pub use entry::{Entry, Instance, NamedPort, Places};
 pub use message::{Reply, Transport, respond};
 pub use metrics::DnsMetrics;
+pub use nxdomain_stats::Absent;
 pub use server::{Server, Sockets, serve};
 pub use zone::Zone;
 
-use crate::config::Common;
+use crate::model::proxy_config::Common;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,38 +1,37 @@
 //! Sidecars that come by themselves: a webhook of the API server adds one to each pod that asks for it.
 //!
-//! `wish` reads what a pod and its namespace ask for, `sizing` and `uid` fit the sidecar to them, `inbound` plans inbound capture, `plan`
-//! chooses the variant, and `patch` builds it. `again` handles reinvocation, and `strip` the sidecar of a saved pod. All these are pure.
-//! `injector` drives them with the API server's answers from `dry_run`. `serve` is the HTTPS server, `hook` publishes its certificate,
-//! `spread` says which namespaces need the cluster's roots, and `audit` finds pods whose sidecar does not work.
+//! `options` reads what a pod and its namespace ask for, `sizing` and `uid` fit the sidecar to them, `inbound` plans inbound capture, `plan`
+//! chooses the variant, and `patch` builds it. `reinvocation` handles reinvocation, and `strip` the sidecar of a saved pod. All these are pure.
+//! `injector` drives them with the API server's answers from `dry_run`. `server` is the HTTPS server, `webhook_config` publishes its certificate,
+//! and `namespaces` says which namespaces need the cluster's roots.
 //!
 //! Law: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted as it is, with the reason in an
 //! annotation. Only with the `failurePolicy` `Fail` is a pod refused, and only while the agent cannot decide.
 
-mod again;
-pub mod audit;
 mod dry_run;
-mod hook;
 mod inbound;
 mod injector;
+mod namespaces;
+mod options;
 mod patch;
 mod plan;
+mod reinvocation;
 mod resources;
-mod serve;
+mod server;
 mod sizing;
-mod spread;
 mod strip;
 mod uid;
-mod wish;
+mod webhook_config;
 
+pub use namespaces::follow as follow_namespaces;
 pub use resources::{Amounts, Resources};
-pub use spread::follow as follow_namespaces;
 
-use crate::ca::{Ca, CaError};
-use crate::ca::keep::Published;
-use crate::identity::audience;
-use crate::index::Index;
-use crate::kubernetes::Bell;
-use crate::lease::Leadership;
+use crate::identity::ca::{Ca, CaError};
+use crate::identity::root_rotation::reconciler::Published;
+use crate::identity::workload::audience;
+use crate::k8s::Bell;
+use crate::k8s::leader_election::Leadership;
+use crate::model::index::Index;
 use clap::Args as ClapArgs;
 use sealane_core::cidr::Cidr;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
@@ -149,7 +148,7 @@ impl Webhook {
         args: &InjectArgs,
         stop: CancellationToken,
     ) -> Result<impl Future<Output = ()> + Send + use<>, InjectError> {
-        let name = DnsName::parse(&format!("{}.{}.svc", hook::SERVICE, self.namespace))?;
+        let name = DnsName::parse(&format!("{}.{}.svc", webhook_config::SERVICE, self.namespace))?;
         let (issued, key) = self.ca.named(&name, self.life)?;
         let identity = Identity::new(issued.chain, &key).map_err(CaError::from)?;
         let settings = Arc::new(Settings {
@@ -171,12 +170,12 @@ impl Webhook {
             fails_open.subscribe(),
         );
         // Before anybody can find the agent ready.
-        self.awaited.send_replace(Some(hook::UNTOLD.to_owned()));
+        self.awaited.send_replace(Some(webhook_config::UNTOLD.to_owned()));
         Ok(async move {
             tokio::join!(
-                serve::serve(listener, identity.clone(), webhook, stop.clone()),
-                serve::renew(self.ca, identity, (name, self.life), stop.clone()),
-                hook::keep(
+                server::serve(listener, identity.clone(), webhook, stop.clone()),
+                server::renew(self.ca, identity, (name, self.life), stop.clone()),
+                webhook_config::keep(
                     self.client,
                     self.bell,
                     self.roots,

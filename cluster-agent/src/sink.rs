@@ -1,9 +1,10 @@
 //! Where the agent writes what follows from its view: a directory of files, or the cluster's API server.
 //!
-//! Both sinks take what [`crate::desired`] says and differ in how it is shaped and written.
+//! Both sinks take what [`crate::model::desired`] says and differ in how it is shaped and written.
 
 pub mod files;
 pub mod kubernetes;
 mod outcome;
+pub(crate) mod service_cidrs;
 
 pub use outcome::{Outcome, OutputReport};

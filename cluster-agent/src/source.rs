@@ -2,13 +2,13 @@
 //!
 //! A source sends [`SourceEvent`]s into a bounded channel; what they mean does not depend on the kind of source.
 
-mod findings;
 pub mod kubernetes;
 pub mod manifests;
+mod status;
 
-pub use findings::{Findings, Mistakes, Reading, SourceReport};
+pub use status::{Findings, Mistakes, Reading, SourceReport};
 
-use crate::index::Change;
+use crate::model::index::Change;
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;

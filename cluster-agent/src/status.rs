@@ -3,23 +3,26 @@
 //! Each part of the agent has channels by which it tells its own state. This file only puts the states together. The status
 //! tells the present: a lost connection shows as lost, and since when, even if everything was synced before.
 
+pub mod admin;
+pub mod metrics;
+pub mod startup;
 mod text;
 
 pub use text::Text;
 
-use crate::ca::keep::RootReport;
-use crate::catalog::{Catalog, ExportReport, Shard};
-use crate::certificate::{CertificateReport, Standing};
-use crate::config::ProxyStatus;
 use crate::dns::DnsReport;
-use crate::lanes::{LaneReport, Lanes};
-use crate::lease::LeaseStatus;
+use crate::identity::enroll::certificate_status::{CertificateReport, Standing};
+use crate::identity::federation_client::Store;
+use crate::identity::root_rotation::reconciler::RootReport;
+use crate::k8s::leader_election::LeaseStatus;
+use crate::model::catalog::{Catalog, ExportReport, Shard};
+use crate::model::lanes::{LaneReport, Lanes};
+use crate::model::proxy_config::ProxyStatus;
+use crate::model::view::{Held, Origin};
 use crate::news;
 use crate::sink::{Outcome, OutputReport};
 use crate::source::{Reading, SourceReport};
-use crate::store::Store;
 use crate::uplink::{CatalogStream, OnDisk, SessionReport, ViewReport, ViewStream};
-use crate::view::{Held, Origin};
 use sealane_core::command::Refusal;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::ServiceKey;

@@ -2,27 +2,27 @@
 //!
 //! Each stream is one loop: connect to any server, go on until something ends it, say so, wait, begin again.
 
-mod access;
-mod answers;
-mod changes;
-mod export;
-pub mod goodbye;
-mod kept;
-pub mod removal;
-mod session;
-mod troubles;
-mod watch;
+mod access_report;
+mod catalog_diff;
+mod catalog_session;
+mod catalog_status;
+mod catalog_stream;
+pub mod diagnostics;
+pub mod replica_reports;
+mod service_problems;
+mod view_persist;
+mod view_stream;
 
-pub use access::{AccessLines, AccessLoop, keep_telling_access};
-pub use answers::{Answers, CatalogStream, SessionReport};
-pub use changes::Upward;
-pub use export::{ExportLoop, keep_exporting};
-pub use kept::{OnDisk, persist};
-pub use troubles::Troubles;
-pub use watch::{ViewReport, ViewStream, WatchLoop, keep_watching};
+pub use access_report::{AccessLines, AccessLoop, keep_telling_access};
+pub use catalog_diff::Upward;
+pub use catalog_status::{Answers, CatalogStream, SessionReport};
+pub use catalog_stream::{ExportLoop, keep_exporting};
+pub use service_problems::Troubles;
+pub use view_persist::{OnDisk, persist};
+pub use view_stream::{ViewReport, ViewStream, WatchLoop, keep_watching};
 
-use crate::instant::rfc3339;
-use crate::store::Store;
+use crate::identity::federation_client::Store;
+use crate::model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_trust::grpc::ChannelError;
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub enum StreamError {
     },
     /// The view was refused.
     #[error(transparent)]
-    View(#[from] crate::view::ViewError),
+    View(#[from] crate::model::view::ViewError),
     /// A message is not a domain value.
     #[error(transparent)]
     Invalid(#[from] sealane_proto::Invalid),

@@ -1,23 +1,23 @@
 //! The channels between the parts of the agent. `/status` is made from them, too.
 
-use crate::ca::keep::{Published, RootReport};
-use crate::config::{Common, ProxyStatus};
-use crate::config::proxies::Proxies;
-use crate::gateway_state::Living;
-use crate::gateways::{Lookout, Outside};
-use crate::uplink::{AccessLines, Answers, OnDisk, Troubles, ViewStream};
-use crate::uplink::removal::Removal;
-use crate::catalog::Catalog;
-use crate::certificate::Standing;
+use crate::connection_stats::Experiences;
 use crate::dns::DnsReport;
-use crate::doors::{Doors, Listening};
-use crate::experience::Experiences;
-use crate::lanes::{Lanes, Verdicts};
-use crate::lease::LeaseStatus;
+use crate::health::gateways::{Lookout, Outside};
+use crate::identity::enroll::certificate_status::Standing;
+use crate::identity::removal::Removal;
+use crate::identity::root_rotation::reconciler::{Published, RootReport};
+use crate::k8s::leader_election::LeaseStatus;
+use crate::model::catalog::Catalog;
+use crate::model::gateway_ports::{Doors, Listening};
+use crate::model::gateway_state::Living;
+use crate::model::lanes::{Lanes, Verdicts};
+use crate::model::proxy_config::{Common, ProxyStatus};
+use crate::model::view::Held;
+use crate::proxy_api::registry::Proxies;
 use crate::sink::Outcome;
 use crate::source::Findings;
 use crate::status::Parts;
-use crate::view::Held;
+use crate::uplink::{AccessLines, Answers, OnDisk, Troubles, ViewStream};
 use sealane_core::cidr::Cidr;
 use sealane_core::name::ServiceKey;
 use sealane_core::trust::Bundle;

@@ -1,13 +1,13 @@
 //! The webhook that adds sidecars to pods, where it is asked for.
 
-use super::place::Place;
+use super::platform::Place;
 use super::tasks::Tasks;
 use super::{Agent, bind};
-use crate::index::Index;
+use crate::health::sidecar_audit::SidecarAudit;
 use crate::inject::{self, Webhook};
-use crate::inject::audit::SidecarAudit;
-use crate::lease::Leadership;
-use crate::service_ranges;
+use crate::k8s::leader_election::Leadership;
+use crate::model::index::Index;
+use crate::sink::service_cidrs;
 use anyhow::ensure;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Agent {
         // The sink needs them too.
         let ranges = &self.channels.ranges;
         ranges.send_replace(args.service_ranges.clone());
-        tasks.spawn(service_ranges::follow(client.clone(), ranges.clone(), stop.clone()));
+        tasks.spawn(service_cidrs::follow(client.clone(), ranges.clone(), stop.clone()));
         let own = kubernetes.namespace.clone();
         let audit = SidecarAudit::new(own.clone(), args.inject_listen.is_some());
         let (proxies, summaries) = (self.channels.proxies.subscribe(), self.channels.experiences.clone());

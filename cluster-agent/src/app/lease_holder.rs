@@ -5,8 +5,8 @@
 //! kernel that gives out the lock took it from them. That is true of one kernel, since it was started; what another machine
 //! wrote into the directory says nothing.
 
-use crate::lease::Name;
-use crate::state::{StateDir, StateError, read_json, write_json};
+use crate::identity::state_dir::{StateDir, StateError, read_json, write_json};
+use crate::k8s::leader_election::Name;
 use serde::{Deserialize, Serialize};
 
 /// The kernel's name for the time since it was started.
@@ -21,22 +21,20 @@ struct Processes {
     names: Vec<String>,
 }
 
-
-    /// One of its own for this process, which has the directory's lock.
-    ///
-    /// # Errors
-    /// When the directory can not be written.
-    pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> {
-        let boot = std::fs::read_to_string(BOOT).map(|boot| boot.trim().to_owned()).unwrap_or_default();
-        // What can not be read is written anew, and nobody is known to be gone.
-        let kept = read_json(&state.processes_path()).ok().flatten();
-        let name =
-            Name { own: format!("{replica}_{:08x}", rand::random::<u32>()), former: gone(kept, &boot) };
-        let mut names = name.former.clone();
-        names.push(name.own.clone());
-        write_json(&state.processes_path(), &Processes { boot, names: last(names) })?;
-        Ok(name)
-    }
+/// One of its own for this process, which has the directory's lock.
+///
+/// # Errors
+/// When the directory can not be written.
+pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> {
+    let boot = std::fs::read_to_string(BOOT).map(|boot| boot.trim().to_owned()).unwrap_or_default();
+    // What can not be read is written anew, and nobody is known to be gone.
+    let kept = read_json(&state.processes_path()).ok().flatten();
+    let name = Name { own: format!("{replica}_{:08x}", rand::random::<u32>()), former: gone(kept, &boot) };
+    let mut names = name.former.clone();
+    names.push(name.own.clone());
+    write_json(&state.processes_path(), &Processes { boot, names: last(names) })?;
+    Ok(name)
+}
 
 /// Who of those kept is gone for certain.
 fn gone(kept: Option<Processes>, boot: &str) -> Vec<String> {

@@ -1,22 +1,22 @@
 //! The loops of the agent: each waits for what it follows, makes one synchronous call, and passes the result on.
 
-use super::addressing::Addressing;
+use super::import_addresses::Addressing;
 use crate::backoff::Rest;
-use crate::ca::Ca;
-use crate::ca::keep::Published;
-use crate::config::{Changed, Common, Inputs};
-use crate::lanes::{LaneEvent, Lanes, Moment, Verdicts};
-use crate::catalog::{Catalog, Own};
-use crate::desired::{Acknowledged, Confirmed, Sources};
-use crate::doors::Doors;
-use crate::gateways::Outside;
-use crate::identity::Grants;
-use crate::metrics::Metrics;
+use crate::health::gateways::Outside;
+use crate::identity::ca::Ca;
+use crate::identity::root_rotation::reconciler::Published;
+use crate::identity::state_dir::StateDir;
+use crate::identity::workload::Grants;
+use crate::model::catalog::{Catalog, Own};
+use crate::model::desired::{Acknowledged, Confirmed, Sources};
+use crate::model::gateway_ports::Doors;
+use crate::model::lanes::{LaneEvent, Lanes, Moment, Verdicts};
+use crate::model::proxy_config::{Changed, Common, Inputs};
+use crate::model::view::{Held, Origin};
 use crate::sink::Outcome;
 use crate::sink::files::{self, Desired, Writer};
-use crate::state::StateDir;
+use crate::status::metrics::Metrics;
 use crate::status::{Reporter, Text};
-use crate::view::{Held, Origin};
 use sealane_core::command::Refusal;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_trust::clock;
@@ -337,7 +337,7 @@ pub(super) async fn keep_lanes(
     }
 }
 
-fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<crate::lanes::Transition> {
+fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<crate::model::lanes::Transition> {
     match event {
         LaneEvent::Join(reporter) => {
             lanes.join(reporter);

@@ -1,12 +1,12 @@
 //! From what the source says to what the cluster exports.
 
-use super::doubt::Doubt;
-use crate::catalog::{Catalog, Own};
-use crate::gateways::Lookout;
-use crate::index::{Index, Touched};
-use sealane_core::name::PodKey;
+use super::node_outage::Doubt;
+use crate::health::gateways::Lookout;
+use crate::model::catalog::{Catalog, Own};
+use crate::model::index::{Index, Touched};
 use crate::source::kubernetes::PODS;
 use crate::source::{Findings, SourceEvent};
+use sealane_core::name::PodKey;
 use sealane_trust::clock;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{mpsc, watch};
@@ -89,8 +89,8 @@ fn told(kept: Touched) -> Touched {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
-    use crate::index::{Change, Node, Part};
+    use crate::model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
+    use crate::model::index::{Change, Node, Part};
     use sealane_core::service::ServiceKind;
     use sealane_core::time::Millis;
     use std::time::Duration;

@@ -1,7 +1,7 @@
 //! What DNS counts. Labels are from fixed lists: a stranger can not make new ones.
 
-use super::absent::Absent;
 use super::message::Transport;
+use super::nxdomain_stats::Absent;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use prometheus_client::encoding::EncodeLabelSet;

@@ -4,9 +4,9 @@ mod follow;
 mod packets;
 
 use super::*;
-use crate::catalog::{Catalog, endpoint_id};
-use crate::config::testing::{import, name};
-use crate::config::{Given, Outbound};
+use crate::model::catalog::{Catalog, endpoint_id};
+use crate::model::proxy_config::testing::{import, name};
+use crate::model::proxy_config::{Given, Outbound};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use sealane_core::endpoint::{GatewayAddress, GatewayHost, Locality};

@@ -1,8 +1,8 @@
 //! The zone: what every name answers, by import. It is brought up to date import by import, and shares the rest.
 
 use super::entry::Entry;
-use crate::config::Common;
-use crate::map::{self, Shared};
+use crate::model::proxy_config::Common;
+use crate::model::shared_map::{self, Shared};
 use sealane_core::name::{Namespace, ServiceKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,14 +29,14 @@ impl Zone {
     pub fn next(&self, common: Arc<Common>) -> Self {
         let mut entries = self.entries.clone();
         for service in self.changed(&common) {
-            map::set(&mut entries, &service, entry(&common, &service));
+            shared_map::set(&mut entries, &service, entry(&common, &service));
         }
         Zone { common, entries, nameservers: self.nameservers.clone() }
     }
 
     fn changed(&self, now: &Common) -> BTreeSet<ServiceKey> {
         let mut changed: BTreeSet<ServiceKey> =
-            map::changed(&self.common.outbound, &now.outbound).cloned().collect();
+            shared_map::changed(&self.common.outbound, &now.outbound).cloned().collect();
         if self.common.catalog.interest != now.catalog.interest {
             // A namespace that came or went may hold any of them.
             changed.extend(now.outbound.keys().cloned());

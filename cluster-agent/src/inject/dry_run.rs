@@ -3,11 +3,11 @@
 //! Only the API server knows all admission rules of a cluster: Pod Security, quotas, policy engines. So each pod is tested as it
 //! would be created, with its own labels, probes and resources.
 
+use super::options::Marks;
 use super::patch;
 use super::plan::{FARGATE, is_fargate};
 use super::sizing::Constraints;
-use super::wish::Marks;
-use crate::kubernetes::why;
+use crate::k8s::why;
 use k8s_openapi::api::core::v1::{Namespace as K8sNamespace, Pod};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams, PostParams};

@@ -4,7 +4,7 @@
 //! application as each probe says. What else the kubelet sends can not be led there: then the ports stay as they are.
 
 use super::{ADMIN, CAPTURE_INBOUND, INBOUND, PROBES};
-use crate::index::OPEN_PORTS;
+use crate::model::index::OPEN_PORTS;
 use http::{HeaderName, HeaderValue, Uri};
 use serde_json::{Value, json};
 use std::num::NonZeroU16;

@@ -4,11 +4,11 @@
 //! answers. Without a cached answer the pod gets a status with the reason, or is refused if the `failurePolicy` is `Fail`.
 
 use super::dry_run::{self, ApiError, DRY_RUN, NamespaceState};
+use super::options::Wish;
 use super::plan::{self, Outcome, PodReview, Verdict};
-use super::wish::Wish;
-use super::{Settings, again, patch};
-use crate::index::policy::Mtls;
-use crate::index::{Index, PolicyKey};
+use super::{Settings, patch, reinvocation};
+use crate::model::index::policy::Mtls;
+use crate::model::index::{Index, PolicyKey};
 use sealane_core::cidr::Cidr;
 use sealane_core::name::{NameError, Namespace};
 use serde_json::Value;
@@ -116,7 +116,7 @@ impl Injector {
         let (namespace, ranges) = (Namespace::parse(namespace)?, self.ranges.borrow().clone());
         let fingerprint = plan::fingerprint(&self.settings, &namespace, &ranges);
         if patch::is_done(&pod) && !plan::has_foreign_sidecar(&pod, &fingerprint) {
-            let (changes, warning) = again::complete(&pod);
+            let (changes, warning) = reinvocation::complete(&pod);
             return Ok(Outcome { changes, warning });
         }
         let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());

@@ -4,10 +4,10 @@
 //! the kernel is to redirect connections, one with CAP_NET_ADMIN writes the rules and ends.
 
 use super::inbound::Inbound;
-use super::wish::Wish;
+use super::options::Wish;
 use super::{ADMIN, CAPTURE, INBOUND, Settings, TEST};
-use crate::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
-use crate::roots_map;
+use crate::identity::roots_config_map;
+use crate::model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::cidr::Cidr;
 use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS, USER};
 use sealane_core::text::one_line;
@@ -173,7 +173,7 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
         ["proxy", "--role=sidecar", "--pod=$(POD_NAMESPACE)/$(POD_NAME)"].map(str::to_owned).to_vec();
     args.push(format!("--agent={}", settings.agent));
     args.push(format!("--service-account-token-file={MOUNT}/token"));
-    args.push(format!("--agent-root-file={MOUNT}/{}", roots_map::KEY));
+    args.push(format!("--agent-root-file={MOUNT}/{}", roots_config_map::KEY));
     // One of its own in the volume, which others must not read.
     args.push(format!("--dir={STATE_MOUNT}/proxy"));
     args.push(format!("--inbound=[::]:{INBOUND}"));
@@ -225,8 +225,8 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
 /// node's disk, and ends with the pod.
 pub(super) fn volumes(settings: &Settings) -> [Value; 2] {
     let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN});
-    let file = json!({"key": roots_map::KEY, "path": roots_map::KEY});
-    let roots = json!({"name": roots_map::NAME, "items": [file]});
+    let file = json!({"key": roots_config_map::KEY, "path": roots_config_map::KEY});
+    let roots = json!({"name": roots_config_map::NAME, "items": [file]});
     let given = json!({"sources": [{"serviceAccountToken": token}, {"configMap": roots}]});
     let kept = json!({"medium": "Memory", "sizeLimit": STATE_SIZE});
     [json!({"name": VOLUME, "projected": given}), json!({"name": STATE, "emptyDir": kept})]

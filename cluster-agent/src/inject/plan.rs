@@ -2,11 +2,11 @@
 
 use super::dry_run::NamespaceState;
 use super::inbound::Inbound;
+use super::options::{Mode, Wish};
 use super::patch::{self, Capture};
 use super::uid::ProxyUid;
-use super::wish::{Mode, Wish};
 use super::{INJECTED_BY, Settings, sizing, strip};
-use crate::index::PolicyKey;
+use crate::model::index::PolicyKey;
 use data_encoding::HEXLOWER;
 use sealane_core::cidr::Cidr;
 use sealane_core::labels::STATUS;

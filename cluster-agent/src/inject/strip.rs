@@ -3,7 +3,7 @@
 use super::patch;
 use super::patch::{STATE, VOLUME};
 use super::{INJECTED_BY, inbound};
-use crate::index::{INBOUND_CAPTURE, INBOUND_PORT};
+use crate::model::index::{INBOUND_CAPTURE, INBOUND_PORT};
 use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS};
 use serde_json::{Value, json};
 

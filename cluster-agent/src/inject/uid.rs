@@ -2,7 +2,7 @@
 //!
 //! The capture rules exempt this UID, so no other container of the pod may have it.
 
-use super::wish::Marks;
+use super::options::Marks;
 use sealane_core::labels::{PROXY_UID, USER};
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -11,11 +11,11 @@ pub use diff::{Action, diff};
 pub use transitions::Transitions;
 pub use writer::{WriteError, Writer, replace};
 
-use crate::config::Outbound;
-use crate::desired::{
+use crate::model::desired::{
     Condition, Draft, ImportSpec, ImportStatus, Sources, Subject, conditions, crossing, family_of, shorten,
     slices, with_notes,
 };
+use crate::model::proxy_config::Outbound;
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::ServiceKey;
 use sealane_core::reach::{Front, Ground, OutOfReach, reach};

@@ -6,60 +6,48 @@
 //! touched; what was written at a higher revision stays; an object is removed only if it has our label and our entry in
 //! its `managedFields`. All replicas watch, so that the next holder need not read first.
 
-mod altered;
 mod api;
-mod claim;
-mod conductor;
-mod contested;
-pub mod derived;
-mod difference;
+pub mod cache;
+pub mod capture_events;
 pub mod effect;
 mod events;
-pub mod far;
-mod footing;
 pub mod gateways;
-mod ground;
+mod invalid_names;
+mod messages;
 mod metrics;
-mod misnamed;
-pub mod observed;
-mod pace;
-pub mod places;
+pub mod objects;
 pub mod plan;
 pub mod policies;
-mod queue;
+mod preflight;
+mod reconciler;
 pub mod schema;
-pub mod seen;
-pub mod slices;
-mod tally;
+mod status_owner;
 mod timers;
-mod trouble;
-pub mod uncaptured;
-mod watch;
-mod whole;
+mod write_guard;
 mod writer;
 
-pub(crate) use ground::unclaimed;
 pub use metrics::SinkMetrics;
+pub(crate) use preflight::unclaimed;
 
 use crate::backoff::Backoff;
-use crate::config::{Common, Given};
-use crate::desired::{Acknowledged, Confirmed, Edition, Sources};
-use crate::doors::{Doors, Listening};
-use crate::lease::Leadership;
-use crate::map::Shared;
+use crate::k8s::leader_election::Leadership;
+use crate::model::desired::{Acknowledged, Confirmed, Edition, Sources};
+use crate::model::gateway_ports::{Doors, Listening};
+use crate::model::proxy_config::{Common, Given};
+use crate::model::shared_map::Shared;
+use crate::model::view::Held;
 use crate::news;
-use crate::service_ranges;
-use crate::sink::Outcome;
-use crate::view::Held;
+use crate::sink::{Outcome, service_cidrs};
 use api::{Resources, Versions};
-use conductor::Conductor;
-use derived::Marks;
+use cache::object::Kind;
+use cache::reflector::{EVENTS, QUIET, WatchEvent};
 use events::Teller;
-use footing::{Footing, Stand, Verdict};
 use gateways::{Gateways, Trust, turned};
-use ground::GroundError;
 use kube::Client;
+use objects::derived::Marks;
 use plan::Setting;
+use preflight::GroundError;
+use reconciler::Conductor;
 use schema::Missing;
 use sealane_core::cidr::Cidr;
 use sealane_core::command::{Refusal, RefusalCode};
@@ -68,7 +56,6 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::service::IpFamily;
 use sealane_core::time::Revision;
 use sealane_trust::clock;
-use seen::Kind;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +63,7 @@ use tokio::sync::{mpsc, watch as channel};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use watch::{EVENTS, QUIET, WatchEvent};
+use write_guard::{Footing, Stand, Verdict};
 use writer::{Done, Writer};
 
 /// Waits between tries to find the ground that the sink stands on.
@@ -91,7 +78,7 @@ const BATCH: usize = 256;
 /// How many steps that are about no service are under way at once.
 const ASIDES: usize = 4;
 /// How long steps under way may take to end.
-const ENDING: Duration = crate::lease::WRITE;
+const ENDING: Duration = crate::k8s::leader_election::WRITE;
 
 /// The clusterset addresses of imports.
 pub type ImportAddresses = Shared<ServiceKey, Given>;
@@ -175,7 +162,7 @@ pub async fn run(client: Client, mut inputs: Inputs, leadership: Leadership, sto
         let (sender, events) = mpsc::channel(EVENTS);
         let mut watches = JoinSet::new();
         for kind in [Kind::Import, Kind::Export, Kind::Service, Kind::Slice] {
-            watches.spawn(watch::watch(
+            watches.spawn(cache::reflector::watch(
                 resources.clone(),
                 kind,
                 inputs.restored.clone(),
@@ -233,9 +220,9 @@ async fn stand(client: &Client, inputs: &Inputs) -> (Resources, Standing) {
 }
 
 async fn survey(client: &Client, namespace: &str, marks: &Marks) -> Result<Standing, GroundError> {
-    let versions = ground::versions(client).await?;
-    let missing = ground::missing(client, &versions.of(Kind::Import)).await?;
-    let families = ground::families(client, namespace, marks).await?;
+    let versions = preflight::versions(client).await?;
+    let missing = preflight::missing(client, &versions.of(Kind::Import)).await?;
+    let families = preflight::families(client, namespace, marks).await?;
     Ok(Standing { families, versions, missing })
 }
 
@@ -297,7 +284,7 @@ impl Sink {
                 listening: inputs.listening.borrow_and_update().clone(),
                 ..Gateways::default()
             },
-            addressed: service_ranges::share(&inputs.ranges.borrow()),
+            addressed: service_cidrs::share(&inputs.ranges.borrow()),
         };
         Sink {
             client,
@@ -465,21 +452,21 @@ impl Sink {
 
     /// Begins to see to it that nobody else federates this cluster.
     fn look(&mut self) {
-        let other = ground::other_controller(&self.conductor.observed);
+        let other = preflight::other_controller(&self.conductor.observed);
         let (client, leadership, over) = (self.client.clone(), self.leadership.clone(), self.inputs.over);
         let names = [self.setting.cluster.to_string(), self.inputs.federation.to_string()];
         self.looks.spawn(async move {
             other?;
             if over {
-                return ground::disown(&client, &leadership).await;
+                return preflight::disown(&client, &leadership).await;
             }
-            ground::properties(&client, &leadership, names.each_ref().map(String::as_str)).await
+            preflight::properties(&client, &leadership, names.each_ref().map(String::as_str)).await
         });
     }
 
     fn looked(&mut self, found: Result<(), GroundError>) {
         // Somebody may have come meanwhile.
-        let found = found.and_then(|()| ground::other_controller(&self.conductor.observed));
+        let found = found.and_then(|()| preflight::other_controller(&self.conductor.observed));
         match self.footing.looked(found, Instant::now()) {
             Verdict::Cleared => {
                 self.conductor.doubt();
@@ -497,7 +484,7 @@ impl Sink {
     fn dispatch(&mut self) {
         self.setting.now = clock::now();
         // Who waits for an address is looked at again by itself.
-        self.setting.addressed = service_ranges::share(&self.inputs.ranges.borrow());
+        self.setting.addressed = service_cidrs::share(&self.inputs.ranges.borrow());
         while let Some((service, effects)) = self.conductor.next(&self.setting, Instant::now()) {
             self.workers.spawn(self.writer.clone().work(service, effects));
         }
@@ -520,8 +507,8 @@ impl Sink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::testing::{World, catalog, exported, held, import, name, shard};
-    use crate::desired::conditions;
+    use crate::model::desired::conditions;
+    use crate::model::proxy_config::testing::{World, catalog, exported, held, import, name, shard};
 
     #[test]
     fn after_a_goodbye_nothing_is_imported_and_exports_say_so() {

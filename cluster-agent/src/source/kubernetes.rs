@@ -6,19 +6,19 @@
 //! because something failed; an object that is as it was is not sent again; the cluster is known as a whole when every
 //! kind was listed once, or is one that the agent goes on without.
 
-mod core;
-mod follow;
+mod cache;
 mod kind;
-mod thin;
+mod list_watch;
+mod partial_object;
 
 pub(crate) use kind::PODS;
 
 use crate::source::SourceEvent;
-use core::Core;
-use follow::{Told, follow};
+use cache::Core;
 use futures::stream::{BoxStream, StreamExt, select_all};
 use kind::Kind;
 use kube::Client;
+use list_watch::{Told, follow};
 use tokio::sync::{mpsc, watch};
 
 /// The most that is taken in at once: lists come in thousands, and each batch is one lock of the index.
@@ -50,12 +50,12 @@ pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::S
 
 fn streams(client: &Client, restored: &watch::Receiver<u64>) -> Vec<BoxStream<'static, (Kind, Told)>> {
     vec![
-        follow::<thin::Namespace>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Node>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Export>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Service>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Slice>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Pod>(client.clone(), restored.clone()).boxed(),
-        follow::<thin::Policy>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Namespace>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Node>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Export>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Service>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Slice>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Pod>(client.clone(), restored.clone()).boxed(),
+        follow::<partial_object::Policy>(client.clone(), restored.clone()).boxed(),
     ]
 }

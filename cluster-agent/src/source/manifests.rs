@@ -8,13 +8,13 @@
 //! Files are read as `kubectl apply -f DIRECTORY` reads them: whatever that takes means the same here.
 
 mod documents;
+mod encoding;
 mod field;
 mod files;
-mod folders;
-mod kept;
+mod last_good;
 mod policies;
+mod scan;
 mod split;
-mod text;
 mod watch;
 mod yaml;
 

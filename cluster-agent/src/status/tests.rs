@@ -1,9 +1,9 @@
 use super::*;
-use crate::ca::Ca;
-use crate::config::testing::{catalog, name, shard};
-use crate::lanes::{Moment, Probe, Reporter as Gateway};
+use crate::identity::ca::Ca;
+use crate::identity::state_dir::{Membership, StateDir};
+use crate::model::lanes::{Moment, Probe, Reporter as Gateway};
+use crate::model::proxy_config::testing::{catalog, name, shard};
 use crate::source::{Findings, Problem};
-use crate::state::{Membership, StateDir};
 use sealane_core::command::RefusalCode;
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::time::{Millis, Revision};

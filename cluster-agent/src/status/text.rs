@@ -2,8 +2,8 @@
 //! stand in the text as they did.
 
 use super::{Reporter, read};
-use crate::catalog::Shard;
-use crate::map::{Shared, changed};
+use crate::model::catalog::Shard;
+use crate::model::shared_map::{Shared, changed};
 use sealane_core::command::Refusal;
 use sealane_core::name::ServiceKey;
 use sealane_core::text::visible;

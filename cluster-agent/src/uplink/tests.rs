@@ -1,19 +1,19 @@
 //! The streams against a server that follows a script: what the real one does seldom.
 
-use super::session::Answer;
+use super::catalog_session::Answer;
 use super::*;
-use crate::ca::keep::Published;
-use crate::config::proxies::Proxies;
-use crate::config::testing::{catalog, exported, name, own, shard};
-use crate::enroll;
-use crate::experience::{Experiences, Sources};
-use crate::lanes::Verdicts;
-use crate::lease::{Leadership, Standing};
+use crate::connection_stats::{Experiences, Sources};
+use crate::identity::enroll;
+use crate::identity::federation_client::Store;
+use crate::identity::key_store::{Credentials, Vault};
+use crate::identity::root_rotation::reconciler::Published;
+use crate::identity::state_dir::{Membership, StateDir};
+use crate::k8s::leader_election::{Leadership, Standing};
+use crate::model::lanes::Verdicts;
+use crate::model::proxy_config::testing::{catalog, exported, name, own, shard};
+use crate::model::view::{Held, Origin};
+use crate::proxy_api::registry::Proxies;
 use crate::source::Findings;
-use crate::state::{Membership, StateDir};
-use crate::store::Store;
-use crate::vault::{Credentials, Vault};
-use crate::view::{Held, Origin};
 use prost::Message;
 use sealane_core::command::{CatalogResult, Refusal, RefusalCode};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, ServerId, SpiffeId};
@@ -62,7 +62,7 @@ impl<Q, A> Turn<Q, A> {
     }
 }
 
-type Catalogued = Arc<crate::catalog::Catalog>;
+type Catalogued = Arc<crate::model::catalog::Catalog>;
 type ExportTurn = Turn<wire::ExportRequest, wire::ExportReply>;
 type WatchTurn = Turn<wire::WatchRequest, wire::WatchReply>;
 
@@ -145,8 +145,8 @@ struct Script {
     store: Arc<Store>,
     answers: Answers,
     removal: Removal,
-    shown: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    view_stream: watch::Sender<ViewStream>,
+    shown: view_stream::Sender<Arc<BTreeMap<ServiceKey, String>>>,
+    view_stream: view_stream::Sender<ViewStream>,
     experiences: Experiences,
     server: Identity,
     exports: mpsc::Receiver<ExportTurn>,
@@ -207,8 +207,8 @@ impl Script {
             store,
             answers: Answers::default(),
             removal: Removal::new(None),
-            shown: watch::Sender::default(),
-            view_stream: watch::Sender::default(),
+            shown: view_stream::Sender::default(),
+            view_stream: view_stream::Sender::default(),
             experiences: Experiences::default(),
             server: identity,
             exports,
@@ -221,8 +221,9 @@ impl Script {
     fn exporting(
         &self,
         catalog: Catalogued,
-    ) -> (watch::Sender<Option<Catalogued>>, watch::Sender<Arc<Verdicts>>) {
-        let (published, lanes) = (watch::Sender::new(Some(catalog)), watch::Sender::new(Arc::default()));
+    ) -> (view_stream::Sender<Option<Catalogued>>, view_stream::Sender<Arc<Verdicts>>) {
+        let (published, lanes) =
+            (view_stream::Sender::new(Some(catalog)), view_stream::Sender::new(Arc::default()));
         let export = ExportLoop {
             opened: 0,
             leadership: Leadership::alone(),
@@ -232,9 +233,9 @@ impl Script {
             uid: None,
             catalog: published.subscribe(),
             lanes: lanes.subscribe(),
-            outside: watch::Sender::new(Some(vec![])).subscribe(),
-            gateways: watch::Sender::default().subscribe(),
-            roots: watch::Sender::new(Published { bundle: own().bundle, matters: false }).subscribe(),
+            outside: view_stream::Sender::new(Some(vec![])).subscribe(),
+            gateways: view_stream::Sender::default().subscribe(),
+            roots: view_stream::Sender::new(Published { bundle: own().bundle, matters: false }).subscribe(),
             answers: self.answers.clone(),
             removal: self.removal.clone(),
         };
@@ -243,7 +244,7 @@ impl Script {
     }
 
     /// An agent that holds this, and watches.
-    fn watching(&self, held: &watch::Sender<Arc<Held>>, leadership: Leadership) {
+    fn watching(&self, held: &view_stream::Sender<Arc<Held>>, leadership: Leadership) {
         let watch = WatchLoop {
             store: self.store.clone(),
             held: held.clone(),
@@ -253,7 +254,7 @@ impl Script {
                 exports: Findings::default().exported(),
                 shown: self.shown.subscribe(),
                 refused: self.answers.refused(),
-                access: watch::Sender::default().subscribe(),
+                access: view_stream::Sender::default().subscribe(),
             },
             told: self.view_stream.clone(),
             removal: self.removal.clone(),
@@ -265,7 +266,7 @@ impl Script {
                 index: Arc::default(),
                 network: name("east"),
             },
-            answers: crate::answers::Answers::new(Proxies::default()),
+            answers: crate::uplink::diagnostics::Answers::new(Proxies::default()),
         };
         tokio::spawn(keep_watching(watch, self.stop.clone()));
     }
@@ -391,8 +392,8 @@ async fn a_silent_server_is_left_while_the_lease_still_lives() {
 async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
-    let start = crate::config::testing::held(5, vec![a.clone()]);
-    let held = watch::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
+    let start = crate::model::proxy_config::testing::held(5, vec![a.clone()]);
+    let held = view_stream::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
     script.watching(&held, Leadership::alone());
 
     let mut turn = script.watch().await;
@@ -413,7 +414,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     turn.say(synced(7)).await;
     let Some(watch_request::Kind::Applied(applied)) = turn.next().await.kind else { panic!("no applied") };
     assert_eq!((applied.revision, applied.error), (Some(at(7).to_wire()), String::new()));
-    let expected = crate::config::testing::held(7, vec![a, b]).items;
+    let expected = crate::model::proxy_config::testing::held(7, vec![a, b]).items;
     assert_eq!((held.borrow().revision, held.borrow().items.clone()), (at(7), expected.clone()));
 
     turn.say(synced(6)).await;
@@ -428,7 +429,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
 #[tokio::test]
 async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_stream() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
+    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let told = async |turn: &mut WatchTurn| match turn.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
@@ -456,8 +457,8 @@ async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_st
 #[tokio::test]
 async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
-    let standing = watch::Sender::new(Standing::Follower);
+    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let standing = view_stream::Sender::new(Standing::Follower);
     script.watching(&held, Leadership::new(standing.subscribe()));
     let mut turn = script.watch().await;
     turn.next().await;
@@ -477,7 +478,7 @@ async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
 #[tokio::test]
 async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothing_new() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::testing::held(5, vec![])));
+    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
@@ -532,7 +533,7 @@ async fn until_told(turn: &mut WatchTurn, expected: &str) {
 #[tokio::test]
 async fn another_federation_is_refused_on_both_streams() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(Held::nothing()));
+    let held = view_stream::Sender::new(Arc::new(Held::nothing()));
     script.watching(&held, Leadership::alone());
     let mut turn = script.watch().await;
     turn.next().await;
@@ -549,14 +550,14 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
-    let before = crate::config::testing::held(5, vec![exported("shop/a", &["west"])]);
-    let held = watch::Sender::new(Arc::new(before.clone()));
+    let before = crate::model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
+    let held = view_stream::Sender::new(Arc::new(before.clone()));
     script.watching(&held, Leadership::alone());
     tokio::spawn(persist(
         path.clone(),
         FEDERATION,
         held.subscribe(),
-        watch::Sender::default(),
+        view_stream::Sender::default(),
         script.stop.clone(),
     ));
 
@@ -584,7 +585,8 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     turn.answers.send(Err(refused)).await.unwrap();
     until("the goodbye is heeded", || held.borrow().is_over()).await;
     assert_eq!(**held.borrow(), Held::over(at(9)));
-    let kept = || crate::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over());
+    let kept =
+        || crate::model::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over());
     until("it is kept", kept).await;
 
     let mut later = script.watch().await;
@@ -612,10 +614,10 @@ async fn an_expired_certificate_is_renewed_and_kept() {
         leadership: Leadership::alone(),
         removal: script.removal.clone(),
         state: state.clone(),
-        held: watch::Sender::new(Arc::new(Held::nothing())),
+        held: view_stream::Sender::new(Arc::new(Held::nothing())),
         projected: None,
         given: None,
-        standing: watch::Sender::default(),
+        standing: view_stream::Sender::default(),
     };
     tokio::spawn(enroll::keep_renewed(renewal, script.stop.clone()));
     until("it is renewed", || script.store.identity().current().serial != before.serial).await;

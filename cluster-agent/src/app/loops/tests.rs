@@ -1,7 +1,7 @@
 use super::*;
-use crate::addresses::Addresses;
-use crate::config::Given;
-use crate::config::testing::{catalog, direct, held, import, name, own};
+use crate::model::ip_allocator::Addresses;
+use crate::model::proxy_config::Given;
+use crate::model::proxy_config::testing::{catalog, direct, held, import, name, own};
 use crate::sink::kubernetes::ImportAddresses;
 use sealane_core::view::{Tier, ViewItem};
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::inject::again::complete;
+use crate::inject::reinvocation::complete;
 use crate::inject::resources::Resources;
 
 fn settings() -> Settings {

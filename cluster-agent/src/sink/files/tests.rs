@@ -1,8 +1,10 @@
 use super::*;
-use crate::catalog::Shard;
-use crate::config::Common;
-use crate::config::testing::{World, catalog, exported, gateway_candidate, held, import, name, peer, shard};
-use crate::desired::Edition;
+use crate::model::catalog::Shard;
+use crate::model::desired::Edition;
+use crate::model::proxy_config::Common;
+use crate::model::proxy_config::testing::{
+    World, catalog, exported, gateway_candidate, held, import, name, peer, shard,
+};
 use sealane_core::command::{Refusal, RefusalCode};
 use sealane_core::service::Invalid;
 use sealane_core::view::{Conflict, ConflictField, ExportStatus, Tier, ViewItem, ViewKey};

@@ -1,6 +1,6 @@
 //! Since when each written condition is what it is, by file.
 
-use crate::desired::Condition;
+use crate::model::desired::Condition;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

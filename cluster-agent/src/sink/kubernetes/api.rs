@@ -1,8 +1,8 @@
 //! The API server's resources, as the sink asks for them: every request with its end.
 
-use super::seen::{Kind, ObjectKey};
-use crate::lease::WRITE;
-use crate::object::Object;
+use super::cache::object::{Kind, ObjectKey};
+use crate::k8s::leader_election::WRITE;
+use crate::k8s::object::Object;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, ApiResource, GroupVersionKind};
@@ -68,7 +68,7 @@ pub(crate) enum RequestError {
     #[error("{0}")]
     Refused(String, Box<Status>),
     /// It could not be asked.
-    #[error("cannot ask the API server: {}", crate::kubernetes::why(.0))]
+    #[error("cannot ask the API server: {}", crate::k8s::why(.0))]
     Failed(Error),
     /// It did not answer in time.
     #[error("the API server did not answer within {} s", WRITE.as_secs())]

@@ -1,6 +1,6 @@
 //! The steps that the sink takes.
 
-use super::seen::{Digest, Kind, ObjectKey, Part};
+use super::cache::object::{Digest, Kind, ObjectKey, Part};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -4,9 +4,9 @@
 //! counted on the one that said it first.
 
 use super::api::{RequestError, Resources, ask};
+use super::cache::object::ObjectKey;
 use super::effect::Note;
-use super::seen::ObjectKey;
-use crate::kubernetes;
+use crate::k8s;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::{Event, EventSeries};
@@ -170,13 +170,13 @@ fn event(note: &Note, api_version: &str, replica: &str, now: Timestamp) -> Event
         ..ObjectReference::default()
     };
     let (is_warning, reason, message) = (note.warning, note.reason.as_str(), note.message.clone());
-    kubernetes::event(kubernetes::Said { regarding, is_warning, reason, message, replica }, now)
+    k8s::event(k8s::Said { regarding, is_warning, reason, message, replica }, now)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::seen::Kind;
     use super::*;
+    use crate::sink::kubernetes::cache::object::Kind;
 
     #[test]
     fn the_same_is_told_once_in_a_while_and_many_at_a_bounded_rate() {

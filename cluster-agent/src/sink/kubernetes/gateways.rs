@@ -3,9 +3,9 @@
 //! Only the replica that writes connects to gateways. When it begins to, it knows nothing of them, and what the slices say goes
 //! on to hold for a while: no call is lost because the agent restarts.
 
-use super::observed::Scene;
-use super::seen::Kind;
-use crate::doors::{Doors, Listening};
+use super::cache::by_service::Scene;
+use super::cache::object::Kind;
+use crate::model::gateway_ports::{Doors, Listening};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! What the sink counts. Labels are from fixed lists; no object is named.
 
+use super::cache::condition_counts::{Standing, Standings};
+use super::cache::object::Kind;
 use super::effect::Target;
-use super::seen::Kind;
-use super::tally::{Standing, Standings};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -86,8 +86,8 @@ impl SinkMetrics {
 
 #[cfg(test)]
 mod tests {
-    use super::super::seen::{ObjectKey, Part};
     use super::*;
+    use crate::sink::kubernetes::cache::object::{ObjectKey, Part};
     use prometheus_client::encoding::text::encode;
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
             (samples.collect::<Vec<String>>(), unreadable)
         };
         assert_eq!(shown(), (vec![], [].into()));
-        let condition = crate::desired::Condition {
+        let condition = crate::model::desired::Condition {
             kind: "Ready".to_owned(),
             status: "False".to_owned(),
             observed_generation: None,

@@ -4,30 +4,31 @@
 //! the UID of its ServiceImport, its slices for its own. What follows from a step is planned when its answer was seen.
 //! Nothing that others made is touched, and nothing that was written at a higher revision.
 
-mod instances;
-mod learnt;
-mod standing;
+mod feedback;
+mod headless;
+mod readiness;
 
-pub use learnt::Learnt;
-pub(super) use learnt::refused;
-pub use standing::UNSUPPORTED;
+pub use feedback::Learnt;
+pub(super) use feedback::refused;
+pub use readiness::UNSUPPORTED;
 
 use super::api::Versions;
-use super::claim::Claim;
-use super::derived::{self, Marks};
+use super::cache::by_service::Scene;
+use super::cache::object::{Digest, FEDERATION, Kind, ObjectKey, Owner, Part, REVISION, Seen};
 use super::effect::{Apply, Effect, Note};
-use super::far;
 use super::gateways::Gateways;
-use super::observed::Scene;
-use super::places::places;
+use super::objects::backends::places;
+use super::objects::derived::{self, Marks};
+use super::objects::remote_networks;
+use super::objects::slices::{Slice, slices};
 use super::schema::Missing;
-use super::seen::{Digest, FEDERATION, Kind, ObjectKey, Owner, Part, REVISION, Seen};
-use super::slices::{Slice, slices};
-use crate::config::Outbound;
-use crate::desired::{
+use super::status_owner::Claim;
+use crate::model::desired::{
     Condition, Draft, ImportSpec, ImportStatus, Sources, conditions, crossing, family_of, shorten, validities,
 };
-use crate::doors::Listening;
+use crate::model::gateway_ports::Listening;
+use crate::model::proxy_config::Outbound;
+use readiness::Standing;
 use sealane_core::identity::FederationId;
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -35,7 +36,6 @@ use sealane_core::service::{IpFamily, ServiceType};
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::Import;
 use serde_json::{Value, json};
-use standing::Standing;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -275,7 +275,9 @@ impl Planner<'_> {
         let mut places = places(self.sources, outbound, &self.setting.cluster);
         places.retain(|place| serves(&outbound.import, &standing.families, place.address));
         let far = match standing.families.first() {
-            Some(first) if !headless => far::clusters(&outbound.import, &self.learnt.doors, *first),
+            Some(first) if !headless => {
+                remote_networks::clusters(&outbound.import, &self.learnt.doors, *first)
+            }
             _ => Vec::new(),
         };
         places.extend(far.iter().flat_map(|far| far.places(&self.heard, &standing.families)));

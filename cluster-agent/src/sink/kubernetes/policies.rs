@@ -3,20 +3,20 @@
 //! What they should say is pure ([`say`]). Laws: only the holder of the Lease writes, at the version that it read; a policy is read
 //! only where it should say something else than what was written last.
 
+mod conditions;
 pub mod events;
-mod say;
 
 use super::api::{RequestError, ask};
-use crate::catalog::Catalog;
-use crate::config::ProxyStatus;
-use crate::desired::{Condition, Draft};
-use crate::index::{Index, PolicyKey};
-use crate::lease::Leadership;
+use crate::k8s::leader_election::Leadership;
+use crate::k8s::object::Object;
+use crate::model::catalog::Catalog;
+use crate::model::desired::{Condition, Draft};
+use crate::model::index::{Index, PolicyKey};
+use crate::model::proxy_config::ProxyStatus;
 use crate::news;
-use crate::object::Object;
+use conditions::Wanted;
 use kube::Client;
 use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
-use say::Wanted;
 use sealane_core::labels::MANAGER;
 use sealane_trust::clock;
 use serde::Deserialize;
@@ -54,10 +54,10 @@ impl Inputs {
         let (callers, uncaptured) = {
             let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
             let all = || proxies.values().chain(others.iter());
-            (say::callers(all()), say::uncaptured(all()))
+            (conditions::callers(all()), conditions::uncaptured(all()))
         };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        say::all(&index, &callers, &uncaptured)
+        conditions::all(&index, &callers, &uncaptured)
     }
 }
 

@@ -1,15 +1,15 @@
 //! Takes the steps of one service, one after the other, and says what came of them.
 
-use super::altered::Altered;
 use super::api::{RequestError, Resources, UNMADE, ask};
-use super::difference::difference;
+use super::cache::object::{Digest, Kind, ObjectKey, Owner, Part};
+use super::cache::owned_fields::whole;
+use super::cache::reflector::{self, Found, reduce};
 use super::effect::{Apply, Effect, Target};
 use super::events::Teller;
-use super::seen::{Digest, Kind, ObjectKey, Owner, Part};
-use super::watch::{self, Found, reduce};
-use super::whole::whole;
-use crate::lease::Leadership;
-use crate::object::Object;
+use super::messages::diff::difference;
+use super::messages::mutation::Altered;
+use crate::k8s::leader_election::Leadership;
+use crate::k8s::object::Object;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::Status;
 use sealane_core::labels::MANAGER;
@@ -162,7 +162,7 @@ impl Writer {
         };
         let entries = object.metadata.managed_fields.clone().unwrap_or_default();
         let claimed = whole(apply.key.kind, apply.part)
-            .and_then(|whole| whole.claim(&watch::whole(object), &entries, apply.part));
+            .and_then(|whole| whole.claim(&reflector::whole(object), &entries, apply.part));
         let Some(claimed) = claimed else { return Ok(apply.over.clone().unwrap_or_default()) };
         let patch = json!({ "metadata": { "resourceVersion": apply.over, "managedFields": claimed } });
         let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };

@@ -1,7 +1,7 @@
 //! The kinds that are followed, and where the API server has them.
 
-use crate::index::{PartKey, PolicyKey, SliceKey};
-use sealane_core::name::{PodKey, Namespace, ServiceKey, ServiceName};
+use crate::model::index::{PartKey, PolicyKey, SliceKey};
+use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use std::fmt;
 
 /// What [`Kind::Pod`] is called where a failure is told.

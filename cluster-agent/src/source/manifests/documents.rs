@@ -1,13 +1,17 @@
 //! A file's objects as parts of the index. Each stands alone: a bad one spoils no other.
 
 use super::MAX_DOCUMENTS;
+use super::encoding;
 use super::split::{Piece, comment, entries, only, pieces, scalar};
-use super::text;
 use super::yaml::{untyped, yaml};
-use crate::index::policy::{AccessPolicyObject, header_flaws};
-use crate::index::{EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodObject, Policy, PolicyKey, SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, mistake, service};
-use sealane_core::name::{PodKey, Namespace, ServiceKey, ServiceName};
+use crate::model::index::policy::{AccessPolicyObject, header_flaws};
+use crate::model::index::{
+    EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodObject, Policy, PolicyKey,
+    SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, parse_error,
+    service,
+};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use sealane_core::text::is_near;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -164,7 +168,7 @@ pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>
 
 /// One object. Of a file that is to be JSON, damage is told as such.
 fn document(text: &str, is_json: bool) -> Document {
-    if let Some(reason) = text::flaw(text) {
+    if let Some(reason) = encoding::flaw(text) {
         return legible(text).unwrap_or_default().refused(FieldError::new("", reason));
     }
     if let Some(line) = comment(text) {
@@ -441,7 +445,7 @@ impl Header {
     /// Which object it is about.
     fn about(&self) -> About {
         let (name, namespace) = (&self.metadata.name, filled(self.metadata.namespace.as_deref()));
-        let is_read = |named: &str| !named.is_empty() && text::flaw(named).is_none();
+        let is_read = |named: &str| !named.is_empty() && encoding::flaw(named).is_none();
         let is_named = is_read(name) && namespace.is_none_or(is_read);
         let of_namespace = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
         let other = || About::Other(format!("{} {of_namespace}{name}", self.kind));

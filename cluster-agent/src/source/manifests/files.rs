@@ -5,12 +5,12 @@
 mod deleted;
 
 use super::documents::{About, Document, Meant, Placed, in_force, parse};
-use super::folders::{Listing, list, manifest_name};
-use super::kept::{Due, Kept};
+use super::encoding::decode;
+use super::last_good::{Due, Kept};
 use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
-use super::text::decode;
+use super::scan::{Listing, list, manifest_name};
 use super::{MAX_DOCUMENTS, MAX_FILE, MAX_FILES, MAX_FOLDERS};
-use crate::index::{Change, FieldError, Part, PartKey};
+use crate::model::index::{Change, FieldError, Part, PartKey};
 use crate::source::{Outcome, Problem, SourceEvent};
 use sealane_trust::cause::system;
 use sealane_trust::file;

@@ -4,7 +4,7 @@
 //! document describes, or leaves a weaker valid policy. Then the document is refused, and the file's previous policies stay.
 
 use super::documents::{About, Document, Placed};
-use crate::index::{Change, FieldError, Part, PartKey, Policy};
+use crate::model::index::{Change, FieldError, Part, PartKey, Policy};
 use crate::source::SourceEvent;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! A file's text, cut into that of each object: at the lines between documents, where a further file was appended, between
 //! JSON objects, and between the items of a List. So each object stands alone, and a bad one spoils no other.
 
-use super::text::MARK;
+use super::encoding::MARK;
 use super::yaml::{untyped, yaml};
 use serde::Deserialize;
 use serde_json::value::RawValue;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::index::{Change, Part, PartKey};
+use crate::model::index::{Change, Part, PartKey};
 use crate::source::{Outcome, Problem};
 use sealane_core::name::ServiceKey;
 use std::fs;

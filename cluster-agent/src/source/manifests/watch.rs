@@ -1,6 +1,6 @@
 //! Notifications of the operating system, reduced to the paths worth reading.
 
-use super::folders::manifest_name;
+use super::scan::manifest_name;
 use notify::event::{AccessKind, AccessMode, CreateKind, ModifyKind, RemoveKind, RenameMode};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
 use sealane_trust::cause::system;

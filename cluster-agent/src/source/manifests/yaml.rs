@@ -1,7 +1,7 @@
 //! One text as a typed value, within bounds. What is wrong with it is told to whoever wrote the file.
 
 use super::field::field_at;
-use crate::index::{FieldError, other_type, wanted};
+use crate::model::index::{FieldError, other_type, wanted};
 use serde::de::DeserializeOwned;
 use serde_saphyr::localizer::Localizer;
 use serde_saphyr::{Error, Location, MessageFormatter, UserMessageFormatter};

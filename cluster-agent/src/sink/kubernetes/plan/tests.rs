@@ -1,19 +1,19 @@
-mod altered;
 mod api;
-mod contested;
+mod conflicts;
 mod denied;
 mod families;
+mod foreign_objects;
+mod mutations;
 mod networks;
 mod refused;
 mod restored;
-mod strangers;
 
 use super::*;
-use crate::catalog::{Catalog, endpoint_id};
-use crate::config::Common;
-use crate::config::testing::{World, catalog, exported, held, import, name, port, shard};
-use crate::desired::{Edition, Subject};
-use crate::sink::kubernetes::slices::KUBE_PROXY;
+use crate::model::catalog::{Catalog, endpoint_id};
+use crate::model::desired::{Edition, Subject};
+use crate::model::proxy_config::Common;
+use crate::model::proxy_config::testing::{World, catalog, exported, held, import, name, port, shard};
+use crate::sink::kubernetes::objects::slices::KUBE_PROXY;
 use api::Api;
 use sealane_core::command::{Refusal, RefusalCode};
 use sealane_core::endpoint::Locality;
@@ -60,7 +60,7 @@ fn at(cluster: &str, address: &str, ports: &[(&str, u16)]) -> Candidate {
     Candidate { draining: false, cluster: name(cluster), tier, path }
 }
 
-fn sources_of(items: Vec<ViewItem>, shards: &[(&str, crate::catalog::Shard)]) -> Sources {
+fn sources_of(items: Vec<ViewItem>, shards: &[(&str, crate::model::catalog::Shard)]) -> Sources {
     let mut world = World::new(held(7, items), catalog(shards));
     let common = Arc::new(world.make(&Common::default()));
     Sources {
@@ -826,8 +826,8 @@ fn a_condition_says_nothing_of_a_generation_that_the_store_has_not_acknowledged(
     };
     let edited = |generation: i64, confirmed: i64| {
         let mut sources = here_too(true, |_| {});
-        let mut catalog = crate::catalog::Catalog::clone(&sources.common.catalog);
-        let mut web = crate::catalog::Shard::clone(&catalog.shards[&name::<ServiceKey>("shop/web")]);
+        let mut catalog = crate::model::catalog::Catalog::clone(&sources.common.catalog);
+        let mut web = crate::model::catalog::Shard::clone(&catalog.shards[&name::<ServiceKey>("shop/web")]);
         web.generation = Some(confirmed);
         sources.confirmed.insert(name("shop/web"), Edition::of(&web));
         web.generation = Some(generation);

@@ -3,14 +3,14 @@
 //! Law: each replica of the agent speaks of the proxies that are connected to it, whoever holds the Lease. So everything is said
 //! by one of them.
 
+use super::conditions::{self, Callers};
 use super::resource;
-use super::say::{self, Callers};
-use crate::config::ProxyStatus;
-use crate::desired::Draft;
-use crate::index::{Index, PolicyKey};
-use crate::kubernetes;
+use crate::k8s;
+use crate::k8s::object::Object;
+use crate::model::desired::Draft;
+use crate::model::index::{Index, PolicyKey};
+use crate::model::proxy_config::ProxyStatus;
 use crate::news;
-use crate::object::Object;
 use crate::sink::kubernetes::api::{RequestError, ask};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
@@ -73,7 +73,7 @@ pub async fn keep_telling(client: Client, mut reports: Reports, stop: Cancellati
 
 impl Reports {
     fn due(&mut self, told: &mut Told, now: Instant) -> Vec<(PolicyKey, Draft)> {
-        let callers = say::callers(self.proxies.borrow_and_update().values());
+        let callers = conditions::callers(self.proxies.borrow_and_update().values());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         due(&index, &callers, told, now)
     }
@@ -98,8 +98,8 @@ impl Reports {
             ..ObjectReference::default()
         };
         let (reason, message) = (draft.reason.as_str(), draft.message);
-        let said = kubernetes::Said { regarding, is_warning: true, reason, message, replica: &self.replica };
-        ask(kubernetes::tell(client, said)).await?;
+        let said = k8s::Said { regarding, is_warning: true, reason, message, replica: &self.replica };
+        ask(k8s::tell(client, said)).await?;
         Ok(())
     }
 }
@@ -116,7 +116,7 @@ fn due(
         told.get(key).is_none_or(|(at, before)| *before != draft.message && now - *at >= AGAIN)
     };
     let kept_out = index.policies.iter().filter_map(|(key, policy)| {
-        let draft = say::refused(callers.get(&policy.access.name)?);
+        let draft = conditions::refused(callers.get(&policy.access.name)?);
         is_due(key, &draft).then(|| (key.clone(), draft))
     });
     kept_out.collect()
@@ -125,7 +125,7 @@ fn due(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{Change, Part, Policy};
+    use crate::model::index::{Change, Part, Policy};
     use serde_json::json;
 
     #[test]

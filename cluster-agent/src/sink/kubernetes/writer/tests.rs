@@ -1,7 +1,7 @@
 use super::super::api::Versions;
 use super::super::events::Limiter;
-use super::super::seen::Digest;
 use super::*;
+use crate::sink::kubernetes::cache::object::Digest;
 use http::{Request, Response};
 use kube::Client;
 use kube::client::Body;

@@ -2,7 +2,7 @@
 //! mistake together with a rename must not open access.
 
 use super::{File, Files, whole};
-use crate::index::PartKey;
+use crate::model::index::PartKey;
 use crate::source::{Outcome, Problem};
 use std::time::Instant;
 

@@ -2,8 +2,8 @@
 
 use super::super::Files;
 use super::super::yaml::untyped;
-use crate::index::Index;
-use crate::index::policy::{Mode, Mtls};
+use crate::model::index::Index;
+use crate::model::index::policy::{Mode, Mtls};
 use crate::source::{Problem, SourceEvent};
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};

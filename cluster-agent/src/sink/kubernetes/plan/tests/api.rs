@@ -1,10 +1,10 @@
 //! An API server in memory, as far as plans can tell: versions, UIDs, ownership of fields, addresses of Services.
 
 use super::super::*;
-use crate::object::Object;
-use crate::sink::kubernetes::observed::Observed;
-use crate::sink::kubernetes::seen::service_of;
-use crate::sink::kubernetes::slices::KUBE_PROXY;
+use crate::k8s::object::Object;
+use crate::sink::kubernetes::cache::by_service::Observed;
+use crate::sink::kubernetes::cache::object::service_of;
+use crate::sink::kubernetes::objects::slices::KUBE_PROXY;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! A derived Service that was removed, and the address that it had.
 
-use super::super::super::conductor::Conductor;
 use super::refused::{begin, rounds, show};
 use super::*;
+use crate::sink::kubernetes::reconciler::Conductor;
 use std::time::Duration;
 use tokio::time::Instant;
 

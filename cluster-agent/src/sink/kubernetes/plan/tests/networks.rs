@@ -2,10 +2,10 @@
 
 use super::refused::{begin, rounds_in};
 use super::*;
-use crate::config::testing::gateway_candidate;
-use crate::doors::{DoorKey, Doors, Listening, Register};
-use crate::sink::kubernetes::conductor::Conductor;
-use crate::sink::kubernetes::far::{self, ENDPOINT, RECORD};
+use crate::model::gateway_ports::{DoorKey, Doors, Listening, Register};
+use crate::model::proxy_config::testing::gateway_candidate;
+use crate::sink::kubernetes::objects::remote_networks::{self, ENDPOINT, RECORD};
+use crate::sink::kubernetes::reconciler::Conductor;
 use sealane_core::name::EndpointId;
 use sealane_core::service::Protocol;
 use tokio::time::Instant;
@@ -30,7 +30,8 @@ impl Agent {
         for _ in 0..2 {
             self.register.record(&service, &api.observed().doors(&service));
             let wanted = sources.import(&service);
-            let wanted = wanted.map(|o| far::wanted(&o.import, |id| self.register.knows(&service, id)));
+            let wanted =
+                wanted.map(|o| remote_networks::wanted(&o.import, |id| self.register.knows(&service, id)));
             self.learnt.doors =
                 self.register.grant(&service, &wanted.unwrap_or_default(), self.setting.addressed);
             steps.extend(settle(api, sources, &self.setting, &mut self.learnt));
@@ -332,10 +333,10 @@ fn more_endpoints_than_may_have_an_address_are_told() {
     agent.settle(&mut api, &headless(&many));
     agent.hear(&[("10.1.0.8", &[80])]);
     agent.settle(&mut api, &headless(&many));
-    assert_eq!(api.objects.keys().filter(|key| key.kind == Kind::Service).count(), far::MOST);
+    assert_eq!(api.objects.keys().filter(|key| key.kind == Kind::Service).count(), remote_networks::MOST);
     let expected = "Failed: 2 of 66 endpoints in other networks have no address here: ";
     assert!(ready(&api).starts_with(expected), "{}", ready(&api));
     let known: Doors = Doors::clone(agent.register.doors());
     let of = |id: &EndpointId| known.keys().any(|key| key.endpoint.as_ref() == Some(id));
-    assert_eq!(ids.iter().filter(|id| of(&endpoint_id(id))).count(), far::MOST);
+    assert_eq!(ids.iter().filter(|id| of(&endpoint_id(id))).count(), remote_networks::MOST);
 }

@@ -1,10 +1,10 @@
 //! What the API server refuses, as the conductor and the plan deal with it.
 
-use super::super::super::conductor::Conductor;
-use super::super::super::watch::WatchEvent;
 use super::super::super::writer::{Done, Outcome, Went, answered, compared};
 use super::*;
-use crate::config::Given;
+use crate::model::proxy_config::Given;
+use crate::sink::kubernetes::cache::reflector::WatchEvent;
+use crate::sink::kubernetes::reconciler::Conductor;
 use std::time::Duration;
 use tokio::time::Instant;
 

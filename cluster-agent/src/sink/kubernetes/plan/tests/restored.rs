@@ -1,9 +1,9 @@
 //! Lists that are older than what is known: of a cluster whose etcd was restored, or overtaken by an answer.
 
-use super::super::super::conductor::Conductor;
-use super::super::super::watch::{Found, WatchEvent};
 use super::refused::{begin, rounds};
 use super::*;
+use crate::sink::kubernetes::cache::reflector::{Found, WatchEvent};
+use crate::sink::kubernetes::reconciler::Conductor;
 use tokio::time::Instant;
 
 fn imports(api: &Api) -> Vec<Found> {

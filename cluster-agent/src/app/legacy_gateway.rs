@@ -1,0 +1,241 @@
+//! The gateway that the first version of the chart made: a StatefulSet. It is deleted once the gateways in its place, a
+//! Deployment of the same name, are ready.
+//!
+//! Law: Helm can not do this: it deletes what it renders no more before anybody knows whether the others work. So the chart
+//! goes on rendering the StatefulSet while it is there, and marks it. Only a marked one is deleted, and only as it was when it
+//! was looked at: a rollback to the first version takes the mark off, and keeps its gateway. A rollback to a revision that
+//! rendered the mark makes a marked one anew. So this looks for as long as the agent runs.
+//!
+//! `helm upgrade --wait` ends when everything that was rendered is ready at once, and fails where the StatefulSet is gone before.
+//! So that stays until the agents are ready, too, and a little longer.
+
+use crate::k8s::leader_election::{Leadership, ask_in_term};
+use crate::k8s::object::Object;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Client;
+use kube::api::{Api, ApiResource, DeleteParams, Preconditions};
+use sealane_core::name::Namespace;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// What both are called.
+const NAME: &str = "sealane-gateway";
+/// The StatefulSet of the agents.
+const AGENTS: &str = "sealane-agent";
+/// The annotation that the chart gives the former one.
+const MARK: &str = "sealane.dev/former-gateway";
+/// How often it is looked whether the others are ready, while there is a former one.
+const LOOK: Duration = Duration::from_secs(5);
+/// How often it is looked whether there is one again.
+const REST: Duration = Duration::from_secs(60);
+/// How long all must have been ready: Helm looks every two seconds.
+const SETTLED: Duration = Duration::from_secs(15);
+
+/// Deletes the former gateway whenever there is one that is no longer needed.
+pub async fn retire(
+    client: Client,
+    namespace: Namespace,
+    mut leadership: Leadership,
+    stop: CancellationToken,
+) {
+    let mut workloads = Workloads::of(client, namespace.as_str());
+    let mut told = String::new();
+    while stop.run_until_cancelled(leadership.writable()).await.is_some() {
+        let pause = match workloads.has_gone(&leadership).await {
+            Ok(true) => REST,
+            Ok(false) => LOOK,
+            Err(problem) => {
+                if problem != told {
+                    tracing::warn!(problem, "cannot tell whether the former gateway is still needed");
+                    told = problem;
+                }
+                LOOK
+            }
+        };
+        if stop.run_until_cancelled(sleep(pause)).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// What the chart makes, former and present.
+struct Workloads {
+    sets: Api<Object>,
+    deployments: Api<Object>,
+    /// Since when all that are to stay are ready, while there is a former gateway.
+    ready: Option<Instant>,
+}
+
+impl Workloads {
+    fn of(client: Client, namespace: &str) -> Self {
+        let (sets, deployments) =
+            (ApiResource::erase::<StatefulSet>(&()), ApiResource::erase::<Deployment>(&()));
+        Workloads {
+            sets: Api::namespaced_with(client.clone(), namespace, &sets),
+            deployments: Api::namespaced_with(client, namespace, &deployments),
+            ready: None,
+        }
+    }
+
+    /// Takes one look, and a step where it is time for it; whether there is no former gateway then.
+    async fn has_gone(&mut self, leadership: &Leadership) -> Result<bool, String> {
+        let set =
+            ask_in_term("get the StatefulSet sealane-gateway", self.sets.get_opt(NAME)).await?.flatten();
+        let Some(set) = set.filter(|set| is_former(&set.metadata)) else {
+            self.ready = None;
+            return Ok(true);
+        };
+        let are_ready = self.are_ready().await;
+        if are_ready != Ok(true) {
+            self.ready = None;
+            return are_ready;
+        }
+        let since = *self.ready.get_or_insert_with(Instant::now);
+        if since.elapsed() < SETTLED || !leadership.may_write() {
+            return Ok(false);
+        }
+        // Helm may be taking it back at this moment.
+        let ObjectMeta { uid, resource_version, .. } = set.metadata;
+        let this = Preconditions { uid, resource_version };
+        // Its pod ends as it does in a rollout, and its volume with it.
+        let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
+        let deleted =
+            ask_in_term("delete the StatefulSet sealane-gateway", self.sets.delete(NAME, &params)).await?;
+        if deleted.is_some() {
+            self.ready = None;
+            tracing::info!("deleted the former gateway: those of the Deployment sealane-gateway are ready");
+        }
+        Ok(deleted.is_some())
+    }
+
+    /// Whether the gateways and the agents are as they are wanted now. An agent that the chart did not make has no StatefulSet.
+    async fn are_ready(&self) -> Result<bool, String> {
+        let gateways = ask_in_term("get the Deployment sealane-gateway", self.deployments.get_opt(NAME));
+        if !gateways.await?.flatten().is_some_and(|gateways| is_complete(&gateways)) {
+            return Ok(false);
+        }
+        let agents = ask_in_term("get the StatefulSet sealane-agent", self.sets.get_opt(AGENTS)).await?;
+        Ok(agents.flatten().is_none_or(|agents| is_rolled_out(&agents)))
+    }
+}
+
+/// Whether the chart rendered it as the former gateway.
+fn is_former(meta: &ObjectMeta) -> bool {
+    meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MARK))
+}
+
+/// Whether all gateways that are wanted have been ready for the Deployment's `minReadySeconds`, until every node has heard of
+/// them, and are as they are wanted now.
+fn is_complete(gateways: &Object) -> bool {
+    let (wanted, status) = (replicas(gateways), &gateways.data["status"]);
+    wanted > 0
+        && gateways.metadata.deletion_timestamp.is_none()
+        && is_observed(gateways)
+        && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == wanted)
+}
+
+/// Whether all agents that are wanted are ready, and are as they are wanted now.
+fn is_rolled_out(agents: &Object) -> bool {
+    let (wanted, status) = (replicas(agents), &agents.data["status"]);
+    // A count of none is left out.
+    let has_all = |count: &&str| status[count].as_i64().unwrap_or_default() == wanted;
+    is_observed(agents) && ["updatedReplicas", "readyReplicas"].iter().all(has_all)
+}
+
+/// How many pods a workload is to have.
+fn replicas(workload: &Object) -> i64 {
+    workload.data["spec"]["replicas"].as_i64().unwrap_or(1)
+}
+
+/// Whether a workload's status is about what is wanted now.
+fn is_observed(workload: &Object) -> bool {
+    let observed = workload.data["status"]["observedGeneration"].as_i64();
+    observed.is_some() && observed >= workload.metadata.generation
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::{Method, Request, Response};
+    use kube::client::Body;
+    use serde_json::{Value, json};
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn the_others_must_all_be_ready_and_as_they_are_wanted_now() {
+        let complete = |path: &str, value: Value| {
+            let mut gateways = json!({
+                "metadata": {"generation": 2, "deletionTimestamp": null},
+                "spec": {"replicas": 2, "selector": {}, "template": {}},
+                "status": {"observedGeneration": 2, "replicas": 2, "updatedReplicas": 2, "availableReplicas": 2},
+            });
+            *gateways.pointer_mut(path).unwrap() = value;
+            is_complete(&serde_json::from_value(gateways).unwrap())
+        };
+        assert!(complete("/status/availableReplicas", json!(2)));
+        for (path, value) in [
+            ("/status/availableReplicas", json!(1)),
+            ("/status/updatedReplicas", json!(1)),
+            ("/status/replicas", json!(3)),
+            ("/status/observedGeneration", json!(1)),
+            ("/status", Value::Null),
+            ("/spec/replicas", json!(0)),
+            ("/metadata/deletionTimestamp", json!("2026-01-01T00:00:00Z")),
+        ] {
+            assert!(!complete(path, value), "{path}");
+        }
+    }
+
+    /// Who waits for a release waits for all that it rendered.
+    #[tokio::test(start_paused = true)]
+    async fn the_former_gateway_stays_until_the_agents_have_been_ready_for_a_while() {
+        static READY: AtomicBool = AtomicBool::new(false);
+        let service = tower::service_fn(|request: Request<Body>| async move {
+            let status = |ready: i32| {
+                json!({"observedGeneration": 1, "replicas": 2, "updatedReplicas": 2, "availableReplicas": 2,
+                    "readyReplicas": ready})
+            };
+            let ready = if READY.load(Ordering::Relaxed) { 2 } else { 1 };
+            let (name, status) = match request.uri().path().rsplit('/').next() {
+                Some(AGENTS) => (AGENTS, status(ready)),
+                _ => (NAME, status(2)),
+            };
+            let metadata = json!({"name": name, "uid": name, "resourceVersion": "7", "generation": 1,
+                "annotations": {MARK: "true"}});
+            let mut answer = json!({"metadata": metadata, "status": status,
+                "spec": {"replicas": 2, "selector": {}, "template": {}, "serviceName": name}});
+            if request.method() == Method::DELETE {
+                let sent = request.into_body().collect_bytes().await.unwrap();
+                let sent: Value = serde_json::from_slice(&sent).unwrap();
+                assert_eq!(sent["preconditions"], json!({"uid": NAME, "resourceVersion": "7"}));
+                answer = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
+            }
+            Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
+        });
+        let client = Client::new(service, "default");
+        let mut workloads = Workloads::of(client, "sealane-system");
+        let leadership = Leadership::alone();
+        for is_ready in [true, false, true] {
+            READY.store(is_ready, Ordering::Relaxed);
+            assert_eq!(workloads.has_gone(&leadership).await, Ok(false));
+            tokio::time::advance(SETTLED / 2).await;
+            assert_eq!(workloads.has_gone(&leadership).await, Ok(false));
+        }
+        tokio::time::advance(SETTLED / 2).await;
+        assert_eq!(workloads.has_gone(&leadership).await, Ok(true));
+        assert_eq!(workloads.has_gone(&leadership).await, Ok(false), "one that is made anew stays as long");
+    }
+
+    /// Such as that of the first version, after a rollback.
+    #[test]
+    fn a_gateway_without_the_mark_is_left_alone() {
+        let with = |annotations: Value| {
+            is_former(&serde_json::from_value(json!({"annotations": annotations})).unwrap())
+        };
+        assert!(with(json!({MARK: "true"})));
+        assert!(!with(json!({"meta.helm.sh/release-name": "sealane-cluster"})) && !with(Value::Null));
+    }
+}

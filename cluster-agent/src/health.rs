@@ -1,0 +1,5 @@
+//! Health checks: of this cluster's gateways and sidecars, and of peer clusters.
+
+pub mod gateways;
+pub mod peer_probe;
+pub mod sidecar_audit;

@@ -1,0 +1,195 @@
+//! Where other clusters reach this cluster's gateways, if nobody told the agent: their Service says it.
+//!
+//! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
+
+use crate::args::parse_gateway;
+use crate::backoff::Backoff;
+use crate::k8s::{WATCH, why_unwatched};
+use crate::news;
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use kube::runtime::watcher;
+use kube::runtime::watcher::Event;
+use kube::{Api, Client};
+use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::labels::ADDRESS;
+use sealane_core::name::ServiceKey;
+use sealane_trust::egress::without_brackets;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// The port of the Service that other clusters dial; the first one where none is called so.
+const PORT: &str = "gateway";
+/// The most addresses that are told: the store takes no more gateways of one cluster.
+const MOST: usize = 64;
+/// The waits between tries to read the Service.
+const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+
+/// Addresses of gateways; `None` until they are known.
+pub type Outside = Option<Vec<GatewayAddress>>;
+
+/// What is needed to find them out.
+#[derive(Debug)]
+pub struct Outlook {
+    /// The addresses of the nodes that ready gateways are on; `None` until the cluster was read.
+    pub nodes: watch::Receiver<Option<BTreeSet<IpAddr>>>,
+    /// Where the addresses of the gateways are told.
+    pub told: watch::Sender<Outside>,
+}
+
+/// Follows the Service for as long as the agent runs. What is known of it counts while it cannot be read.
+pub async fn follow_outside(client: Client, key: ServiceKey, mut outlook: Outlook, stop: CancellationToken) {
+    let api: Api<Service> = Api::namespaced(client, key.namespace.as_str());
+    let seconds = u32::try_from(WATCH.as_secs()).unwrap_or(u32::MAX);
+    let config = watcher::Config::default().fields(&format!("metadata.name={}", key.name)).timeout(seconds);
+    let mut events = watcher(api, config).boxed();
+    let (mut service, mut listing, mut is_read) = (None, None, false);
+    let (mut backoff, mut has_failed) = (Backoff::new(WAITS.0, WAITS.1), false);
+    loop {
+        let nodes = outlook.nodes.borrow_and_update().clone();
+        if let Some(nodes) = nodes.filter(|_| is_read) {
+            tell(&outlook.told, service.as_ref(), &nodes);
+        }
+        let event = tokio::select! {
+            () = stop.cancelled() => return,
+            changed = outlook.nodes.changed() => if changed.is_err() { return } else { continue },
+            Some(event) = events.next() => event,
+        };
+        match event {
+            Ok(Event::Init) => listing = None,
+            Ok(Event::InitApply(found)) => listing = Some(found),
+            Ok(Event::InitDone) => (service, is_read) = (listing.take(), true),
+            Ok(Event::Apply(found)) => service = Some(found),
+            Ok(Event::Delete(_)) => service = None,
+            Err(error) => {
+                if !std::mem::replace(&mut has_failed, true) {
+                    let reason = why_unwatched(&error);
+                    tracing::warn!(service = %key, reason, "cannot read the Service of the gateways");
+                }
+                stop.run_until_cancelled(sleep(backoff.pause())).await;
+                continue;
+            }
+        }
+        has_failed = false;
+        backoff.reset();
+    }
+}
+
+fn tell(told: &watch::Sender<Outside>, service: Option<&Service>, nodes: &BTreeSet<IpAddr>) {
+    let mut flaws = Vec::new();
+    let found = service.map(|service| addresses(service, nodes, &mut flaws)).unwrap_or_default();
+    let shown = found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if !news::tell(told, Some(found)) {
+        return;
+    }
+    if !shown.is_empty() {
+        tracing::info!(addresses = shown, "other clusters reach the gateways at these addresses");
+    }
+    for flaw in flaws {
+        tracing::warn!(reason = flaw, "an address in the annotation {ADDRESS} is left out");
+    }
+}
+
+/// Where a Service is reached from outside its cluster.
+fn addresses(service: &Service, nodes: &BTreeSet<IpAddr>, flaws: &mut Vec<String>) -> Vec<GatewayAddress> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let ports = spec.ports.as_deref().unwrap_or_default();
+    let is_ours = |port: &&ServicePort| port.name.as_deref() == Some(PORT);
+    let Some(port) = ports.iter().find(is_ours).or(ports.first()) else { return Vec::new() };
+    let said = service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS));
+    let said = said.filter(|said| !said.trim().is_empty());
+    let mut found = Vec::new();
+    if let Some(said) = said {
+        for text in said.split(',').map(str::trim).filter(|text| !text.is_empty()) {
+            match at(text, port.port) {
+                Ok(address) => found.push(address),
+                Err(why) => flaws.push(why),
+            }
+        }
+    } else {
+        let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+        let ingress = status.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+        let hosts = ingress.iter().filter_map(|one| one.ip.as_ref().or(one.hostname.as_ref()));
+        found.extend(hosts.filter_map(|host| at(&host.to_ascii_lowercase(), port.port).ok()));
+    }
+    let number = port.node_port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0);
+    if let Some(port) = number
+        && found.is_empty()
+        && said.is_none()
+        && spec.type_.as_deref() == Some("NodePort")
+    {
+        let families = spec.ip_families.as_deref().unwrap_or_default();
+        let serves = |ip: &IpAddr| {
+            let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
+            families.is_empty() || families.iter().any(|one| one == family)
+        };
+        let reached = nodes.iter().copied().filter(serves);
+        found.extend(reached.map(|ip| GatewayAddress { host: GatewayHost::Ip(ip), port }));
+    }
+    found.truncate(MOST);
+    found
+}
+
+/// An address as `HOST:PORT`, or as `HOST` where the port is this one.
+fn at(text: &str, port: i32) -> Result<GatewayAddress, String> {
+    let is_host = !text.contains(':') || without_brackets(text).parse::<IpAddr>().is_ok();
+    if is_host { parse_gateway(&format!("{text}:{port}")) } else { parse_gateway(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn found(kind: &str, annotation: Option<&str>, ingress: &Value) -> (Vec<String>, usize) {
+        let annotations = annotation.map(|said| json!({ ADDRESS: said }));
+        let ports =
+            json!([{ "name": "other", "port": 1 }, { "name": "gateway", "port": 15443, "nodePort": 30443 }]);
+        let service = json!({
+            "metadata": { "name": "sealane-gateway", "annotations": annotations },
+            "spec": { "type": kind, "ports": ports, "ipFamilies": ["IPv4"] },
+            "status": { "loadBalancer": { "ingress": ingress } },
+        });
+        let nodes = ["192.0.2.1", "192.0.2.2", "2001:db8::1"].iter().map(|ip| ip.parse().unwrap());
+        let nodes: BTreeSet<IpAddr> = nodes.collect();
+        let mut flaws = Vec::new();
+        let found = addresses(&serde_json::from_value(service).unwrap(), &nodes, &mut flaws);
+        (found.iter().map(ToString::to_string).collect(), flaws.len())
+    }
+
+    #[test]
+    fn the_annotation_counts_before_the_load_balancer_and_that_before_nodes() {
+        let balancer = json!([{ "ip": "203.0.113.7" }, { "hostname": "A1.elb.example.com" }]);
+        type Case<'a> = (&'a str, Option<&'a str>, &'a Value, &'a [&'a str], usize);
+        let table: [Case<'_>; 8] = [
+            ("LoadBalancer", None, &balancer, &["203.0.113.7:15443", "a1.elb.example.com:15443"], 0),
+            ("LoadBalancer", None, &Value::Null, &[], 0),
+            (
+                "LoadBalancer",
+                Some("gw.example.com, 198.51.100.1:443"),
+                &balancer,
+                &["gw.example.com:15443", "198.51.100.1:443"],
+                0,
+            ),
+            (
+                "ClusterIP",
+                Some("2001:db8::9,[2001:db8::9],[2001:db8::9]:443"),
+                &Value::Null,
+                &["[2001:db8::9]:15443", "[2001:db8::9]:15443", "[2001:db8::9]:443"],
+                0,
+            ),
+            ("LoadBalancer", Some("0.0.0.0, gw.example.com"), &balancer, &["gw.example.com:15443"], 1),
+            ("LoadBalancer", Some(" "), &balancer, &["203.0.113.7:15443", "a1.elb.example.com:15443"], 0),
+            ("NodePort", None, &Value::Null, &["192.0.2.1:30443", "192.0.2.2:30443"], 0),
+            ("ClusterIP", None, &Value::Null, &[], 0),
+        ];
+        for (kind, annotation, ingress, expected, flaws) in table {
+            let expected: Vec<String> = expected.iter().map(|text| (*text).to_owned()).collect();
+            assert_eq!(found(kind, annotation, ingress), (expected, flaws), "{kind} {annotation:?}");
+        }
+    }
+}

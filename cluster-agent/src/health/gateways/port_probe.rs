@@ -1,0 +1,113 @@
+//! Finds out at which doors this cluster's gateways listen: it connects, and whoever accepts listens.
+//!
+//! Law: each connection is reset at once, without a byte. By that a gateway tells it from a call, also while it does not know the
+//! address of an agent that has just started.
+
+use super::probe_schedule::{Asking, Question};
+use super::system_pods::Ready;
+use crate::k8s::leader_election::Leadership;
+use crate::model::gateway_ports::{Doors, Listening};
+use crate::news;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// How long a gateway may take to accept. It is in the same cluster.
+const ANSWER: Duration = Duration::from_secs(1);
+/// How many connections may be open at once: enough for a thousand doors in a moment, and few for a gateway that has work to do.
+const AT_ONCE: usize = 32;
+
+/// What is needed to ask gateways.
+#[derive(Debug)]
+pub struct Doorbell {
+    /// The gateways that are ready.
+    pub ready: watch::Receiver<Ready>,
+    /// The doors.
+    pub doors: watch::Receiver<Arc<Doors>>,
+    /// Who holds the Lease asks.
+    pub leadership: Leadership,
+    /// Where it is told who listens.
+    pub listening: watch::Sender<Arc<Listening>>,
+}
+
+/// Asks the gateways for as long as the agent runs.
+pub async fn keep_ringing(mut bell: Doorbell, stop: CancellationToken) {
+    let (mut asking, mut open) = (Asking::default(), FuturesUnordered::new());
+    let mut follow = true;
+    loop {
+        if follow {
+            let doors = bell.doors.borrow_and_update().values().copied().collect();
+            asking.follow(Instant::now(), &bell.ready.borrow_and_update(), &doors);
+        }
+        let writes = bell.leadership.may_write();
+        if writes {
+            open.extend(asking.next(Instant::now(), AT_ONCE - open.len()).into_iter().map(ask));
+        }
+        if let Some(listening) = asking.news() {
+            news::tell(&bell.listening, Arc::new(listening));
+        }
+        let due = asking.due().filter(|_| writes && open.len() < AT_ONCE);
+        follow = tokio::select! {
+            () = stop.cancelled() => return,
+            Some((question, listens)) = open.next() => {
+                asking.answer(Instant::now(), question, listens);
+                false
+            }
+            changed = bell.ready.changed() => if changed.is_err() { return } else { true },
+            changed = bell.doors.changed() => if changed.is_err() { return } else { true },
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => false,
+            () = bell.leadership.writable(), if !writes => false,
+        };
+    }
+}
+
+async fn ask(question: Question) -> (Question, bool) {
+    let connected = timeout(ANSWER, TcpStream::connect((question.gateway, question.door))).await;
+    let Ok(Ok(stream)) = connected else { return (question, false) };
+    // Where that fails the gateway may report a caller that it refused, and that is all.
+    let _ = stream.set_zero_linger();
+    (question, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::k8s::leader_election::Standing;
+    use crate::model::gateway_ports::DoorKey;
+    use std::net::IpAddr;
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn whoever_holds_the_lease_finds_out_who_listens() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+        let key = DoorKey { service: "shop/web".parse().unwrap(), endpoint: None, port: 80 };
+        let doors = watch::Sender::new(Arc::new(Doors::from([(key, at.port())])));
+        let ready: watch::Sender<Ready> = watch::Sender::new(Ready::from([(at.ip(), None)]));
+        let standing = watch::Sender::new(Standing::Follower);
+        let listening: watch::Sender<Arc<Listening>> = watch::Sender::default();
+        let mut told = listening.subscribe();
+        let bell = Doorbell {
+            ready: ready.subscribe(),
+            doors: doors.subscribe(),
+            leadership: Leadership::new(standing.subscribe()),
+            listening,
+        };
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(keep_ringing(bell, stop.clone()));
+        standing.send_replace(Standing::Leader { term: 1, until: None, agent: None });
+        let expected: (IpAddr, u16) = (at.ip(), at.port());
+        let found = |told: &Arc<Listening>| told.get(&expected.0).is_some_and(|d| d.contains(&expected.1));
+        let waited = timeout(Duration::from_secs(10), told.wait_for(found)).await;
+        assert!(matches!(waited, Ok(Ok(_))), "nobody found the gateway");
+        let (rung, _) = listener.accept().await.unwrap();
+        let end = rung.peek(&mut [0]).await.map_err(|error| error.kind());
+        assert_eq!(end, Err(std::io::ErrorKind::ConnectionReset));
+        stop.cancel();
+        task.await.unwrap();
+    }
+}

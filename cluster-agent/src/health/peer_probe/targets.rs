@@ -1,0 +1,239 @@
+//! Whom the imports offer to be asked, and who would suffer from a connection that says nothing.
+//!
+//! Pure.
+
+use crate::model::proxy_config::{Common, Outbound};
+use crate::model::view::Held;
+use sealane_core::name::ClusterName;
+use sealane_core::service::{Port, Protocol};
+use sealane_core::view::Path;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+/// How many endpoints of a cluster are known in all.
+const OFFERED: usize = 64;
+
+/// What a connection that ends without a word does to the program behind a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Program {
+    /// Nothing: it is an inbound proxy, or declared to speak HTTP/1.1. Browsers open such connections in advance all day, where
+    /// a request would be logged, counted and perhaps refused.
+    Robust,
+    /// Nobody knows. MySQL blocks a host after a few, and a TLS server logs an error for each.
+    Delicate,
+}
+
+/// One endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    /// Where its program listens.
+    pub(super) at: SocketAddr,
+    /// What that is.
+    pub(super) program: Program,
+}
+
+/// The endpoints of each cluster that is asked, robust ones first.
+pub(super) type Offers = BTreeMap<ClusterName, Vec<Place>>;
+
+/// The endpoints of the clusters that no gateway of this one probes at a gateway of theirs: [`OFFERED`] of each at most, one for
+/// each address, the first of every Service before the second of one: a Service whose pods all hang is not its cluster. An address
+/// that several clusters offer, such as that of a database outside, shows nothing of any of them.
+#[must_use]
+pub(super) fn offered(held: &Held, common: &Common) -> Offers {
+    let gateways = common.peers.values().any(|peer| peer.own && !peer.probes.is_empty());
+    let peers = held.peers().filter(|peer| peer.exports_to_us && (!gateways || peer.probes.is_empty()));
+    let mut first: Offers = peers.map(|peer| (peer.name.clone(), Vec::new())).collect();
+    let mut more = first.clone();
+    for outbound in common.outbound.values() {
+        let mut seen = BTreeSet::new();
+        for (cluster, place) in endpoints(outbound) {
+            let pool = if seen.insert(cluster) { &mut first } else { &mut more };
+            if let Some(found) = pool.get_mut(cluster) {
+                add(found, place);
+            }
+        }
+        if first.values().all(|found| found.len() == OFFERED) {
+            break;
+        }
+    }
+    for (cluster, found) in &mut first {
+        more.remove(cluster).into_iter().flatten().for_each(|place| add(found, place));
+        found.sort_by_key(|place| place.program);
+    }
+    drop_shared(&mut first);
+    first
+}
+
+fn add(found: &mut Vec<Place>, place: Place) {
+    if found.len() == OFFERED {
+        return;
+    }
+    match found.iter_mut().find(|known| known.at.ip() == place.at.ip()) {
+        Some(known) if place.program < known.program => *known = place,
+        Some(_) => {}
+        None => found.push(place),
+    }
+}
+
+fn drop_shared(offers: &mut Offers) {
+    let (mut seen, mut shared) = (BTreeSet::<IpAddr>::new(), BTreeSet::new());
+    for place in offers.values().flatten() {
+        if !seen.insert(place.at.ip()) {
+            shared.insert(place.at.ip());
+        }
+    }
+    if !shared.is_empty() {
+        offers.values_mut().for_each(|found| found.retain(|place| !shared.contains(&place.at.ip())));
+    }
+}
+
+fn endpoints(outbound: &Outbound) -> impl Iterator<Item = (&ClusterName, Place)> {
+    let import = &outbound.import;
+    // What drains may be closed at any moment.
+    import.candidates.iter().filter(|candidate| !candidate.draining).filter_map(|candidate| {
+        let Path::Direct { address, ports, inbound_port, .. } = &candidate.path else { return None };
+        let tcp = || import.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+        let robust = inbound_port.or_else(|| {
+            tcp().filter(|port| speaks_http(port)).find_map(|port| ports.get(&port.name).copied())
+        });
+        let (number, program) = match robust {
+            Some(number) => (number, Program::Robust),
+            None => (tcp().find_map(|port| ports.get(&port.name).copied())?, Program::Delicate),
+        };
+        Some((&candidate.cluster, Place { at: SocketAddr::new(*address, number), program }))
+    })
+}
+
+/// Whether a port is declared to speak HTTP/1.1 in plain text: by its application protocol; without one by its name, `http` or
+/// `http-SOMETHING`, as service meshes read it. HTTP/2 does not count: its servers expect the client to speak.
+fn speaks_http(port: &Port) -> bool {
+    let name = port.name.as_str();
+    match port.app_protocol.as_deref() {
+        Some(protocol) => protocol.eq_ignore_ascii_case("http") || protocol == "kubernetes.io/ws",
+        None => name == "http" || name.starts_with("http-"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::proxy_config::{TrustedPeer, testing};
+    use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+    use sealane_core::view::{Candidate, Import, Tier, ViewItem};
+    use std::sync::Arc;
+
+    fn common(held: &Held) -> Common {
+        let mut world = testing::World::new(held.clone(), testing::catalog(&[]));
+        world.make(&Common::default())
+    }
+
+    #[test]
+    fn the_agent_asks_endpoints_unless_gateways_of_both_sides_do_it() {
+        let gateway = GatewayAddress { host: GatewayHost::Ip([10, 9, 0, 1].into()), port: 15443 };
+        let asks = |ours: bool, theirs: bool| {
+            let web = testing::import("shop/web", vec![testing::direct("west", Tier::Remote)]);
+            let ViewItem::Peer(mut peer) = testing::peer("west") else { panic!() };
+            Arc::make_mut(&mut peer).probes = Arc::new(theirs.then(|| gateway.clone()).into_iter().collect());
+            let held = testing::held(1, vec![ViewItem::Import(web), ViewItem::Peer(peer)]);
+            let mut common = common(&held);
+            let mut own = TrustedPeer::clone(&common.peers[&testing::own().cluster]);
+            own.probes.extend(ours.then(|| gateway.clone()));
+            common.peers.insert(own.name.clone(), Arc::new(own));
+            offered(&held, &common).contains_key(&testing::name("west"))
+        };
+        assert_eq!(
+            [asks(false, false), asks(true, false), asks(false, true), asks(true, true)],
+            [true, true, true, false]
+        );
+    }
+
+    /// An endpoint without an inbound proxy, at this address.
+    fn bare(cluster: &str, address: &str) -> Candidate {
+        let mut candidate = testing::direct(cluster, Tier::Remote);
+        if let Path::Direct { address: own, inbound_port, .. } = &mut candidate.path {
+            (*own, *inbound_port) = (address.parse().unwrap(), None);
+        }
+        candidate
+    }
+
+    /// An import whose only port is declared so.
+    fn declared(service: &str, name: &str, protocol: Option<&str>, candidates: Vec<Candidate>) -> ViewItem {
+        let mut import = Import::clone(&testing::import(service, candidates));
+        import.ports[0].name = testing::name(name);
+        import.ports[0].app_protocol = protocol.map(str::to_owned);
+        for candidate in &mut import.candidates {
+            if let Path::Direct { ports, .. } = &mut candidate.path {
+                *ports = BTreeMap::from([(testing::name(name), 8080)]);
+            }
+        }
+        ViewItem::Import(Arc::new(import))
+    }
+
+    fn of(held: &Held, cluster: &str) -> Vec<(String, Program)> {
+        let offers = offered(held, &common(held));
+        let offered = offers[&testing::name::<ClusterName>(cluster)].iter();
+        offered.map(|place| (place.at.to_string(), place.program)).collect()
+    }
+
+    #[test]
+    fn only_inbound_proxies_and_declared_http_count_as_robust() {
+        let program = |name: &str, protocol: Option<&str>| {
+            let import = declared("data/one", name, protocol, vec![bare("west", "10.0.0.1")]);
+            of(&testing::held(1, vec![import, testing::peer("west")]), "west")[0].1
+        };
+        for (name, protocol) in [
+            ("http", None),
+            ("http-web", None),
+            ("web", Some("http")),
+            ("web", Some("HTTP")),
+            ("web", Some("kubernetes.io/ws")),
+        ] {
+            assert_eq!(program(name, protocol), Program::Robust, "{name} {protocol:?}");
+        }
+        for (name, protocol) in [
+            ("", None),
+            ("mysql", None),
+            ("https", None),
+            ("httpd", None),
+            ("http", Some("mysql")),
+            ("http", Some("https")),
+            ("http", Some("kubernetes.io/h2c")),
+            ("http", Some("example.com/http")),
+        ] {
+            assert_eq!(program(name, protocol), Program::Delicate, "{name} {protocol:?}");
+        }
+        let proxied = declared("data/one", "mysql", None, vec![testing::direct("west", Tier::Remote)]);
+        let held = testing::held(1, vec![proxied, testing::peer("west")]);
+        assert_eq!(of(&held, "west"), [("10.0.0.1:15008".to_owned(), Program::Robust)]);
+    }
+
+    #[test]
+    fn an_address_is_offered_once_by_its_most_robust_port_and_not_where_clusters_share_it() {
+        let at =
+            |addresses: &[&str]| addresses.iter().map(|address| bare("west", address)).collect::<Vec<_>>();
+        let mut mysql = at(&["10.0.0.1", "10.0.0.2", "10.0.0.3"]);
+        mysql.push(bare("edge", "10.0.0.3"));
+        let held = testing::held(
+            1,
+            vec![
+                declared("data/mysql", "mysql", None, mysql),
+                declared("shop/web", "http", None, at(&["10.0.0.2"])),
+                testing::peer("west"),
+                testing::peer("edge"),
+            ],
+        );
+        let expected = [("10.0.0.2:8080", Program::Robust), ("10.0.0.1:8080", Program::Delicate)];
+        assert_eq!(of(&held, "west"), expected.map(|(at, program)| (at.to_owned(), program)));
+        assert!(of(&held, "edge").is_empty());
+    }
+
+    #[test]
+    fn what_speaks_no_tcp_is_not_offered() {
+        let mut import = Import::clone(&testing::import("shop/dns", vec![bare("west", "10.0.0.1")]));
+        import.ports[0].protocol = Protocol::Udp;
+        let held = testing::held(1, vec![ViewItem::Import(Arc::new(import)), testing::peer("west")]);
+        assert!(of(&held, "west").is_empty());
+    }
+}

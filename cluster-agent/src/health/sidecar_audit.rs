@@ -1,0 +1,212 @@
+//! Finds pods whose sidecar is missing, bypassed or disconnected, for `sealane status`.
+//!
+//! It also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
+
+use crate::connection_stats::Experiences;
+use crate::model::index::{Index, Injection, Pod};
+use crate::model::proxy_config::ProxyStatus;
+use sealane_core::labels::LABEL;
+use sealane_core::name::{Namespace, PodKey};
+use sealane_core::summary::{SidecarFault, SidecarFaultKind, short};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const AUDIT_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a sidecar may take to reconnect, for example after the agent restarted.
+const RECONNECT_GRACE: Duration = Duration::from_secs(30);
+/// Faults of each kind that are kept. A summary has room for fewer.
+const MAX_FAULTS: usize = 200;
+
+/// The state of the audit.
+#[derive(Debug)]
+pub struct SidecarAudit {
+    /// The agent's namespace, whose pods get no sidecars.
+    namespace: Namespace,
+    /// Whether this agent injects sidecars.
+    injects: bool,
+    /// Since when the sidecars of ready pods have not been connected to this replica.
+    disconnected: BTreeMap<PodKey, Instant>,
+}
+
+impl SidecarAudit {
+    /// An audit for the agent in this namespace.
+    #[must_use]
+    pub fn new(namespace: Namespace, injects: bool) -> Self {
+        SidecarAudit { namespace, injects, disconnected: BTreeMap::new() }
+    }
+
+    /// Publishes the faults until stopped.
+    pub async fn run(
+        mut self,
+        index: Arc<RwLock<Index>>,
+        proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+        summaries: Experiences,
+        stop: CancellationToken,
+    ) {
+        while stop.run_until_cancelled(sleep(AUDIT_INTERVAL)).await.is_some() {
+            let connected = proxies.borrow().values().filter_map(|proxy| proxy.pod.clone()).collect();
+            let index = index.read().unwrap_or_else(PoisonError::into_inner);
+            summaries.set_sidecar_faults(self.faults(&index, &connected, Instant::now()));
+        }
+    }
+
+    fn faults(&mut self, index: &Index, connected: &BTreeSet<String>, now: Instant) -> Vec<SidecarFault> {
+        let fault = |pod: &PodKey, kind, reason: &str| SidecarFault {
+            pod: short(&pod.to_string()),
+            kind,
+            reason: short(reason),
+        };
+        let pods = index.pods.iter();
+        let found = pods.filter_map(|(key, pod)| {
+            self.injection_fault(index, key, pod).map(|(kind, reason)| fault(key, kind, reason))
+        });
+        let mut faults: Vec<SidecarFault> = found.take(MAX_FAULTS).collect();
+
+        let previous = std::mem::take(&mut self.disconnected);
+        let mut overdue = Vec::new();
+        for (key, pod) in &index.pods {
+            if should_be_connected(index, pod) && !connected.contains(&key.to_string()) {
+                let since = previous.get(key).copied().unwrap_or(now);
+                self.disconnected.insert(key.clone(), since);
+                if now - since >= RECONNECT_GRACE {
+                    overdue.push((pod.started, key));
+                }
+            }
+        }
+        // Oldest first: pods from before the cluster joined again then survive truncation on every replica.
+        overdue.sort();
+        let overdue = overdue.into_iter().take(MAX_FAULTS);
+        faults.extend(overdue.map(|(_, key)| fault(key, SidecarFaultKind::Disconnected, "")));
+        faults
+    }
+
+    fn injection_fault<'a>(
+        &self,
+        index: &Index,
+        key: &PodKey,
+        pod: &'a Pod,
+    ) -> Option<(SidecarFaultKind, &'a str)> {
+        match &pod.injection {
+            Injection::Exempt => None,
+            Injection::Injected { bypass } => Some((SidecarFaultKind::Bypassed, bypass.as_deref()?)),
+            Injection::Absent { requested, reason } => {
+                let label = || Some(index.namespaces.get(&key.namespace)?.labels.get(LABEL)? == "enabled");
+                let is_requested = requested.or_else(label)?;
+                let is_excluded = key.namespace == self.namespace || key.namespace.as_str() == "kube-system";
+                let unseen = match self.injects {
+                    true => "it was created before the label was set, or while no agent answered",
+                    false => "injection is off: install the chart with injection.enabled=true",
+                };
+                (is_requested && !is_excluded)
+                    .then(|| (SidecarFaultKind::Missing, reason.as_deref().unwrap_or(unseen)))
+            }
+        }
+    }
+}
+
+/// A pod on an unreachable node stays ready in the index, but its sidecar is not at fault.
+fn should_be_connected(index: &Index, pod: &Pod) -> bool {
+    let node = || index.nodes.get(pod.node.as_ref()?);
+    matches!(pod.injection, Injection::Injected { .. })
+        && pod.ready
+        && node().is_none_or(|node| node.silent.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::index::{Flaws, INBOUND_PORT, NamespacePart};
+    use SidecarFaultKind::{Bypassed, Disconnected, Missing};
+    use sealane_core::labels::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
+    use serde_json::{Value, json};
+
+    /// The namespaces `shop` and `kube-system` ask for sidecars.
+    fn index(pods: Vec<(&str, Value)>) -> Index {
+        let mut index = Index::default();
+        for name in ["shop", "kube-system"] {
+            let labels = [(LABEL.to_owned(), "enabled".to_owned())].into();
+            index.namespaces.insert(Namespace::parse(name).unwrap(), NamespacePart { labels, ending: false });
+        }
+        for (key, mut pod) in pods {
+            let (namespace, name) = key.split_once('/').unwrap();
+            (pod["metadata"]["namespace"], pod["metadata"]["name"]) = (json!(namespace), json!(name));
+            let (key, pod) =
+                Pod::reduce(serde_json::from_value(pod).unwrap(), &mut Flaws::new()).unwrap().unwrap();
+            index.pods.insert(key, pod);
+        }
+        index
+    }
+
+    fn injected(status: &str, app_user: Value) -> Value {
+        json!({"metadata": {"annotations": {STATUS: status, INBOUND_PORT: "15008"}}, "status": {
+            "conditions": [{"type": "Ready", "status": "True"}],
+            "initContainerStatuses": [{"name": RULES}, {"name": PROXY, "user": {"linux": {"uid": 5678}}}],
+            "containerStatuses": [{"name": "app", "user": app_user}]}})
+    }
+
+    fn audit() -> SidecarAudit {
+        SidecarAudit::new(Namespace::parse("sealane-system").unwrap(), true)
+    }
+
+    #[test]
+    fn pods_without_their_sidecar_or_past_it_are_reported() {
+        let metadata = |metadata: Value| json!({"metadata": metadata});
+        let mut same_uid = injected("injected", Value::Null);
+        same_uid["spec"] = json!({"securityContext": {"runAsUser": 5678}});
+        let mut other_uid = same_uid.clone();
+        other_uid["metadata"]["annotations"][INJECTED_UID] = json!("5679");
+        let index = index(vec![
+            ("kube-system/dns", json!({})),
+            ("other/labelled", metadata(json!({"labels": {LABEL: "enabled"}}))),
+            ("other/plain", json!({})),
+            ("shop/disabled", metadata(json!({"labels": {LABEL: "disabled"}}))),
+            ("shop/fine", injected("injected", json!({"linux": {"uid": 1000}}))),
+            ("shop/image-uid", injected("injected", json!({"linux": {"uid": 5678}}))),
+            ("shop/mirror", metadata(json!({"annotations": {MIRROR: "1"}}))),
+            ("shop/other-uid", other_uid),
+            ("shop/own-sidecar", metadata(json!({"annotations": {INBOUND_PORT: "15008"}}))),
+            ("shop/refused", metadata(json!({"annotations": {STATUS: "not injected: quota"}}))),
+            ("shop/same-uid", same_uid),
+            ("shop/terminating", metadata(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}))),
+            ("shop/uncaptured", injected("injected: not captured", Value::Null)),
+        ]);
+        let uid =
+            "container app runs as UID 5678, like the sidecar: set sealane.dev/proxy-uid to another UID";
+        let expected = [
+            (
+                "other/labelled",
+                Missing,
+                "it was created before the label was set, or while no agent answered",
+            ),
+            ("shop/image-uid", Bypassed, uid),
+            ("shop/refused", Missing, "quota"),
+            ("shop/same-uid", Bypassed, uid),
+            ("shop/uncaptured", Bypassed, "not captured"),
+        ];
+        let expected = expected.map(|(pod, kind, reason)| SidecarFault {
+            pod: pod.to_owned(),
+            kind,
+            reason: reason.to_owned(),
+        });
+        assert_eq!(audit().faults(&index, &BTreeSet::new(), Instant::now()), expected);
+    }
+
+    #[test]
+    fn a_sidecar_is_disconnected_after_the_grace_period() {
+        let index = index(vec![("shop/inv", injected("injected", Value::Null))]);
+        let (mut audit, start) = (audit(), Instant::now());
+        let mut kinds = |periods: u32, connected: &[&str]| {
+            let connected = connected.iter().map(|pod| (*pod).to_owned()).collect();
+            let faults = audit.faults(&index, &connected, start + RECONNECT_GRACE * periods);
+            faults.into_iter().map(|fault| fault.kind).collect::<Vec<_>>()
+        };
+        assert!(kinds(0, &[]).is_empty());
+        assert_eq!(kinds(1, &[]), [Disconnected]);
+        assert!(kinds(2, &["shop/inv"]).is_empty());
+        assert!(kinds(3, &[]).is_empty(), "the grace period starts again");
+    }
+}

@@ -1,0 +1,192 @@
+//! Whose a ServiceAccount token is: the pod that the kubelet got it for. Pure.
+
+use data_encoding::BASE64URL_NOPAD;
+use k8s_openapi::api::authentication::v1::TokenReviewStatus;
+use sealane_core::name::{NameError, Namespace, PodKey, PodUid, ServiceAccount};
+use sealane_trust::oidc::MAX_TOKEN;
+use serde::Deserialize;
+
+/// What the API server calls ServiceAccounts among its users.
+const USER: &str = "system:serviceaccount:";
+/// Where it names the pod of a token.
+const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
+const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
+
+/// A pod with its ServiceAccount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Bound {
+    /// Its name.
+    pub(crate) pod: PodKey,
+    /// What tells it from another one of that name.
+    pub(crate) uid: PodUid,
+    /// Its ServiceAccount.
+    pub(crate) account: ServiceAccount,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    aud: Audience,
+    #[serde(rename = "kubernetes.io")]
+    kubernetes: Option<Owner>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Audience {
+    One(String),
+    Several(Vec<String>),
+}
+
+#[derive(Deserialize)]
+struct Owner {
+    namespace: String,
+    pod: Option<Named>,
+    serviceaccount: Named,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+    uid: String,
+}
+
+impl Bound {
+    /// Whose a token is by its own word. Nobody has verified that yet.
+    pub(crate) fn claimed(token: &str, audience: &str) -> Result<Self, String> {
+        let Claims { aud, kubernetes } =
+            claims(token).ok_or("this is not a ServiceAccount token as the kubelet writes it")?;
+        let found = match aud {
+            Audience::One(one) => vec![one],
+            Audience::Several(several) => several,
+        };
+        if !found.iter().any(|one| one == audience) {
+            let found: String = found.join(", ").chars().take(200).collect();
+            return Err(format!(
+                "the ServiceAccount token has the audience {found:?}: state {audience:?} as the `audience` of the pod's \
+                 projected token"
+            ));
+        }
+        let Some(Owner { namespace, pod: Some(pod), serviceaccount }) = kubernetes else {
+            return Err(
+                "the ServiceAccount token belongs to no pod: use a projected token of the pod".to_owned()
+            );
+        };
+        Bound::named(&namespace, pod.name, &pod.uid, &serviceaccount.name).map_err(|e| e.to_string())
+    }
+
+    /// Whose a token is by the word of the API server.
+    pub(crate) fn reviewed(status: &TokenReviewStatus, audience: &str) -> Result<Self, String> {
+        if status.authenticated != Some(true) {
+            let why = status.error.as_deref().unwrap_or("without a reason");
+            return Err(format!(
+                "the API server does not accept the ServiceAccount token ({why}). A token ends with its time, its pod and its \
+                 ServiceAccount"
+            ));
+        }
+        if !status.audiences.iter().flatten().any(|one| one == audience) {
+            return Err(format!(
+                "the API server does not say that the ServiceAccount token is for {audience:?}"
+            ));
+        }
+        let user = status.user.as_ref();
+        let account = user.and_then(|user| user.username.as_deref()?.strip_prefix(USER)?.split_once(':'));
+        let extra = |name: &str| user.and_then(|user| user.extra.as_ref()?.get(name)?.first());
+        let (Some((namespace, account)), Some(pod), Some(uid)) = (account, extra(POD_NAME), extra(POD_UID))
+        else {
+            return Err(
+                "the API server does not say which pod the ServiceAccount token belongs to".to_owned()
+            );
+        };
+        Bound::named(namespace, pod.clone(), uid, account).map_err(|e| e.to_string())
+    }
+
+    fn named(namespace: &str, name: String, uid: &str, account: &str) -> Result<Self, NameError> {
+        // It is shown to people before anybody has verified it.
+        let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
+        if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
+            let rule = "must have 1 to 253 characters, only a-z, 0-9, '-' and '.'";
+            return Err(NameError { kind: "pod name", input: name.chars().take(80).collect(), rule });
+        }
+        let pod = PodKey { namespace: Namespace::parse(namespace)?, name };
+        Ok(Bound { pod, uid: PodUid::parse(uid)?, account: ServiceAccount::parse(account)? })
+    }
+}
+
+/// The claims of a JWT.
+fn claims(token: &str) -> Option<Claims> {
+    if token.len() > MAX_TOKEN {
+        return None;
+    }
+    let payload = BASE64URL_NOPAD.decode(token.split('.').nth(1)?.as_bytes()).ok()?;
+    serde_json::from_slice(&payload).ok()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const AUDIENCE: &str = "sealane.dev/east.fed";
+
+    /// A token that says this, and that nobody signed.
+    pub(crate) fn unsigned(claims: &serde_json::Value) -> String {
+        format!("e30.{}.AA", BASE64URL_NOPAD.encode(claims.to_string().as_bytes()))
+    }
+
+    pub(crate) fn cart() -> Bound {
+        Bound::named("shop", "cart-0".to_owned(), "u-1", "cart").unwrap()
+    }
+
+    #[test]
+    fn a_token_names_the_pod_that_it_belongs_to() {
+        let of_pod = json!({"namespace": "shop", "pod": {"name": "cart-0", "uid": "u-1"},
+            "serviceaccount": {"name": "cart", "uid": "u-2"}, "warnafter": 1});
+        let of_pod_called = |name: &str| {
+            let mut other = of_pod.clone();
+            other["pod"]["name"] = json!(name);
+            other
+        };
+        let of_none = json!({"namespace": "shop", "serviceaccount": {"name": "cart", "uid": "u-2"}});
+        let claimed = |aud: serde_json::Value, of: &serde_json::Value| {
+            Bound::claimed(&unsigned(&json!({"aud": aud, "kubernetes.io": of})), AUDIENCE)
+        };
+        assert_eq!(claimed(json!([AUDIENCE]), &of_pod), Ok(cart()));
+        assert_eq!(claimed(json!(AUDIENCE), &of_pod), Ok(cart()));
+        let refused = [
+            (claimed(json!(["https://kubernetes.default.svc"]), &of_pod), "state \"sealane.dev/east.fed\""),
+            (claimed(json!([AUDIENCE]), &of_none), "belongs to no pod"),
+            (Bound::claimed(&unsigned(&json!({"aud": AUDIENCE})), AUDIENCE), "belongs to no pod"),
+            (Bound::claimed("a.b", AUDIENCE), "is not a ServiceAccount token"),
+            (claimed(json!(AUDIENCE), &of_pod_called("\u{1b}[2J")), "invalid pod name"),
+            (Bound::claimed(&"a".repeat(MAX_TOKEN + 1), AUDIENCE), "is not a ServiceAccount token"),
+        ];
+        for (refused, expected) in refused {
+            let said = refused.unwrap_err();
+            assert!(said.contains(expected), "{said}");
+        }
+    }
+
+    #[test]
+    fn the_api_server_must_know_the_token_its_audience_and_its_pod() {
+        let status = |change: &[(&str, serde_json::Value)]| {
+            let mut status = json!({"authenticated": true, "audiences": [AUDIENCE], "user": {
+                "username": "system:serviceaccount:shop:cart", "extra": {POD_NAME: ["cart-0"], POD_UID: ["u-1"]}}});
+            for (path, value) in change {
+                *status.pointer_mut(path).unwrap() = value.clone();
+            }
+            Bound::reviewed(&serde_json::from_value(status).unwrap(), AUDIENCE)
+        };
+        assert_eq!(status(&[]), Ok(cart()));
+        let refused = [
+            (status(&[("/authenticated", json!(false))]), "does not accept the ServiceAccount token"),
+            // One that looks at no audience.
+            (status(&[("/audiences", json!([]))]), "does not say that the ServiceAccount token is for"),
+            (status(&[("/user/username", json!("admin"))]), "does not say which pod"),
+            (status(&[("/user/extra", json!({}))]), "does not say which pod"),
+        ];
+        for (refused, expected) in refused {
+            let said = refused.unwrap_err();
+            assert!(said.contains(expected), "{said}");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads a kubeconfig, and the certificates and keys that it refers to, in any [supported encoding](encoding).
+
+use data_encoding::BASE64;
+use kube::config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError};
+use sealane_core::text::encoding;
+use sealane_trust::{file, pem};
+use std::io;
+use std::path::Path;
+use zeroize::Zeroizing;
+
+/// A kubeconfig with absolute paths, whose certificates and keys are plain UTF-8.
+#[derive(Debug)]
+pub struct Decoded {
+    /// Its content.
+    pub config: Kubeconfig,
+    /// Whether kubectl and Helm can use the original file.
+    pub is_readable_by_kubectl: bool,
+}
+
+/// Reads a kubeconfig. It may be a pipe.
+///
+/// # Errors
+/// When it can not be read, or is no kubeconfig.
+pub fn read(path: &Path) -> Result<Decoded, KubeconfigError> {
+    let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
+    let bytes = Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
+    let text = encoding::decode_strict(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
+    let mut config = Kubeconfig::from_yaml(&Zeroizing::new(text))?;
+    let absolute = std::path::absolute(path).map_err(unreadable)?;
+    let directory = file::parent(&absolute);
+    let mut converted = false;
+    for cluster in config.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        converted |= normalize_cluster(cluster, directory);
+    }
+    for user in config.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+        converted |= normalize_user(user, directory);
+    }
+    // The YAML parser of kubectl detects the encoding by a leading byte-order mark. Its PEM parser does not.
+    let has_bom = Zeroizing::new(encoding::transcode(&bytes)).starts_with(encoding::BOM);
+    let is_readable_by_kubectl = !converted && (has_bom || encoding::is_plain_utf8(&bytes));
+    Ok(Decoded { config, is_readable_by_kubectl })
+}
+
+/// Returns whether a certificate had to be converted.
+fn normalize_cluster(cluster: &mut Cluster, directory: &Path) -> bool {
+    resolve(&mut cluster.certificate_authority, directory);
+    convert_pem(&mut cluster.certificate_authority_data, &mut cluster.certificate_authority)
+}
+
+/// Returns whether a certificate or key had to be converted.
+fn normalize_user(user: &mut AuthInfo, directory: &Path) -> bool {
+    for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
+        resolve(path, directory);
+    }
+    // A command without a slash is looked up in PATH.
+    if let Some(exec) = &mut user.exec
+        && exec.command.as_ref().is_some_and(|command| command.contains('/'))
+    {
+        resolve(&mut exec.command, directory);
+    }
+    // The library reveals a secret field only to serde.
+    let key = serde_json::to_value(&*user).ok();
+    let mut key = key.and_then(|user| Some(user.get("client-key-data")?.as_str()?.to_owned()));
+    let key_converted = convert_pem(&mut key, &mut user.client_key);
+    if key_converted {
+        user.client_key_data = key.map(Into::into);
+    }
+    convert_pem(&mut user.client_certificate_data, &mut user.client_certificate) || key_converted
+}
+
+/// Paths in a kubeconfig are relative to its directory.
+fn resolve(path: &mut Option<String>, directory: &Path) {
+    if let Some(path) = path.as_mut().filter(|path| !path.is_empty()) {
+        *path = directory.join(&*path).to_string_lossy().into_owned();
+    }
+}
+
+/// Embeds a PEM text as UTF-8 if it is in another encoding, and returns whether it did. What can not be read stays: the client
+/// reports it, if its context needs it.
+fn convert_pem(data: &mut Option<String>, path: &mut Option<String>) -> bool {
+    let bytes = match (&*data, &*path) {
+        (Some(data), _) => BASE64.decode(data.as_bytes()).ok(),
+        (None, Some(path)) => file::read(Path::new(path), pem::MAX_PEM as u64).ok(),
+        (None, None) => None,
+    };
+    let Some(bytes) = bytes.map(Zeroizing::new).filter(|bytes| !encoding::is_plain_utf8(bytes)) else {
+        return false;
+    };
+    (*data, *path) = (Some(BASE64.encode(Zeroizing::new(encoding::decode(&bytes)).as_bytes())), None);
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const CONFIG: &str = "clusters:\r
+- {name: c, cluster: {server: 'https://127.0.0.1:1', certificate-authority: ca.crt}}\r
+users:\r
+- {name: u, user: {tokenFile: token, client-key-data: KEY, exec: {command: bin/login}}}\r
+- {name: v, user: {exec: {command: aws}}}\r
+";
+
+    fn utf16(text: &str) -> Vec<u8> {
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }
+
+    #[test]
+    fn a_kubeconfig_and_its_pem_files_are_decoded() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let read = |config: &[u8], ca: &[u8]| {
+            std::fs::write(path("config"), config).unwrap();
+            std::fs::write(path("ca.crt"), ca).unwrap();
+            let Decoded { config, is_readable_by_kubectl } = read(&path("config")).unwrap();
+            (serde_json::to_value(config).unwrap(), is_readable_by_kubectl)
+        };
+        let with_key = |key: &str| CONFIG.replace("KEY", &BASE64.encode(key.as_bytes()));
+        let text = with_key("key\n");
+
+        let (plain, is_readable) = read(text.as_bytes(), b"ca\r\n");
+        assert!(is_readable);
+        assert_eq!(plain["clusters"][0]["cluster"]["certificate-authority"], json!(path("ca.crt")));
+        let users = &plain["users"];
+        assert_eq!(users[0]["user"]["tokenFile"], json!(path("token")));
+        assert_eq!(users[0]["user"]["exec"]["command"], json!(path("bin/login")));
+        assert_eq!(users[1]["user"]["exec"]["command"], "aws");
+
+        assert_eq!(read(&utf16(&format!("\u{feff}{text}")), b"ca\n"), (plain.clone(), true));
+        assert_eq!(read(&utf16(&text), b"ca\n"), (plain.clone(), false));
+        assert_eq!(read(with_key("\u{feff}key\r\n").as_bytes(), b"ca\n"), (plain, false));
+        let (embedded, is_readable) = read(text.as_bytes(), &utf16("\u{feff}ca\r\n"));
+        let cluster =
+            json!({"server": "https://127.0.0.1:1", "certificate-authority-data": BASE64.encode(b"ca\n")});
+        assert_eq!((&embedded["clusters"][0]["cluster"], is_readable), (&cluster, false));
+    }
+
+    #[test]
+    fn a_truncated_utf16_file_is_an_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"\xff\xfea\0:").unwrap();
+        let error = super::super::error_text::kubeconfig(&read(file.path()).unwrap_err());
+        assert!(error.starts_with("line 1 is neither UTF-8 nor UTF-16"), "{error}");
+    }
+}

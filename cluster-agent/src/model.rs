@@ -1,0 +1,17 @@
+//! The agent's data model: the index of the cluster, the catalog that it exports, the view that it receives, and the proxy
+//! configuration and desired objects that follow from them.
+//!
+//! It has no async code and no network I/O. Only `view` and `ip_allocator` use files.
+
+pub mod catalog;
+pub mod desired;
+pub mod gateway_ports;
+pub mod gateway_state;
+pub mod index;
+pub mod ip_allocator;
+pub mod lanes;
+pub mod proxy_config;
+pub mod shared_map;
+pub mod timestamp;
+pub mod truncated_list;
+pub mod view;

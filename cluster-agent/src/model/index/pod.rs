@@ -1,0 +1,246 @@
+//! Pods.
+
+use super::policy::PodLabels;
+use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
+use k8s_openapi::api::core::v1 as core_v1;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::name::PodKey;
+use sealane_core::name::{Namespace, NetworkName, ServiceAccount};
+use sealane_core::time::Millis;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+/// The annotation that names the port of a pod's inbound proxy.
+pub const INBOUND_PORT: &str = "sealane.dev/inbound-port";
+/// The annotation with the ports of a pod's application that everybody reaches past its sidecar, whatever a policy says.
+pub const OPEN_PORTS: &str = "sealane.dev/exclude-inbound-ports";
+/// The annotation that says of an added sidecar whether it stands before the application's own ports: `true` or `false`.
+pub const INBOUND_CAPTURE: &str = "sealane.dev/inbound-capture";
+
+/// The annotation of a pod or a node that names its network, where that is not its cluster's.
+pub(super) const NETWORK: &str = "sealane.dev/network";
+
+/// How long a part of a ServiceAccount's name may be in an identity.
+const LONGEST_PART: usize = 63;
+
+/// What callers reach of a pod's application without its sidecar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PastSidecar {
+    /// Nothing is known of that. Only the sidecar may know.
+    #[default]
+    Nothing,
+    /// The ports that the pod's owner excluded.
+    SomePorts,
+    /// All ports.
+    Everything,
+}
+
+impl PastSidecar {
+    fn of(metadata: &ObjectMeta) -> Self {
+        let said = |name: &str| metadata.annotations.as_ref()?.get(name).map(|text| text.trim());
+        if said(INBOUND_CAPTURE) == Some("false") {
+            return PastSidecar::Everything;
+        }
+        match said(OPEN_PORTS) {
+            None | Some("") => PastSidecar::Nothing,
+            Some(_) => PastSidecar::SomePorts,
+        }
+    }
+}
+
+/// The parts of a pod that its endpoints show.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pod {
+    /// Its UID, where it has one (files written by people often do not).
+    pub uid: Option<String>,
+    /// Its ServiceAccount; `None` where that has a name that no identity can have.
+    pub account: Option<ServiceAccount>,
+    /// Its addresses.
+    pub ips: Vec<IpAddr>,
+    /// Whether they are its node's, which other pods and the node itself have too.
+    pub on_host: bool,
+    /// Whether it takes requests by the last word of its own node, whatever was written when that was not heard of.
+    pub ready: bool,
+    /// Its node.
+    pub node: Option<String>,
+    /// The port of its inbound proxy.
+    pub inbound_port: Option<u16>,
+    /// What everybody reaches past that, as far as its annotations say.
+    pub past_sidecar: PastSidecar,
+    /// Whether it has an injected sidecar.
+    pub injection: Injection,
+    /// Its network, where it states one.
+    pub network: Option<NetworkName>,
+    /// Its labels, by which policies select it.
+    pub labels: PodLabels,
+    /// When it started, where that is known: of pods that had the same address, the last one has it.
+    pub started: Millis,
+    /// What of it was not understood, as sentences for the owners of its services.
+    pub notes: Vec<String>,
+}
+
+impl Pod {
+    /// Reduces a pod, without the addresses and annotations that break a rule; `None` for one that has ended, whose addresses
+    /// may be another pod's by now.
+    ///
+    /// # Errors
+    /// When a field breaks a rule of the API or of the federation's names.
+    pub fn reduce(object: PodObject, flaws: &mut Flaws) -> Result<Option<(PodKey, Self)>, FieldError> {
+        let key = PodKey {
+            namespace: namespace_of(&object.metadata)?,
+            name: name_of(&object.metadata)?.to_owned(),
+        };
+        let status = object.status.unwrap_or_default();
+        // One that was evicted has failed.
+        if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
+            return Ok(None);
+        }
+        let spec = object.spec.unwrap_or_default();
+        let injection = Injection::of(&object.metadata, &spec, &status);
+        let account = spec.service_account_name.or(spec.service_account).filter(|a| !a.is_empty());
+        let mut found = Flaws::new();
+        let name = account.as_deref().unwrap_or("default");
+        let account = match ServiceAccount::parse(name) {
+            Ok(account) => Some(account),
+            Err(flaw) => {
+                let flaw = FieldError::new("spec.serviceAccountName", flaw);
+                // An API server takes longer parts than identities have. The pod serves all the same.
+                if name.split('.').all(|part| part.len() <= LONGEST_PART) {
+                    return Err(flaw);
+                }
+                found.push(flaw);
+                None
+            }
+        };
+        // A proxy without an identity is nobody to others.
+        let inbound_port = inbound_port(&object.metadata, &mut found).filter(|_| account.is_some());
+        let past_sidecar = PastSidecar::of(&object.metadata);
+        let network = network(&object.metadata, &mut found);
+        let notes = found.iter().map(ToString::to_string).collect();
+        flaws.append(&mut found);
+        let ready = object.metadata.deletion_timestamp.is_none()
+            && is_ready(status.conditions.as_deref().unwrap_or_default());
+        let started = millis(status.start_time.clone().or(object.metadata.creation_timestamp));
+        let ips = ips(status, flaws)?;
+        let (uid, node, on_host) = (object.metadata.uid, spec.node_name, spec.host_network == Some(true));
+        let labels = object.metadata.labels.unwrap_or_default().into();
+        Ok(Some((
+            key,
+            Pod {
+                uid,
+                account,
+                ips,
+                on_host,
+                ready,
+                node,
+                inbound_port,
+                past_sidecar,
+                injection,
+                network,
+                labels,
+                started,
+                notes,
+            },
+        )))
+    }
+}
+
+/// A kubelet that says `Ready=False` gives a reason: of the containers, whose own condition is false too, or of a readiness
+/// gate. The node controller, which marks all pods of a node that fell silent, changes the status alone.
+fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
+    let condition = |name: &str| conditions.iter().find(|c| c.type_ == name);
+    let unexplained = |c: &core_v1::PodCondition| c.reason.as_deref().is_none_or(str::is_empty);
+    let contained = || condition("ContainersReady").is_some_and(|c| c.status == "True");
+    condition("Ready").is_some_and(|c| c.status == "True" || (unexplained(c) && contained()))
+}
+
+/// The network that an object's annotation names.
+pub(super) fn network(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<NetworkName> {
+    annotation(metadata, NETWORK, flaws, |text| NetworkName::parse(text).map_err(|e| e.to_string()))
+}
+
+fn inbound_port(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<u16> {
+    annotation(metadata, INBOUND_PORT, flaws, |text| match text.parse::<u16>() {
+        Ok(port) if port != 0 => Ok(port),
+        _ => Err(format!("{text:?} is not a port (1 to 65535)")),
+    })
+}
+
+/// What an annotation says; nothing where it breaks a rule, which is told.
+fn annotation<T>(
+    metadata: &ObjectMeta,
+    name: &str,
+    flaws: &mut Flaws,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Option<T> {
+    let text = metadata.annotations.as_ref()?.get(name)?;
+    let told = |reason| flaws.push(FieldError::new(format!("metadata.annotations[{name}]"), reason));
+    parse(text).map_err(told).ok()
+}
+
+fn ips(status: PodStatus, flaws: &mut Flaws) -> Result<Vec<IpAddr>, FieldError> {
+    let several = status.pod_ips.unwrap_or_default().into_iter().map(|p| p.ip);
+    let given = status.pod_ip.into_iter().chain(several).filter(|text| !text.is_empty());
+    let mut ips = good_ones(given, flaws, |_, text, _| {
+        text.parse().map_err(|_| FieldError::new("status.podIP", format!("{text:?} is not an IP address")))
+    })?;
+    // The first is said twice.
+    let mut seen = BTreeSet::new();
+    ips.retain(|ip| seen.insert(*ip));
+    Ok(ips)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_service_account_with_a_longer_name_than_identities_have_costs_the_identity_alone() {
+        let long = "a".repeat(64);
+        let annotations = json!({ INBOUND_PORT: "15008" });
+        let pod = json!({ "metadata": { "name": "web-0", "annotations": annotations },
+            "spec": { "serviceAccountName": long }, "status": { "podIP": "10.0.0.1" } });
+        let mut flaws = Flaws::new();
+        let (_, pod) = Pod::reduce(serde_json::from_value(pod).unwrap(), &mut flaws).unwrap().unwrap();
+        assert_eq!((pod.account, pod.inbound_port, pod.ips.len()), (None, None, 1));
+        assert!(pod.notes[0].contains("at most 63"), "{:?}", pod.notes);
+        let slip = json!({ "metadata": { "name": "web-0" }, "spec": { "serviceAccountName": "a b" } });
+        assert!(Pod::reduce(serde_json::from_value(slip).unwrap(), &mut flaws).is_err());
+    }
+
+    #[test]
+    fn a_pod_says_what_callers_reach_past_its_sidecar() {
+        let table = [
+            (json!({}), PastSidecar::Nothing),
+            (json!({ OPEN_PORTS: " " }), PastSidecar::Nothing),
+            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "true" }), PastSidecar::SomePorts),
+            (json!({ OPEN_PORTS: "9090", INBOUND_CAPTURE: "false" }), PastSidecar::Everything),
+        ];
+        for (annotations, expected) in table {
+            let metadata = serde_json::from_value(json!({ "annotations": annotations })).unwrap();
+            assert_eq!(PastSidecar::of(&metadata), expected);
+        }
+    }
+
+    #[test]
+    fn a_bad_annotation_takes_neither_the_other_nor_the_identity_with_it() {
+        let reduced = |port: &str, network: &str| {
+            let annotations = json!({ INBOUND_PORT: port, NETWORK: network });
+            let pod = json!({ "metadata": { "name": "web-0", "annotations": annotations },
+                "spec": { "serviceAccountName": "web" } });
+            let mut flaws = Flaws::new();
+            let (_, pod) = Pod::reduce(serde_json::from_value(pod).unwrap(), &mut flaws).unwrap().unwrap();
+            let account = pod.account.map(|account| account.to_string());
+            assert_eq!((account.as_deref(), pod.notes.len()), (Some("web"), flaws.len()));
+            (pod.inbound_port, pod.network.map(|name| name.to_string()), pod.notes)
+        };
+        let lan = || Some("lan".to_owned());
+        assert_eq!(reduced("15008", "lan"), (Some(15008), lan(), vec![]));
+        let note = "metadata.annotations[sealane.dev/inbound-port]: \"1500x\" is not a port (1 to 65535)";
+        assert_eq!(reduced("1500x", "lan"), (None, lan(), vec![note.to_owned()]));
+        let (port, network, notes) = reduced("15008", "a b");
+        assert_eq!((port, network, notes.len()), (Some(15008), None, 1));
+    }
+}

@@ -1,0 +1,159 @@
+//! The last view on disk: a line that names the format, a line with the SHA-256 of the rest, and the rest. A view that does not
+//! change holds for longer all the same: how far is said in a file beside it, which names that checksum and is about no other
+//! view.
+
+use super::{Held, Origin, journal, key_of};
+use prost::Message;
+use sealane_core::identity::FederationId;
+use sealane_core::time::Revision;
+use sealane_core::view::ViewItem;
+use sealane_proto::convert::field;
+use sealane_proto::federation::v1::SignedCheckpoint;
+use sealane_proto::types::v1 as types;
+use sealane_proto::{Invalid, Wire};
+use sealane_trust::file::{self, Access, FileError};
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const FORMAT: &[u8] = b"sealane-view 1\n";
+/// The largest file that is read.
+const MAX_FILE: u64 = 1024 * 1024 * 1024;
+/// The largest file beside it that is read: a line of two words.
+const MAX_BESIDE: u64 = 256;
+/// The bytes of a checksum, in hexadecimal.
+const CHECKSUM: usize = 64;
+
+/// What the file holds.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HeldFile {
+    /// The federation that it is of.
+    #[prost(bytes = "vec", tag = "1")]
+    pub federation: Vec<u8>,
+    /// The revision.
+    #[prost(message, optional, tag = "2")]
+    pub revision: Option<types::Revision>,
+    /// What it covers.
+    #[prost(bytes = "vec", tag = "3")]
+    pub scope: Vec<u8>,
+    /// The items.
+    #[prost(message, repeated, tag = "4")]
+    pub items: Vec<types::ViewItem>,
+    /// The revision at which it last changed, where that is an earlier one.
+    #[prost(message, optional, tag = "5")]
+    pub changed: Option<types::Revision>,
+    /// The latest membership checkpoint.
+    #[prost(message, optional, tag = "10")]
+    pub checkpoint: Option<SignedCheckpoint>,
+}
+
+/// The view could not be kept or found again.
+#[derive(Debug, thiserror::Error)]
+pub enum ViewFileError {
+    /// The file could not be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The file is not what was written. It can be removed: the store will send the view again.
+    #[error("{path} is damaged ({reason})", path = .path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The view is of another federation.
+    #[error("{path} holds the view of another federation", path = .0.display())]
+    Foreign(PathBuf),
+}
+
+/// Keeps a view.
+///
+/// # Errors
+/// When the file can not be written; the former one stands then.
+pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), ViewFileError> {
+    let body = HeldFile {
+        federation: federation.0.to_vec(),
+        revision: Some(held.revision.to_wire()),
+        scope: held.scope.clone(),
+        items: field::to_list(held.items.values()),
+        changed: (held.changed != held.revision).then(|| held.changed.to_wire()),
+        checkpoint: held.checkpoint.as_deref().cloned(),
+    }
+    .encode_to_vec();
+    let check = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(&body));
+    let text = [FORMAT, check.as_bytes(), b"\n", &body].concat();
+    file::write(path, &text, Access::Private)?;
+    journal::forget(path);
+    Ok(())
+}
+
+/// The checksum of the view that was saved last.
+///
+/// # Errors
+/// When there is none.
+pub(super) fn checksum_of(path: &Path) -> Result<Vec<u8>, FileError> {
+    let mut head = [0; FORMAT.len() + CHECKSUM];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut head));
+    read.map_err(|source| FileError::Io { what: "read", path: path.to_owned(), source })?;
+    Ok(head[FORMAT.len()..].to_vec())
+}
+
+/// Says of the view that was saved last how far it holds, while it does not change. Nothing may have been added to it.
+///
+/// # Errors
+/// When there is none, or the file beside it can not be written; the former one stands then.
+pub fn prolong(path: &Path, seen: Revision) -> Result<(), ViewFileError> {
+    let line = [&checksum_of(path)?[..], format!(" {seen}\n").as_bytes()].concat();
+    Ok(file::write(&beside(path), &line, Access::Private)?)
+}
+
+/// How far a view of this checksum holds beyond its own revision. What can not be read says nothing.
+fn prolonged(path: &Path, checksum: &[u8]) -> Option<Revision> {
+    let text = String::from_utf8(file::read(&beside(path), MAX_BESIDE).ok()?).ok()?;
+    let (about, seen) = text.trim_end().split_once(' ')?;
+    (about.as_bytes() == checksum).then(|| seen.parse().ok())?
+}
+
+fn beside(view: &Path) -> PathBuf {
+    view.with_extension("seen")
+}
+
+/// The view that was kept; `None` when there is none.
+///
+/// # Errors
+/// When the file can not be read, is damaged or is of another federation.
+pub fn load(path: &Path, federation: FederationId) -> Result<Option<Held>, ViewFileError> {
+    let Some(bytes) = file::read_if_any(path, MAX_FILE)? else { return Ok(None) };
+    let damaged = |reason: &str| ViewFileError::Damaged { path: path.to_owned(), reason: reason.to_owned() };
+    let rest = bytes.strip_prefix(FORMAT).ok_or_else(|| damaged("it is of another format"))?;
+    let (check, body) = rest.split_at_checked(CHECKSUM + 1).ok_or_else(|| damaged("it is cut short"))?;
+    let sum = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(body));
+    if check != [sum.as_bytes(), b"\n"].concat() {
+        return Err(damaged("its checksum does not match"));
+    }
+    let kept = HeldFile::decode(body).map_err(|e| damaged(&e.to_string()))?;
+    if kept.federation != federation.0 {
+        return Err(ViewFileError::Foreign(path.to_owned()));
+    }
+    let mut held = held(kept).map_err(|e| damaged(&e.to_string()))?;
+    held.revision = held.revision.max(prolonged(path, sum.as_bytes()).unwrap_or(held.revision));
+    journal::follow(path, sum.as_bytes(), &mut held);
+    Ok(Some(held))
+}
+
+fn held(kept: HeldFile) -> Result<Held, Invalid> {
+    let revision: Revision = field::present(kept.revision, "revision")?;
+    let items: Vec<ViewItem> = field::list(kept.items, "items")?;
+    let items = items.into_iter().map(|item| (key_of(&item), item)).collect();
+    let changed: Option<Revision> = field::optional(kept.changed, "changed")?;
+    let changed = changed.unwrap_or(revision);
+    Ok(Held {
+        origin: Origin::Disk,
+        revision,
+        changed,
+        scope: kept.scope,
+        items,
+        checkpoint: kept.checkpoint.map(Arc::new),
+    })
+}

@@ -1,0 +1,524 @@
+//! `Config.Watch`: one stream a proxy.
+//!
+//! Law: a proxy gets what its certificate entitles it to. A change that is none for it sends nothing; one that takes
+//! its time gets the latest values when it is ready for more, so a slow proxy costs one delta.
+
+use super::registry::Proxies;
+use crate::connection_stats::Experiences;
+use crate::model::catalog::{Own, locality_of};
+use crate::model::index::policy::Mtls;
+use crate::model::index::{INBOUND_PORT, Index, PolicyKey};
+use crate::model::lanes::{LaneEvent, Probe, Reporter};
+use crate::model::proxy_config::{Common, Origins, ProxyStatus, Role, Told, Traced, authz, wire as convert};
+use sealane_core::endpoint::Locality;
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::{ClusterName, Namespace, PodKey};
+use sealane_core::time::Revision;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::config_server::Config;
+use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
+use sealane_proto::agent::v1::proxy_request::Kind as Request;
+use sealane_proto::convert::field;
+use sealane_proto::{Wire, former, hello};
+use sealane_trust::acceptor::Peer;
+use sealane_trust::grpc::Heard;
+use sealane_trust::svid::Svid;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Response, Status as Refusal, Streaming};
+
+/// How long a proxy may take to say who it is.
+const HELLO: Duration = Duration::from_secs(5);
+/// A proxy that runs answers a ping every five seconds, and its connection is ended after ten without a word. So a stream that
+/// ends after this much silence was not closed by the proxy.
+const SILENT: Duration = Duration::from_secs(9);
+/// Deltas that may wait for a proxy's connection: one on the wire, one behind it. More would only be older.
+const OUTGOING: usize = 1;
+/// A proxy that nothing changes for is told at most this often how far the view is.
+const REVISION_ALONE: Duration = Duration::from_millis(50);
+/// Probe results that may wait to be counted.
+pub const PROBES: usize = 256;
+/// The most results of one report.
+const MAX_RESULTS: usize = 4_096;
+
+/// The service.
+#[derive(Debug, Clone)]
+pub struct ConfigService {
+    /// Who this cluster is.
+    pub own: Arc<Own>,
+    /// What all proxies share; `None` until manifests and view are known: nobody is sent less than it had.
+    pub common: watch::Receiver<Option<Arc<Common>>>,
+    /// Which workload calls from which address.
+    pub origins: watch::Receiver<Origins>,
+    /// For how many seconds connections go on through any gateway that stops, where all say it.
+    pub drain: watch::Receiver<Option<u32>>,
+    /// The objects of the cluster.
+    pub index: Arc<RwLock<Index>>,
+    /// Where probe results go.
+    pub probes: mpsc::Sender<LaneEvent>,
+    /// The connected proxies, for `/status`.
+    pub proxies: Proxies,
+    /// What they experience.
+    pub experiences: Experiences,
+    /// Streams end when it is cancelled.
+    pub stop: CancellationToken,
+    /// Numbers the connections.
+    pub connections: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct Proxy {
+    id: u64,
+    role: Role,
+    spiffe_id: SpiffeId,
+    /// Where it says that it is reached.
+    inbound_address: String,
+    /// Whether it takes cluster names of more than 40 characters.
+    takes_long_names: bool,
+    /// Whether it is a gateway that pods without a proxy may call.
+    has_doors: bool,
+    /// Whether it enforces access policies.
+    takes_policies: bool,
+    /// Whether it answers questions.
+    answers: bool,
+}
+
+type Replies = Pin<Box<dyn Stream<Item = Result<wire::ProxyReply, Refusal>> + Send>>;
+
+#[tonic::async_trait]
+impl Config for ConfigService {
+    type WatchStream = Replies;
+
+    async fn watch(
+        &self,
+        request: tonic::Request<Streaming<wire::ProxyRequest>>,
+    ) -> Result<Response<Replies>, Refusal> {
+        let svid = match request.extensions().get::<Peer>() {
+            Some(Peer::Verified(verified)) => Svid::clone(verified),
+            Some(Peer::Expired(_)) => {
+                return Err(Refusal::unauthenticated(
+                    "the proxy's certificate expired: it has to be renewed first",
+                ));
+            }
+            Some(Peer::Anonymous) | None => {
+                return Err(Refusal::unauthenticated("a proxy needs a certificate that this agent issued"));
+            }
+        };
+        let heard = request.extensions().get::<Heard>().cloned();
+        let mut requests = request.into_inner();
+        let hello = match tokio::time::timeout(HELLO, requests.message()).await {
+            Ok(Ok(Some(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }))) => hello,
+            Ok(Err(error)) => return Err(error),
+            Ok(_) => return Err(Refusal::invalid_argument("the first message must be a hello")),
+            Err(_) => return Err(Refusal::deadline_exceeded("the proxy did not say within 5 s who it is")),
+        };
+        let proxy = self.admit(&svid, hello)?;
+        self.proxies.connected(
+            proxy.id,
+            ProxyStatus {
+                role: if matches!(proxy.role, Role::Gateway) { "gateway" } else { "sidecar" },
+                spiffe_id: proxy.spiffe_id.to_string(),
+                pod: match &proxy.role {
+                    Role::Sidecar(Some(pod)) => Some(pod.to_string()),
+                    _ => None,
+                },
+                inbound_address: proxy.inbound_address.clone(),
+                draining: false,
+                sent_version: 0,
+                applied_version: 0,
+                applied_revision: Revision::default().to_string(),
+                error: String::new(),
+                unreached: None,
+                uncaptured: None,
+                bypassed: None,
+                judged: Vec::new(),
+            },
+        );
+        if let Some(pod) = self.gateway_pod(&proxy.role, &svid) {
+            self.proxies.runs_in(proxy.id, pod.clone());
+            self.experiences.runs_in(proxy.id, pod);
+        }
+        let (sender, receiver) = mpsc::channel(OUTGOING);
+        tokio::spawn(self.clone().converse(proxy, heard, requests, sender));
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+}
+
+impl ConfigService {
+    fn admit(&self, svid: &Svid, hello: wire::ProxyHello) -> Result<Proxy, Refusal> {
+        let theirs = hello.hello.unwrap_or_default();
+        hello::negotiate(&hello::hello(None), &theirs)
+            .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
+        let takes_long_names = hello::has(&theirs, hello::LONG_NAMES);
+        let takes_policies = hello::has(&theirs, hello::ACCESS_POLICIES);
+        let answers = hello::has(&theirs, hello::SUMMARIES);
+        let inbound_address = hello.inbound_address.chars().take(80).collect();
+        let role = match wire::Role::try_from(hello.role) {
+            Ok(wire::Role::Gateway) => Role::Gateway,
+            Ok(wire::Role::Sidecar) if hello.pod_name.is_empty() => Role::Sidecar(None),
+            Ok(wire::Role::Sidecar) => {
+                let namespace = Namespace::parse(&hello.pod_namespace)
+                    .map_err(|e| Refusal::invalid_argument(e.to_string()))?;
+                Role::Sidecar(Some(PodKey { namespace, name: hello.pod_name }))
+            }
+            _ => {
+                return Err(Refusal::invalid_argument(
+                    "the agent serves sidecars and gateways, and no other role",
+                ));
+            }
+        };
+        self.entitled(&svid.spiffe_id, &role)?;
+        let has_doors = role == Role::Gateway && hello::has(&theirs, hello::GATEWAY_PORTS);
+        let id = self.connections.fetch_add(1, Ordering::Relaxed);
+        let spiffe_id = svid.spiffe_id.clone();
+        Ok(Proxy {
+            id,
+            role,
+            spiffe_id,
+            inbound_address,
+            takes_long_names,
+            has_doors,
+            takes_policies,
+            answers,
+        })
+    }
+
+    /// The pod of a gateway. It does not name it, but its certificate does where it was issued for one.
+    fn gateway_pod(&self, role: &Role, svid: &Svid) -> Option<String> {
+        let uid = svid.pod.as_ref().filter(|_| *role == Role::Gateway)?;
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = index.pods.iter();
+        pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str())).map(|(key, _)| key.to_string())
+    }
+
+    /// Whether a certificate entitles to a role: a gateway's to a gateway's, a workload's to the pods that run under
+    /// its ServiceAccount.
+    fn entitled(&self, id: &SpiffeId, role: &Role) -> Result<(), Refusal> {
+        let domain = &self.own.trust_domain;
+        let expected = match role {
+            Role::Gateway => SpiffeId::gateway(domain),
+            Role::Sidecar(None) if id.trust_domain() == domain && id.path().starts_with("ns/") => {
+                return Ok(());
+            }
+            Role::Sidecar(None) => {
+                return Err(Refusal::permission_denied("a sidecar needs a workload's certificate"));
+            }
+            Role::Sidecar(Some(pod)) => {
+                let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+                let found = index.pods.get(pod);
+                let found =
+                    found.ok_or_else(|| Refusal::not_found(format!("this cluster has no Pod {pod}")))?;
+                let account = found.account.as_ref().ok_or_else(|| {
+                    Refusal::permission_denied(format!(
+                        "the Pod {pod} can have no identity: the name of its ServiceAccount is too long"
+                    ))
+                })?;
+                SpiffeId::workload(domain, &pod.namespace, account)
+            }
+        };
+        if *id == expected {
+            return Ok(());
+        }
+        let reason = format!(
+            "this needs the certificate of {expected}, not of {id}: make a token for that one (`sealane agent \
+             workload-token`), and start the proxy with it"
+        );
+        Err(Refusal::permission_denied(reason))
+    }
+
+    async fn converse(
+        self,
+        proxy: Proxy,
+        heard: Option<Heard>,
+        requests: Streaming<wire::ProxyRequest>,
+        sender: mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
+    ) {
+        let reporter = Reporter(proxy.id);
+        let is_gateway = matches!(proxy.role, Role::Gateway);
+        tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
+        if is_gateway {
+            // The receiver lives as long as the agent; when it is gone nobody counts any more.
+            let _ = self.probes.send(LaneEvent::Join(reporter)).await;
+        }
+        let ended = tokio::select! {
+            () = self.stop.cancelled() => Err(Refusal::unavailable("the agent is stopping")),
+            ended = self.send_config(&proxy, &sender) => ended,
+            ended = self.take_reports(&proxy, requests) => ended,
+        };
+        if let Err(refusal) = ended {
+            tracing::info!(
+                proxy = proxy.id,
+                reason = refusal.message(),
+                "the agent ended the stream of a proxy"
+            );
+            // It may be gone already; then nobody is to be told.
+            let _ = sender.try_send(Err(refusal));
+        }
+        if is_gateway {
+            let _ = self.probes.send(LaneEvent::Leave(reporter)).await;
+        }
+        self.proxies.gone(proxy.id);
+        let is_silent = heard.is_some_and(|heard| heard.silence() >= SILENT);
+        if is_silent {
+            self.experiences.fell_silent(proxy.id);
+        } else {
+            self.experiences.gone(proxy.id);
+        }
+        tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, silent = is_silent, "proxy disconnected");
+    }
+
+    async fn send_config(
+        &self,
+        proxy: &Proxy,
+        sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
+    ) -> Result<(), Refusal> {
+        let mut common = self.common.clone();
+        // Where a pod runs is known once the cluster was read.
+        let has_pod = matches!(proxy.role, Role::Sidecar(Some(_)));
+        if has_pod && common.wait_for(Option::is_some).await.is_err() {
+            return Ok(());
+        }
+        let place = self.locality(&proxy.role).unwrap_or_else(|| self.own.locality.clone());
+        if sender.send(Ok(reply(Reply::Welcome(self.welcome(&place))))).await.is_err() {
+            return Ok(());
+        }
+        if proxy.answers {
+            // The welcome had to be the first.
+            self.proxies.listens(proxy.id, sender);
+        }
+        let mut told = if proxy.has_doors { Told::with_doors() } else { Told::default() };
+        let (mut origins, mut traced) = (self.origins.clone(), Traced::default());
+        let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
+        let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
+        let (mut version, mut last) = (0, Instant::now());
+        loop {
+            // Room first, values after: what is sent is the latest there is.
+            let Ok(room) = sender.reserve().await else { return Ok(()) };
+            let Ok(now) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else { return Ok(()) };
+            let Some(now) = now else { return Ok(()) };
+            self.entitled(&proxy.spiffe_id, &proxy.role).or_else(pod_may_be_gone)?;
+            if self.locality(&proxy.role).is_some_and(|now| now != place) {
+                return Err(Refusal::aborted("the proxy's node is in another zone now: connect again"));
+            }
+            self.tell_unreached(proxy, &mut unreached);
+            let (upserts, deletes) = told.tell(&proxy.role, &now);
+            let callers = if proxy.has_doors { traced.tell(&origins.borrow_and_update()) } else { None };
+            let (mtls, gateway_drain_s) = (self.encrypted(&proxy.role, stated.0), *drain.borrow_and_update());
+            let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
+            let turned = before != stated || callers.is_some();
+            // A revision that changed nothing here is told too, only not each: whoever asks a proxy how far it is gets
+            // the truth.
+            let news = sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || turned;
+            if news || (sent != Some(now.revision) && last.elapsed() >= REVISION_ALONE) {
+                (version, last) = (version + 1, Instant::now());
+                self.proxies.sent(proxy.id, version);
+                let mut delta = wire::ProxyDelta {
+                    version,
+                    revision: Some(now.revision.to_wire()),
+                    full: sent.is_none(),
+                    upserts: upserts.iter().map(convert::item).collect(),
+                    deletes: deletes.iter().map(convert::key).collect(),
+                    origins: callers,
+                    mtls: mtls.into(),
+                    gateway_drain_s,
+                };
+                if !proxy.takes_policies {
+                    authz::without_policies(&mut delta);
+                }
+                if !proxy.takes_long_names {
+                    former::proxy(&mut delta);
+                }
+                room.send(Ok(reply(Reply::Delta(delta))));
+                sent = Some(now.revision);
+            } else {
+                drop(room);
+            }
+            if traced.is_behind() {
+                continue;
+            }
+            tokio::select! {
+                changed = common.changed() => if changed.is_err() { return Ok(()) },
+                changed = origins.changed(), if proxy.has_doors => if changed.is_err() { return Ok(()) },
+                changed = drain.changed() => if changed.is_err() { return Ok(()) },
+                () = tokio::time::sleep_until(last + REVISION_ALONE), if sent != Some(now.revision) => {}
+                () = sender.closed() => return Ok(()),
+            }
+        }
+    }
+
+    /// Tells people why nobody comes to a proxy, where that is another reason than before.
+    fn tell_unreached(&self, proxy: &Proxy, before: &mut Option<String>) {
+        let found = self.unreached(proxy);
+        if found == *before {
+            return;
+        }
+        if let Some(reason) = &found {
+            tracing::warn!(proxy = proxy.id, reason, "no connection reaches this sidecar");
+        }
+        self.proxies.unreached(proxy.id, found.clone());
+        *before = found;
+    }
+
+    /// Why nobody comes to a proxy, as its pod is now.
+    fn unreached(&self, proxy: &Proxy) -> Option<String> {
+        let Role::Sidecar(Some(pod)) = &proxy.role else { return None };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        unreached(pod, index.pods.get(pod)?.inbound_port, &proxy.inbound_address)
+    }
+
+    /// What becomes of callers of a proxy's pod that do not encrypt, and which policy says so.
+    fn mtls(&self, role: &Role) -> Option<(PolicyKey, Mtls)> {
+        let Role::Sidecar(Some(pod)) = role else { return None };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let (policy, mtls) = index.mtls_of(&pod.namespace, index.pods.get(pod)?)?;
+        Some((policy.clone(), mtls))
+    }
+
+    /// The same as a proxy is told it. Where its pod is gone, its application may still run: what it was told last counts.
+    fn encrypted(&self, role: &Role, told: wire::Mtls) -> wire::Mtls {
+        let Role::Sidecar(Some(pod)) = role else { return told };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let Some(facts) = index.pods.get(pod) else { return told };
+        authz::mtls(index.mtls_of(&pod.namespace, facts).map(|(_, mtls)| mtls))
+    }
+
+    /// The policy that a proxy reports of; `None` where it may not. A sidecar speaks for its own pod alone, and does not know who
+    /// told it to look for callers that do not encrypt.
+    fn judge(&self, role: &Role, policy: &str) -> Option<String> {
+        match role {
+            Role::Gateway => Some(policy.to_owned()),
+            Role::Sidecar(_) if policy.is_empty() => self.mtls(role).map(|(policy, _)| policy.to_string()),
+            Role::Sidecar(pod) => {
+                let (namespace, _) = policy.split_once('/')?;
+                let own = pod.as_ref().is_some_and(|pod| pod.namespace.as_str() == namespace);
+                let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+                (own || index.is_system(namespace)).then(|| policy.to_owned())
+            }
+        }
+    }
+
+    /// Where a proxy's pod runs, where it has one that is known.
+    fn locality(&self, role: &Role) -> Option<Locality> {
+        let Role::Sidecar(Some(pod)) = role else { return None };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        locality_of(&index, &self.own, pod)
+    }
+
+    fn welcome(&self, locality: &Locality) -> wire::ProxyWelcome {
+        let mut hello = hello::hello(None);
+        hello.features.extend([hello::GATEWAY_PORTS, hello::SUMMARIES].map(str::to_owned));
+        wire::ProxyWelcome {
+            hello: Some(hello),
+            cluster: self.own.cluster.to_string(),
+            trust_domain: self.own.trust_domain.to_string(),
+            network: self.own.network.to_string(),
+            locality: Some(locality.to_wire()),
+            on_kubernetes: self.own.on_kubernetes,
+        }
+    }
+
+    async fn take_reports(
+        &self,
+        proxy: &Proxy,
+        mut requests: Streaming<wire::ProxyRequest>,
+    ) -> Result<(), Refusal> {
+        while let Some(request) = requests.message().await? {
+            match request.kind {
+                Some(Request::Applied(applied)) => self.on_applied(proxy, applied),
+                Some(Request::Experience(said)) => self.experiences.hear(proxy.id, said, &self.index),
+                Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
+                Some(Request::Answer(answer)) => self.proxies.answered(proxy.id, answer),
+                Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("a second hello")),
+                None => tracing::debug!(proxy = proxy.id, "a message of a newer proxy was passed over"),
+            }
+        }
+        Ok(())
+    }
+
+    fn on_applied(&self, proxy: &Proxy, mut applied: wire::ProxyApplied) {
+        let revision: Revision =
+            field::present(applied.revision.take(), "applied.revision").unwrap_or_default();
+        if !applied.error.is_empty() {
+            let error = applied.error.as_str();
+            tracing::warn!(
+                proxy = proxy.id,
+                version = applied.version,
+                error,
+                "a proxy cannot apply its configuration"
+            );
+        }
+        self.proxies.applied(proxy.id, revision, &applied);
+        if !matches!(proxy.role, Role::Gateway) {
+            // Only gateways lead on the calls of others.
+            applied.judged.retain(|calls| calls.reason.is_empty());
+        }
+        let judged = authz::judged(applied.judged, |policy| self.judge(&proxy.role, policy));
+        self.proxies.judged(proxy.id, judged);
+    }
+
+    async fn on_probes(&self, proxy: &Proxy, report: wire::ProbeReport) -> Result<(), Refusal> {
+        if !matches!(proxy.role, Role::Gateway) {
+            return Ok(());
+        }
+        if report.results.len() > MAX_RESULTS {
+            return Err(Refusal::invalid_argument("a report of too many probes"));
+        }
+        let known = self.common.borrow().clone();
+        let known = |cluster: &ClusterName| known.as_ref().is_some_and(|c| c.peers.contains_key(cluster));
+        let mut probes: Vec<Probe> = Vec::new();
+        for result in report.results {
+            let Ok(cluster) = ClusterName::parse(&result.cluster) else { continue };
+            // Own lanes only: to peers that the view names, and not to ourselves.
+            if !known(&cluster) || cluster == self.own.cluster {
+                continue;
+            }
+            let result =
+                if result.ok { Ok(result.rtt_us) } else { Err(result.error.chars().take(200).collect()) };
+            merge(&mut probes, Probe { cluster, result });
+        }
+        let event = LaneEvent::Report(Reporter(proxy.id), probes);
+        self.probes.send(event).await.map_err(|_| Refusal::unavailable("the agent is stopping"))
+    }
+}
+
+/// What is wrong where a sidecar does not listen at the port that its pod says. A pod that says none calls others only.
+fn unreached(pod: &PodKey, said: Option<u16>, inbound_address: &str) -> Option<String> {
+    let listens = inbound_address.parse::<SocketAddr>().ok()?.port();
+    let said = said.filter(|said| *said != listens)?;
+    Some(format!(
+        "the annotation {INBOUND_PORT} of Pod {pod} says port {said}, but the sidecar listens on port {listens}"
+    ))
+}
+
+/// A pod that left while its sidecar is connected ends nothing: the sidecar just serves no export any more.
+fn pod_may_be_gone(refusal: Refusal) -> Result<(), Refusal> {
+    if refusal.code() == tonic::Code::NotFound { Ok(()) } else { Err(refusal) }
+}
+
+/// Several addresses of one cluster in one report are one result: one that passes is a way.
+fn merge(probes: &mut Vec<Probe>, probe: Probe) {
+    match probes.iter_mut().find(|p| p.cluster == probe.cluster) {
+        None => probes.push(probe),
+        Some(known) if known.result.is_err() => *known = probe,
+        Some(known) => {
+            if let (Ok(old), Ok(new)) = (&known.result, &probe.result) {
+                known.result = Ok((*old).min(*new));
+            }
+        }
+    }
+}
+
+fn reply(kind: Reply) -> wire::ProxyReply {
+    wire::ProxyReply { kind: Some(kind) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,496 @@
+//! A proxy's whole way: a token, a certificate, a stream; over real TLS.
+
+use super::*;
+use crate::connection_stats::Sources;
+use crate::identity::ca::{Ca, Gate};
+use crate::identity::state_dir::{Serving, StateDir};
+use crate::identity::token_grant::Claim;
+use crate::identity::workload::{Grants, IdentityService, Pods, write_workload_token};
+use crate::model::index::policy::{Access, Mode};
+use crate::model::index::{Change, Node, Part, PartKey, Pod, Policy, Workload};
+use crate::model::proxy_config::testing::{World, catalog, exported, held, name, own, pod, shard};
+use crate::model::view::Held;
+use crate::source::Findings;
+use sealane_core::name::PodUid;
+use sealane_core::summary::{Experience, Side, Traffic};
+use sealane_proto::agent::v1::config_client::ConfigClient;
+use sealane_proto::agent::v1::config_server::ConfigServer;
+use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_proto::agent::v1::identity_server::IdentityServer;
+use sealane_proto::summary::v1 as summary;
+use sealane_trust::CertificateDer;
+use sealane_trust::csr::Csr;
+use sealane_trust::grpc::{DialOptions, channel, serve};
+use sealane_trust::key::PrivateKey;
+use sealane_trust::tls::{self, FederationPeers, Identity};
+use tonic::Code;
+use tonic::transport::Channel;
+
+struct Agent {
+    directory: tempfile::TempDir,
+    address: String,
+    ca: Arc<Ca>,
+    common: watch::Sender<Option<Arc<Common>>>,
+    origins: watch::Sender<Origins>,
+    drain: watch::Sender<Option<u32>>,
+    index: Arc<RwLock<Index>>,
+    world: World,
+    probes: mpsc::Receiver<LaneEvent>,
+    summaries: Sources,
+    stop: CancellationToken,
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+impl Agent {
+    async fn begin() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let state = StateDir::create(directory.path()).unwrap();
+        let ca = Arc::new(Ca::open(&state, &name("east.fed"), None).unwrap());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (trust_domain, root) = ("east.fed".to_owned(), ca.root_pem());
+        let agent = vec![address.clone()];
+        state.set_serving(&Serving { agent, trust_domain, root, api_server: None }).unwrap();
+        let mut index = Index::default();
+        let cart = Pod {
+            uid: None,
+            account: Some(name("cart")),
+            ips: vec![],
+            on_host: false,
+            ready: true,
+            node: Some("n1".to_owned()),
+            inbound_port: None,
+            past_sidecar: Default::default(),
+            injection: Default::default(),
+            network: None,
+            labels: Default::default(),
+            started: sealane_core::time::Millis(0),
+            notes: vec![],
+        };
+        index.apply(Change::Put(Part::Pod(pod("cart-0"), cart)));
+        let mut world = World::new(
+            held(1, vec![exported("shop/cart", &["west"])]),
+            catalog(&[("shop/cart", shard(&["cart-0"]))]),
+        );
+        let common = watch::Sender::new(Some(Arc::new(world.make(&Common::default()))));
+        let (probes_to, probes) = mpsc::channel(PROBES);
+        let stop = CancellationToken::new();
+        let (origins, drain) = (watch::Sender::default(), watch::Sender::default());
+        let index = Arc::new(RwLock::new(index));
+        let (findings, proxies) = (Findings::default(), Proxies::default());
+        findings.ready();
+        let summaries = Sources {
+            experiences: Experiences::default(),
+            proxies: proxies.subscribe(),
+            reading: findings.reading(),
+            dns: Arc::default(),
+            index: index.clone(),
+            network: name("east"),
+        };
+        let config = ConfigService {
+            own: Arc::new(Own { on_kubernetes: true, ..own() }),
+            common: common.subscribe(),
+            origins: origins.subscribe(),
+            drain: drain.subscribe(),
+            index: index.clone(),
+            probes: probes_to,
+            proxies,
+            experiences: summaries.experiences.clone(),
+            stop: stop.clone(),
+            connections: Arc::default(),
+        };
+        let identity = IdentityService {
+            ca: ca.clone(),
+            grants: Arc::new(Grants::new(state)),
+            pods: Pods::new(index.clone(), findings.reading(), None, &name("east.fed")),
+            trust_domain: name("east.fed"),
+            ttl: Duration::from_secs(600),
+            issued: Default::default(),
+        };
+        let own_identity = ca.own_identity(Duration::from_secs(600)).unwrap();
+        let acceptor = crate::proxy_api::listener::proxies(listener, &Gate::of(&ca), &own_identity, &stop);
+        let routes =
+            tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
+        tokio::spawn(serve(acceptor, routes));
+        Agent { directory, address, ca, common, origins, drain, index, world, probes, summaries, stop }
+    }
+
+    fn dial(&self, identity: Option<&Identity>) -> Channel {
+        let agent = SpiffeId::cluster_agent(&name("east.fed"));
+        let policy = FederationPeers::matching(self.ca.bundle(), move |s| s.spiffe_id == agent);
+        let tls = tls::client_config(identity, Arc::new(policy), &[tls::ALPN_H2]);
+        channel(std::slice::from_ref(&self.address), tls, &DialOptions::default()).unwrap()
+    }
+
+    async fn token(&self, claim: Claim) -> Vec<u8> {
+        let out = self.directory.path().join("token");
+        write_workload_token(self.directory.path(), claim, Duration::from_secs(60), &out).await.unwrap();
+        let token: serde_json::Value = serde_json::from_slice(&std::fs::read(&out).unwrap()).unwrap();
+        std::fs::remove_file(out).unwrap();
+        data_encoding::BASE64URL_NOPAD.decode(token["secret"].as_str().unwrap().as_bytes()).unwrap()
+    }
+
+    async fn identity(&self, claim: Claim) -> Identity {
+        let token = self.token(claim).await;
+        let key = PrivateKey::generate().unwrap();
+        let csr = Csr::create(&key).unwrap().der().to_vec();
+        let issue = wire::IssueRequest { token, csr };
+        let reply = IdentityClient::new(self.dial(None)).issue(issue).await.unwrap().into_inner();
+        let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
+        let identity = Identity::new(chain, &key).unwrap();
+        assert_eq!(identity.current().spiffe_id.to_string(), reply.spiffe_id);
+        identity
+    }
+
+    async fn watch(
+        &self,
+        identity: Option<&Identity>,
+        role: wire::Role,
+        pod: &str,
+    ) -> Result<(mpsc::Sender<wire::ProxyRequest>, Streaming<wire::ProxyReply>), Refusal> {
+        self.watch_with(identity, role, pod, &[]).await
+    }
+
+    async fn watch_with(
+        &self,
+        identity: Option<&Identity>,
+        role: wire::Role,
+        pod: &str,
+        features: &[&str],
+    ) -> Result<(mpsc::Sender<wire::ProxyRequest>, Streaming<wire::ProxyReply>), Refusal> {
+        let mut said = hello::hello(None);
+        said.features.extend(features.iter().map(|feature| (*feature).to_owned()));
+        let hello = wire::ProxyHello {
+            hello: Some(said),
+            role: role.into(),
+            pod_namespace: "shop".to_owned(),
+            pod_name: pod.to_owned(),
+            inbound_address: "127.0.0.1:15008".to_owned(),
+        };
+        let (sender, requests) = mpsc::channel(8);
+        sender.send(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }).await.unwrap();
+        let mut client = ConfigClient::new(self.dial(identity));
+        Ok((sender, client.watch(ReceiverStream::new(requests)).await?.into_inner()))
+    }
+}
+
+fn cart() -> Claim {
+    Claim::workload(&name("shop"), &name("cart"))
+}
+
+async fn next(replies: &mut Streaming<wire::ProxyReply>) -> Reply {
+    let message = tokio::time::timeout(Duration::from_secs(10), replies.message()).await.unwrap();
+    message.unwrap().unwrap().kind.unwrap()
+}
+
+async fn delta_of(replies: &mut Streaming<wire::ProxyReply>) -> wire::ProxyDelta {
+    match next(replies).await {
+        Reply::Delta(delta) => delta,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_sidecar_that_does_not_listen_where_its_pod_says_is_told() {
+    let unreached = |said, address| unreached(&pod("cart-0"), said, address);
+    assert_eq!(unreached(Some(15008), "10.0.0.1:15008"), None);
+    let told = unreached(Some(15008), "[::1]:15009").unwrap();
+    let expected = "the annotation sealane.dev/inbound-port of Pod shop/cart-0 says port 15008, but the sidecar listens on port 15009";
+    assert_eq!(told, expected);
+    assert_eq!(unreached(None, "10.0.0.1:15008"), None);
+}
+
+#[tokio::test]
+async fn a_certificate_entitles_to_its_own_part() {
+    let agent = Agent::begin().await;
+    let (gateway, cart, other) = (
+        agent.identity(Claim::Gateway).await,
+        agent.identity(cart()).await,
+        agent.identity(Claim::workload(&name("shop"), &name("other"))).await,
+    );
+    let table = [
+        (None, wire::Role::Gateway, "", Some(Code::Unauthenticated)),
+        (Some(&gateway), wire::Role::Gateway, "", None),
+        (Some(&cart), wire::Role::Gateway, "", Some(Code::PermissionDenied)),
+        (Some(&cart), wire::Role::Sidecar, "cart-0", None),
+        (Some(&cart), wire::Role::Sidecar, "cart-9", Some(Code::NotFound)),
+        (Some(&other), wire::Role::Sidecar, "cart-0", Some(Code::PermissionDenied)),
+        (Some(&other), wire::Role::Sidecar, "", None),
+        (Some(&gateway), wire::Role::Sidecar, "", Some(Code::PermissionDenied)),
+        (Some(&cart), wire::Role::Node, "cart-0", Some(Code::InvalidArgument)),
+    ];
+    for (at, (identity, role, pod, expected)) in table.into_iter().enumerate() {
+        let found = agent.watch(identity, role, pod).await.err().map(|e| e.code());
+        assert_eq!(found, expected, "row {at}");
+    }
+}
+
+#[tokio::test]
+async fn an_expired_certificate_opens_its_renewal_and_nothing_else() {
+    let agent = Agent::begin().await;
+    let (key, id) = (PrivateKey::generate().unwrap(), SpiffeId::gateway(&name("east.fed")));
+    let issued = agent.ca.issue(key.public(), id.clone(), Duration::from_secs(1)).unwrap();
+    let identity = Identity::new(issued.chain, &key).unwrap();
+    while !identity.current().is_expired(sealane_trust::clock::now()) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let refused = agent.watch(Some(&identity), wire::Role::Gateway, "").await.err().map(|e| e.code());
+    assert_eq!(refused, Some(Code::Unauthenticated));
+    let next = PrivateKey::generate().unwrap();
+    let csr = Csr::create(&next).unwrap().der().to_vec();
+    let request = wire::RenewRequest { csr, behalf: None };
+    let renewal = IdentityClient::new(agent.dial(Some(&identity))).renew(request).await;
+    let reply = renewal.unwrap().into_inner();
+    assert_eq!(reply.spiffe_id, id.to_string());
+    let renewed = reply.chain.into_iter().map(CertificateDer::from).collect();
+    identity.replace(renewed, &next).unwrap();
+    assert!(agent.watch(Some(&identity), wire::Role::Gateway, "").await.is_ok());
+}
+
+#[tokio::test]
+async fn a_proxy_gets_all_then_changes_and_reports_back() {
+    let mut agent = Agent::begin().await;
+    let identity = agent.identity(Claim::Gateway).await;
+    let (sender, mut replies) = agent.watch(Some(&identity), wire::Role::Gateway, "").await.unwrap();
+    let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
+    assert_eq!((welcome.cluster.as_str(), welcome.trust_domain.as_str()), ("east", "east.fed"));
+    assert!(welcome.on_kubernetes);
+    let first = delta_of(&mut replies).await;
+    assert_eq!((first.version, first.full, first.upserts.len(), first.deletes.len()), (1, true, 2, 0));
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Join(Reporter(0))));
+
+    // A revision without a change for it sends nothing; the next change is the next thing that it hears.
+    let before = agent.common.borrow().clone().unwrap();
+    agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
+    let second = Arc::new(agent.world.make(&before));
+    agent.common.send_replace(Some(second.clone()));
+    agent.world.held =
+        held(3, vec![exported("shop/cart", &["west"]), crate::model::proxy_config::testing::peer("west")]);
+    agent.world.catalog = catalog(&[]);
+    agent.common.send_replace(Some(Arc::new(agent.world.make(&second))));
+    let change = delta_of(&mut replies).await;
+    assert_eq!((change.version, change.full, change.upserts.len(), change.deletes.len()), (2, false, 1, 1));
+    assert_eq!(change.revision, Some(Revision { generation: 1, index: 3 }.to_wire()));
+
+    let probe = |cluster: &str, ok| wire::ProbeResult {
+        cluster: cluster.to_owned(),
+        address: "10.0.0.1:1".to_owned(),
+        ok,
+        rtt_us: 7,
+        error: "refused".to_owned(),
+    };
+    let results =
+        vec![probe("west", false), probe("west", true), probe("east", false), probe("nobody", false)];
+    let report = Request::Probes(wire::ProbeReport { results });
+    sender.send(wire::ProxyRequest { kind: Some(report) }).await.unwrap();
+    let counted = Probe { cluster: name("west"), result: Ok(7) };
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Report(Reporter(0), vec![counted])));
+    drop(sender);
+    assert_eq!(agent.probes.recv().await, Some(LaneEvent::Leave(Reporter(0))));
+}
+
+#[tokio::test]
+async fn what_a_proxy_experiences_is_in_the_summary() {
+    let agent = Agent::begin().await;
+    let identity = agent.identity(cart()).await;
+    let (sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
+    let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
+    assert!(hello::has(&welcome.hello.unwrap(), hello::SUMMARIES));
+    let cart = Traffic::none(Some(name("shop/cart")), Side::Called, Some(name("west")));
+    let cart = Traffic { connections: 3, sent: 5, ..cart };
+    let version = "9.9".to_owned();
+    let said = Experience { traffic: vec![cart.clone()], version, ..Experience::default() };
+    for said in [summary::Experience { failures: vec![Default::default()], ..said.to_wire() }, said.to_wire()]
+    {
+        // The first one is not valid: it changes nothing, and ends nothing.
+        sender.send(wire::ProxyRequest { kind: Some(Request::Experience(said)) }).await.unwrap();
+    }
+    let summed_up = async {
+        loop {
+            let summary = agent.summaries.summary(&Held::nothing(), true);
+            if !summary.traffic.is_empty() {
+                return summary;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let summary = tokio::time::timeout(Duration::from_secs(10), summed_up).await.unwrap();
+    assert_eq!(summary.traffic, [cart]);
+    let proxy = &summary.proxies[0];
+    assert_eq!((proxy.pod.as_str(), proxy.version.as_str(), proxy.lost_ms), ("shop/cart-0", "9.9", None));
+}
+
+#[tokio::test]
+async fn a_gateway_for_pods_without_a_proxy_is_told_who_calls_from_where_and_a_released_one_is_not() {
+    let agent = Agent::begin().await;
+    let identity = agent.identity(Claim::Gateway).await;
+    let features = [hello::GATEWAY_PORTS];
+    let asked = agent.watch_with(Some(&identity), wire::Role::Gateway, "", &features).await;
+    let (_sender, mut replies) = asked.unwrap();
+    let (_other, mut released) = agent.watch(Some(&identity), wire::Role::Gateway, "").await.unwrap();
+    let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
+    assert!(hello::has(&welcome.hello.unwrap(), hello::GATEWAY_PORTS));
+    assert_eq!(delta_of(&mut replies).await.origins, Some(wire::Origins::default()), "no pod is known yet");
+
+    let cart = Workload { namespace: name("shop"), account: name("cart") };
+    let owners = [("10.1.0.1".parse::<std::net::IpAddr>().unwrap(), cart)].into_iter().collect();
+    agent.origins.send_replace(Origins { watched: true, owners, agent: None });
+    let change = delta_of(&mut replies).await;
+    let workload = wire::Workload { namespace: "shop".to_owned(), service_account: "cart".to_owned() };
+    let upserts = vec![wire::Origin { address: vec![10, 1, 0, 1], workload: Some(workload) }];
+    assert_eq!(change.origins, Some(wire::Origins { watched: true, upserts, deletes: vec![] }));
+    assert_eq!((change.full, change.upserts, change.deletes), (false, vec![], vec![]));
+
+    let Reply::Welcome(_) = next(&mut released).await else { panic!("no welcome") };
+    assert_eq!(delta_of(&mut released).await.origins, None);
+}
+
+#[tokio::test]
+async fn a_sidecar_is_told_the_zone_of_its_node_whenever_that_is_known() {
+    let agent = Agent::begin().await;
+    let identity = agent.identity(cart()).await;
+    let known = agent.common.send_replace(None);
+    let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
+    let stand = |zone: &str| {
+        let node = Node { zone: Some(name(zone)), ..Node::default() };
+        agent.index.write().unwrap().apply(Change::Put(Part::Node("n1".to_owned(), node)));
+    };
+    // The nodes were not read yet when it came.
+    stand("a");
+    agent.common.send_replace(known.clone());
+    let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
+    assert_eq!(welcome.locality.unwrap().zone.as_deref(), Some("a"));
+    delta_of(&mut replies).await;
+    stand("b");
+    agent.common.send_replace(known);
+    assert_eq!(replies.message().await.unwrap_err().code(), Code::Aborted);
+    let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
+    let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };
+    assert_eq!(welcome.locality.unwrap().zone.as_deref(), Some("b"));
+}
+
+#[tokio::test]
+async fn a_strict_pod_stays_strict_while_its_sidecar_outlives_it() {
+    let mut agent = Agent::begin().await;
+    let identity = agent.identity(cart()).await;
+    let access = Access { name: "shop/strict".to_owned(), mode: Mode::Enforce, rules: vec![] };
+    let policy = Policy {
+        selector: Default::default(),
+        access: Arc::new(access),
+        mtls: Some(Mtls::Strict),
+        flaws: vec![],
+        generation: None,
+    };
+    let key = PolicyKey { namespace: name("shop"), name: "strict".to_owned() };
+    agent.index.write().unwrap().apply(Change::Put(Part::Policy(key, policy)));
+    let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
+    let Reply::Welcome(_) = next(&mut replies).await else { panic!("no welcome") };
+    let strict = i32::from(wire::Mtls::Strict);
+    assert_eq!(delta_of(&mut replies).await.mtls, strict);
+
+    agent.index.write().unwrap().apply(Change::Remove(PartKey::Pod(pod("cart-0"))));
+    let before = agent.common.borrow().clone().unwrap();
+    agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
+    agent.common.send_replace(Some(Arc::new(agent.world.make(&before))));
+    assert_eq!(delta_of(&mut replies).await.mtls, strict);
+}
+
+#[tokio::test]
+async fn a_proxy_hears_how_long_the_gateways_drain_and_when_that_changes() {
+    let agent = Agent::begin().await;
+    let identity = agent.identity(cart()).await;
+    let (_sender, mut replies) = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-0").await.unwrap();
+    let Reply::Welcome(_) = next(&mut replies).await else { panic!("no welcome") };
+    assert_eq!(delta_of(&mut replies).await.gateway_drain_s, None);
+    for drain in [Some(60), Some(0), None] {
+        agent.drain.send_replace(drain);
+        assert_eq!(delta_of(&mut replies).await.gateway_drain_s, drain);
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_is_renewed_by_itself_alone() {
+    let agent = Agent::begin().await;
+    let identity = agent.identity(cart()).await;
+    let key = PrivateKey::generate().unwrap();
+    let csr = || Csr::create(&key).unwrap().der().to_vec();
+    let request = || wire::RenewRequest { csr: csr(), behalf: None };
+    let renewed =
+        IdentityClient::new(agent.dial(Some(&identity))).renew(request()).await.unwrap().into_inner();
+    assert_eq!(renewed.spiffe_id, "spiffe://east.fed/ns/shop/sa/cart");
+    let stranger = IdentityClient::new(agent.dial(None)).renew(request()).await.unwrap_err();
+    assert_eq!(stranger.code(), Code::Unauthenticated);
+    let itself = agent.ca.own_identity(Duration::from_secs(60)).unwrap();
+    let refused = IdentityClient::new(agent.dial(Some(&itself))).renew(request()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    let token = agent.token(cart()).await;
+    let issue = |token: Vec<u8>| wire::IssueRequest { token, csr: Csr::create(&key).unwrap().der().to_vec() };
+    let forged = IdentityClient::new(agent.dial(None)).issue(issue(vec![1; 32])).await.unwrap_err();
+    assert_eq!(forged.code(), Code::PermissionDenied);
+    let garbage = wire::IssueRequest { token, csr: vec![1, 2, 3] };
+    let garbage = IdentityClient::new(agent.dial(None)).issue(garbage).await.unwrap_err();
+    assert_eq!(garbage.code(), Code::InvalidArgument, "and the token is still good");
+}
+
+#[tokio::test]
+async fn a_gateway_alone_gets_certificates_on_behalf_of_workloads_and_those_renew_nothing() {
+    let agent = Agent::begin().await;
+    let key = PrivateKey::generate().unwrap();
+    let ask = async |identity: &Identity, account: Option<&str>| {
+        let workload = |account: &str| wire::Workload {
+            namespace: "shop".to_owned(),
+            service_account: account.to_owned(),
+        };
+        let csr = Csr::create(&key).unwrap().der().to_vec();
+        let request = wire::RenewRequest { csr, behalf: account.map(workload) };
+        IdentityClient::new(agent.dial(Some(identity))).renew(request).await
+    };
+    let gateway = agent.identity(Claim::Gateway).await;
+    let issued = ask(&gateway, Some("cart")).await.unwrap().into_inner();
+    assert_eq!(issued.spiffe_id, "spiffe://east.fed/sealane/gateway/ns/shop/sa/cart");
+    let chain = issued.chain.into_iter().map(CertificateDer::from).collect();
+    let for_cart = Identity::new(chain, &key).unwrap();
+    let sidecar = agent.identity(cart()).await;
+    let table = [
+        (&gateway, Some("nobody"), Code::Unavailable),
+        (&gateway, Some("no name"), Code::InvalidArgument),
+        (&sidecar, Some("cart"), Code::PermissionDenied),
+        (&for_cart, Some("cart"), Code::PermissionDenied),
+        (&for_cart, None, Code::PermissionDenied),
+    ];
+    for (at, (identity, account, expected)) in table.into_iter().enumerate() {
+        assert_eq!(ask(identity, account).await.unwrap_err().code(), expected, "row {at}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_that_was_issued_to_a_pod_is_renewed_while_that_pod_exists() {
+    let agent = Agent::begin().await;
+    let mut cart = agent.index.read().unwrap().pods[&pod("cart-0")].clone();
+    cart.uid = Some("u-1".to_owned());
+    agent.index.write().unwrap().apply(Change::Put(Part::Pod(pod("cart-1"), cart)));
+    let (key, uid) = (PrivateKey::generate().unwrap(), PodUid::parse("u-1").unwrap());
+    let id = SpiffeId::workload(&name("east.fed"), &name("shop"), &name("cart"));
+    let issued = agent.ca.issue_to_pod(key.public(), id, &uid, Duration::from_secs(600)).unwrap();
+    let identity = Identity::new(issued.chain, &key).unwrap();
+    let renew = async || {
+        let csr = Csr::create(&key).unwrap().der().to_vec();
+        IdentityClient::new(agent.dial(Some(&identity))).renew(wire::RenewRequest { csr, behalf: None }).await
+    };
+    let renewed = renew().await.unwrap().into_inner().chain.into_iter().map(CertificateDer::from).collect();
+    assert_eq!(Identity::new(renewed, &key).unwrap().current().pod, Some(uid), "it still states the pod");
+    agent.index.write().unwrap().apply(Change::Remove(PartKey::Pod(pod("cart-1"))));
+    let refused = renew().await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert!(refused.message().contains("was deleted or has ended"), "{refused}");
+
+    let csr = Csr::create(&key).unwrap().der().to_vec();
+    let request = wire::IssueToPodRequest { token: "a.b.c".to_owned(), csr };
+    let refused = IdentityClient::new(agent.dial(None)).issue_to_pod(request).await.unwrap_err();
+    assert!(refused.message().contains("reads no API server"), "{refused}");
+}

@@ -1,0 +1,28 @@
+//! The TLS listener that proxies connect to.
+
+use crate::identity::ca::Gate;
+use sealane_trust::acceptor::{Acceptor, Limits};
+use sealane_trust::tls::{self, ClientAuth, Identity};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+/// How long a connection lasts that a proxy opened with an expired certificate. It asks for its configuration on one that it
+/// opens after the renewal, so this must not be long.
+const TO_RENEW: Duration = Duration::from_secs(5);
+
+/// Where proxies come in: with a certificate of this cluster, or with none to show a token.
+pub(crate) fn proxies(
+    listener: TcpListener,
+    gate: &Gate,
+    serving: &Identity,
+    stop: &CancellationToken,
+) -> Acceptor {
+    Acceptor {
+        listener,
+        tls: tls::server_config(serving, ClientAuth::Optional(gate.policy()), &[tls::ALPN_H2]),
+        limits: Limits { drain: Duration::from_secs(2), expired_peer: TO_RENEW, ..Limits::default() },
+        revocations: gate.revocations(),
+        shutdown: stop.clone(),
+    }
+}

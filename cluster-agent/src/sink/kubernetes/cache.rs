@@ -1,0 +1,7 @@
+//! The sink's cache of the objects in the API server, and the reflectors that fill it.
+
+pub mod by_service;
+pub(crate) mod condition_counts;
+pub mod object;
+pub(crate) mod owned_fields;
+pub(crate) mod reflector;

@@ -1,0 +1,6 @@
+//! Builds the derived Services and EndpointSlices of an import.
+
+pub mod backends;
+pub mod derived;
+pub mod remote_networks;
+pub mod slices;

@@ -1,0 +1,239 @@
+//! What AccessPolicies do to the callers of this cluster's exports, and which calls of its own pods its gateways do not lead on.
+//! The agent tells the store, so that whoever asks there why a call fails learns of it.
+//!
+//! What is told is pure. It names callers and not how often they call: the store hears only of what differs.
+
+use crate::model::catalog::{Catalog, Shard};
+use crate::model::index::policy::Mode;
+use crate::model::index::{Index, Policy};
+use crate::model::proxy_config::ProxyStatus;
+use crate::model::truncated_list::Few;
+use crate::news;
+use sealane_core::name::ServiceKey;
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// How long a call is told of: who has put a policy right should soon read no more of the callers that it refused before.
+const LATELY_MS: u64 = 3_600_000;
+/// How many callers of one service are told, each by a sentence: the store keeps little for each cluster.
+const CALLERS: usize = 5;
+/// How long after a look the next one is taken: proxies report all the time, and each look is at all exported endpoints.
+const REST: Duration = Duration::from_secs(5);
+/// When a look is taken though nothing changed: what was lately is not for ever.
+const LOOK: Duration = Duration::from_secs(60);
+
+/// Sentences about services, the most important first.
+pub type AccessLines = Vec<(ServiceKey, String)>;
+
+/// What they are made of, and where they go.
+#[derive(Debug)]
+pub struct AccessLoop {
+    /// The objects of the cluster.
+    pub index: Arc<RwLock<Index>>,
+    /// What it exports. It changes with the policies.
+    pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    /// Whom proxies report.
+    pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    /// Whom those of other replicas report.
+    pub others: watch::Receiver<Vec<ProxyStatus>>,
+    /// Where the sentences go.
+    pub told: watch::Sender<Arc<AccessLines>>,
+}
+
+/// Tells what policies do, until stopped.
+pub async fn keep_telling_access(mut access: AccessLoop, stop: CancellationToken) {
+    loop {
+        let lines = access.look(clock::now());
+        news::tell(&access.told, Arc::new(lines));
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = sleep(LOOK) => {}
+            () = news::next(&mut access.catalog) => {}
+            () = news::next(&mut access.proxies) => {}
+            () = news::next(&mut access.others) => {}
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = sleep(REST) => {}
+        }
+    }
+}
+
+impl AccessLoop {
+    fn look(&mut self, now: Millis) -> AccessLines {
+        let catalog = self.catalog.borrow_and_update().clone().unwrap_or_default();
+        let calls = {
+            let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
+            Calls::of(proxies.values().chain(others.iter()), now)
+        };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        lines(&index, &catalog, &calls)
+    }
+}
+
+/// A caller that policies do not name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Caller {
+    /// Whether it was let in all the same. Those that were not come first.
+    passed: bool,
+    /// Its SPIFFE ID, or the address of one that does not encrypt.
+    name: String,
+}
+
+/// Callers with the policies that do not name them.
+type Callers = BTreeMap<Caller, BTreeSet<String>>;
+
+/// Whom proxies reported lately.
+#[derive(Debug, Default)]
+struct Calls {
+    /// By the service that was called, as `namespace/name`.
+    services: BTreeMap<String, Callers>,
+    /// By the pod, where the caller named no service.
+    pods: BTreeMap<String, Callers>,
+    /// What gateways did not lead on for pods without a proxy: a sentence for each caller, by the import that it called.
+    turned_away: BTreeMap<ServiceKey, BTreeSet<String>>,
+}
+
+impl Calls {
+    fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> Self {
+        let mut calls = Calls::default();
+        for proxy in proxies {
+            for judged in proxy.judged.iter().filter(|judged| now.since(Millis(judged.last_ms)) < LATELY_MS) {
+                if let Some(reason) = &judged.reason {
+                    let service =
+                        judged.service.as_deref().and_then(|service| ServiceKey::parse(service).ok());
+                    if let Some(service) = service {
+                        let said = format!("a gateway refused {}: {reason}", judged.caller);
+                        calls.turned_away.entry(service).or_default().insert(said);
+                    }
+                    continue;
+                }
+                let callers = match (&judged.service, &proxy.pod) {
+                    (Some(service), _) if serves(proxy, service) => calls.services.entry(service.clone()),
+                    (None, Some(pod)) => calls.pods.entry(pod.clone()),
+                    _ => continue,
+                };
+                let caller = Caller { passed: judged.passed, name: judged.caller.clone() };
+                callers.or_default().entry(caller).or_default().insert(judged.policy.clone());
+            }
+        }
+        calls
+    }
+
+    fn turned_away(&self) -> AccessLines {
+        let mut lines = AccessLines::new();
+        for (service, said) in &self.turned_away {
+            lines.extend(said.iter().take(CALLERS).map(|said| (service.clone(), said.clone())));
+            if said.len() > CALLERS {
+                let more = format!("gateways refused {} more callers", said.len() - CALLERS);
+                lines.push((service.clone(), more));
+            }
+        }
+        lines
+    }
+}
+
+/// Whether a proxy serves a service, and so may speak of it: a sidecar only those of its pod's namespace.
+fn serves(proxy: &ProxyStatus, service: &str) -> bool {
+    match &proxy.pod {
+        Some(pod) => pod.split('/').next() == service.split('/').next(),
+        None => proxy.role == "gateway",
+    }
+}
+
+/// All sentences: first the callers that were kept out, which people ask about.
+fn lines(index: &Index, catalog: &Catalog, calls: &Calls) -> AccessLines {
+    let (mut callers, mut policies) = (calls.turned_away(), Vec::new());
+    if index.policies.is_empty() {
+        return callers;
+    }
+    for (service, shard) in catalog.shards.iter() {
+        let found = Found::of(index, service, shard, calls);
+        callers.extend(found.callers().into_iter().map(|said| (service.clone(), said)));
+        policies.extend(found.policies().map(|said| (service.clone(), said)));
+    }
+    callers.extend(policies);
+    callers
+}
+
+/// What is known of one service.
+struct Found<'a> {
+    /// The policies that apply to an endpoint of it, by their `namespace/name`.
+    applying: BTreeMap<&'a str, &'a Policy>,
+    callers: Callers,
+}
+
+impl<'a> Found<'a> {
+    fn of(index: &'a Index, service: &ServiceKey, shard: &Shard, calls: &Calls) -> Self {
+        let mut applying = BTreeMap::new();
+        let mut callers = calls.services.get(&service.to_string()).cloned().unwrap_or_default();
+        for backend in shard.backends.values() {
+            let pod = backend.pod.as_ref();
+            let namespace = pod.map_or(&service.namespace, |pod| &pod.namespace);
+            let facts = pod.and_then(|pod| index.pods.get(pod));
+            for (_, policy) in index.policies_of(namespace, facts) {
+                applying.insert(policy.access.name.as_str(), policy);
+            }
+            if calls.pods.is_empty() {
+                continue;
+            }
+            let plain = pod.and_then(|pod| calls.pods.get(&pod.to_string()));
+            for (caller, policies) in plain.into_iter().flatten() {
+                callers.entry(caller.clone()).or_default().extend(policies.iter().cloned());
+            }
+        }
+        // Of a policy that is gone, or that never was, nobody has to read.
+        callers.retain(|_, policies| {
+            policies.retain(|policy| applying.contains_key(policy.as_str()));
+            !policies.is_empty()
+        });
+        Found { applying, callers }
+    }
+
+    /// Whom they kept out, or would.
+    fn callers(&self) -> Vec<String> {
+        let mut said: Vec<String> = self.callers.iter().take(CALLERS).map(caller).collect();
+        if self.callers.len() > CALLERS {
+            said.push(format!("and {} more callers", self.callers.len() - CALLERS));
+        }
+        said
+    }
+
+    /// Which they are; `None` where there is none.
+    fn policies(&self) -> Option<String> {
+        let all: Few = self.applying.iter().map(|(name, policy)| format!("{name}{}", mark(policy))).collect();
+        (!all.is_empty()).then(|| format!("these AccessPolicies apply: {all}"))
+    }
+}
+
+/// What became of a caller, and why.
+fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
+    let Caller { passed, name } = caller;
+    let policies: Few = policies.iter().collect();
+    match (name.starts_with("spiffe://"), *passed) {
+        (true, false) => format!("refused {name}: no rule of {policies} named it"),
+        (true, true) => format!("let {name} in, though no rule of {policies} named it (mode: Audit)"),
+        (false, false) => format!("refused {name}: it did not encrypt (mtls: Strict in {policies})"),
+        (false, true) => format!("let {name} in, though it did not encrypt (mtls: Audit in {policies})"),
+    }
+}
+
+/// What people should know of a policy beside its name.
+fn mark(policy: &Policy) -> &'static str {
+    match (policy.flaws.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
+        (false, ..) => " (not understood, so it admits nobody)",
+        (true, true, None) => " (without rules, so it keeps nobody out)",
+        (true, true, Some(_)) => " (only for callers that do not encrypt)",
+        (true, false, _) if policy.access.mode == Mode::Audit => " (only tried)",
+        (true, false, _) => "",
+    }
+}
+
+#[cfg(test)]
+mod tests;

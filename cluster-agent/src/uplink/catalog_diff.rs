@@ -1,0 +1,240 @@
+//! What the store should have, and the changes that bring it there. Pure.
+
+use crate::model::catalog::{Catalog, Own, Shard};
+use crate::model::lanes::Verdicts;
+use crate::model::shared_map;
+use sealane_core::apply::MAX_PROBES;
+use sealane_core::command::{CatalogChange, Refusal, RefusalCode};
+use sealane_core::endpoint::{Endpoint, Gateway, GatewayAddress};
+use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
+use sealane_core::state::LaneVerdict;
+use sealane_proto::digest;
+use sealane_proto::federation::v1 as wire;
+use sealane_proto::{Invalid, Wire};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The most endpoints in one change.
+const CHUNK: usize = 100;
+
+/// Everything that the agent says to the store.
+#[derive(Debug, Clone)]
+pub struct Upward {
+    /// Who this cluster is.
+    pub own: Arc<Own>,
+    /// What it exports.
+    pub catalog: Arc<Catalog>,
+    /// What it says of its lanes.
+    pub lanes: Arc<Verdicts>,
+    /// Its gateways.
+    pub gateways: Vec<Gateway>,
+}
+
+impl Upward {
+    /// Digests of all of it, for the store to compare.
+    #[must_use]
+    pub fn digests(&self) -> wire::Digests {
+        let shard = |(service, shard): (&ServiceKey, &Arc<Shard>)| wire::ShardDigest {
+            service: Some(service.to_wire()),
+            digest: digest::shard(&shard.export, shard.endpoints()).to_vec(),
+        };
+        let own = &self.own;
+        wire::Digests {
+            shards: self.catalog.shards.iter().map(shard).collect(),
+            profile: digest::profile(&own.network, &own.locality, self.probes()).to_vec(),
+            gateways: digest::gateways(&self.gateways).to_vec(),
+            bundle: digest::bundle(Some(&own.bundle)).to_vec(),
+            interest: digest::interest(&self.catalog.interest).to_vec(),
+        }
+    }
+
+    /// The answer to what the store wants: the lanes, everything named, then that this is all.
+    ///
+    /// # Errors
+    /// When the store asks for what is no service.
+    pub fn answer(&self, want: wire::Want) -> Result<Vec<CatalogChange>, Invalid> {
+        let own = &self.own;
+        // The lanes first, also where there are none: those of the last session end with it.
+        let mut out = vec![put_lanes(self.lanes.iter())];
+        if want.profile {
+            out.push(self.put_profile());
+        }
+        if want.bundle {
+            out.push(CatalogChange::PutBundle { bundle: own.bundle.clone() });
+        }
+        if want.gateways {
+            out.push(CatalogChange::PutGateways { gateways: self.gateways.clone() });
+        }
+        if want.interest {
+            out.push(self.put_interest());
+        }
+        for service in sealane_proto::convert::field::list::<ServiceKey>(want.shards, "want.shards")? {
+            if let Some(shard) = self.catalog.shards.get(&service) {
+                whole_shard(&service, shard, &mut out);
+            }
+        }
+        out.push(CatalogChange::Synced { services: self.catalog.shards.keys().cloned().collect() });
+        Ok(out)
+    }
+
+    /// The gateway addresses that other clusters probe. The servers refuse a whole profile that has too many.
+    fn probes(&self) -> &[GatewayAddress] {
+        &self.own.gateways[..self.own.gateways.len().min(MAX_PROBES)]
+    }
+
+    fn put_profile(&self) -> CatalogChange {
+        let own = &self.own;
+        let (network, locality, probes) = (own.network.clone(), own.locality.clone(), self.probes().to_vec());
+        CatalogChange::PutProfile { network, locality, probes }
+    }
+
+    /// What brings the store from `before` to this. It has all of that, but for what it `refused` something of: when these
+    /// change they are sent whole.
+    pub fn since(&self, before: &Upward, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
+        let mut out = Vec::new();
+        let (old, new) = (&before.catalog, &self.catalog);
+        if old.interest != new.interest {
+            out.push(self.put_interest());
+        }
+        if before.own.gateways != self.own.gateways {
+            out.push(self.put_profile());
+        }
+        if before.own.bundle != self.own.bundle {
+            out.push(CatalogChange::PutBundle { bundle: self.own.bundle.clone() });
+        }
+        if before.gateways != self.gateways {
+            out.push(CatalogChange::PutGateways { gateways: self.gateways.clone() });
+        }
+        let changed: Vec<&ServiceKey> = shared_map::changed(&old.shards, &new.shards).collect();
+        // First, so that what is gone takes no room.
+        for service in changed.iter().filter(|service| !new.shards.contains_key(**service)) {
+            refused.remove(*service);
+            out.push(CatalogChange::RemoveExport { service: (*service).clone() });
+        }
+        for service in changed {
+            match new.shards.get(service) {
+                Some(shard) if refused.remove(service).is_some() => whole_shard(service, shard, &mut out),
+                Some(shard) => {
+                    shard_since(service, old.shards.get(service).map(AsRef::as_ref), shard, &mut out)
+                }
+                None => {}
+            }
+        }
+        let moved: Vec<_> =
+            self.lanes.iter().filter(|(c, l)| before.lanes.get(*c).map(|b| b.0) != Some(l.0)).collect();
+        if !moved.is_empty() {
+            out.push(put_lanes(moved.into_iter()));
+        }
+        let gone = before.lanes.keys().filter(|c| !self.lanes.contains_key(*c));
+        let targets: BTreeSet<ClusterName> = gone.cloned().collect();
+        if !targets.is_empty() {
+            out.push(CatalogChange::RemoveLanes { targets });
+        }
+        out
+    }
+
+    /// All namespaces of the cluster.
+    pub(super) fn put_interest(&self) -> CatalogChange {
+        CatalogChange::PutInterest { namespaces: BTreeSet::clone(&self.catalog.interest) }
+    }
+
+    /// Services, whole, of which something was refused that there may be room for now.
+    pub fn again(&self, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
+        let mut out = Vec::new();
+        for (service, _) in refused.extract_if(.., |_, why| may_fit(why)) {
+            if let Some(shard) = self.catalog.shards.get(&service) {
+                whole_shard(&service, shard, &mut out);
+            }
+        }
+        out
+    }
+}
+
+/// Whether there may be room later for what was refused. What a cluster may not do stays so.
+pub(super) fn may_fit(why: &Refusal) -> bool {
+    why.code != RefusalCode::Forbidden
+}
+
+fn put_lanes<'a>(
+    lanes: impl Iterator<Item = (&'a ClusterName, &'a (LaneVerdict, Option<u32>))>,
+) -> CatalogChange {
+    CatalogChange::PutLanes { lanes: lanes.map(|(c, (verdict, rtt))| (c.clone(), *verdict, *rtt)).collect() }
+}
+
+fn whole_shard(service: &ServiceKey, shard: &Shard, out: &mut Vec<CatalogChange>) {
+    out.push(CatalogChange::PutExport { service: service.clone(), export: shard.export.clone() });
+    // First, so that what is gone takes no room: a service has a most of endpoints.
+    out.push(CatalogChange::RetainEndpoints {
+        service: service.clone(),
+        ids: shard.backends.keys().cloned().collect(),
+    });
+    put_endpoints(service, shard.endpoints(), out);
+}
+
+fn shard_since(service: &ServiceKey, old: Option<&Shard>, new: &Shard, out: &mut Vec<CatalogChange>) {
+    if old.is_none_or(|o| o.export != new.export) {
+        out.push(CatalogChange::PutExport { service: service.clone(), export: new.export.clone() });
+    }
+    let known = |id: &EndpointId| old.and_then(|o| o.backends.get(id)).map(|b| &b.endpoint);
+    let gone = old.into_iter().flat_map(|o| o.backends.keys()).filter(|id| !new.backends.contains_key(*id));
+    let ids: BTreeSet<EndpointId> = gone.cloned().collect();
+    if !ids.is_empty() {
+        out.push(CatalogChange::RemoveEndpoints { service: service.clone(), ids });
+    }
+    put_endpoints(service, new.endpoints().filter(|e| known(&e.id) != Some(e)), out);
+}
+
+fn put_endpoints<'a>(
+    service: &ServiceKey,
+    endpoints: impl Iterator<Item = &'a Endpoint>,
+    out: &mut Vec<CatalogChange>,
+) {
+    let endpoints: Vec<Endpoint> = endpoints.cloned().collect();
+    for chunk in endpoints.chunks(CHUNK) {
+        out.push(CatalogChange::PutEndpoints { service: service.clone(), endpoints: chunk.to_vec() });
+    }
+}
+
+/// The service whose endpoints a change takes out: what comes in their place should be in the same write.
+pub(super) fn empties(change: &CatalogChange) -> Option<&ServiceKey> {
+    match change {
+        CatalogChange::RemoveEndpoints { service, .. } | CatalogChange::RetainEndpoints { service, .. } => {
+            Some(service)
+        }
+        _ => None,
+    }
+}
+
+/// What a change is about.
+#[derive(Debug, Clone)]
+pub(super) enum Subject {
+    Service(ServiceKey),
+    /// A part of what the cluster says of itself.
+    Cluster(&'static str),
+}
+
+impl Subject {
+    pub(super) fn of(change: &CatalogChange) -> Self {
+        let part = match change {
+            CatalogChange::PutExport { service, .. }
+            | CatalogChange::RemoveExport { service }
+            | CatalogChange::PutEndpoints { service, .. }
+            | CatalogChange::RemoveEndpoints { service, .. }
+            | CatalogChange::RetainEndpoints { service, .. } => return Subject::Service(service.clone()),
+            CatalogChange::PutProfile { .. } => "profile",
+            CatalogChange::PutBundle { .. } => "bundle",
+            CatalogChange::PutGateways { .. } => "gateways",
+            CatalogChange::PutInterest { .. } => "namespaces",
+            CatalogChange::PutLanes { .. } | CatalogChange::RemoveLanes { .. } => "lanes",
+            CatalogChange::Synced { .. } => "exports",
+        };
+        Subject::Cluster(part)
+    }
+
+    pub(super) fn service(&self) -> Option<&ServiceKey> {
+        match self {
+            Subject::Service(service) => Some(service),
+            Subject::Cluster(_) => None,
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! What the store answers on the catalog stream. The rest of the agent follows it here.
+
+use super::catalog_session::Answer;
+use crate::identity::ca::rotation_plan::Holders;
+use crate::model::catalog::Shard;
+use crate::model::desired::Acknowledged;
+use crate::model::shared_map::Shared;
+use crate::model::timestamp::rfc3339;
+use sealane_core::command::Refusal;
+use sealane_core::identity::SessionId;
+use sealane_core::name::ServiceKey;
+use sealane_core::time::{Millis, Revision};
+use sealane_trust::clock;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// How many certificates a server may name, and how long each sentence may be.
+const EXPIRING: usize = 8;
+const LONGEST: usize = 500;
+
+/// Whether there is a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum State {
+    Never,
+    Open { session: SessionId },
+    Lost { error: String },
+}
+
+/// The state of the catalog stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CatalogStream {
+    state: State,
+    since: Millis,
+    heard: Option<Millis>,
+    synced: bool,
+    acknowledged: Revision,
+    /// Refused changes that are about no service, by what they are about.
+    refused: BTreeMap<&'static str, String>,
+}
+
+/// The catalog stream as `/status` shows it.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct SessionReport {
+    /// `never`, `open` or `lost`.
+    pub state: &'static str,
+    /// The session, when one is open.
+    pub id: Option<String>,
+    /// Since when it is so.
+    pub since: String,
+    /// When the store was last heard.
+    pub last_heard: Option<String>,
+    /// Whether the store has the whole catalog of this session.
+    pub synced: bool,
+    /// The revision at which the last write was applied.
+    pub acknowledged: String,
+    /// Why the last session ended.
+    pub error: Option<String>,
+}
+
+/// The channels by which the catalog stream tells the rest of the agent.
+#[derive(Debug, Clone, Default)]
+pub struct Answers {
+    stream: watch::Sender<CatalogStream>,
+    refused: watch::Sender<Arc<BTreeMap<ServiceKey, Refusal>>>,
+    acknowledged: watch::Sender<Acknowledged>,
+    holders: watch::Sender<Option<Holders>>,
+    expiring: watch::Sender<Vec<String>>,
+}
+
+impl Default for CatalogStream {
+    fn default() -> Self {
+        CatalogStream {
+            state: State::Never,
+            since: clock::now(),
+            heard: None,
+            synced: false,
+            acknowledged: Revision::default(),
+            refused: BTreeMap::new(),
+        }
+    }
+}
+
+impl CatalogStream {
+    fn turn(&mut self, state: State) {
+        if discriminant(&self.state) != discriminant(&state) {
+            self.since = clock::now();
+        }
+        (self.state, self.synced) = (state, false);
+    }
+
+    /// The refused changes that are about no service.
+    #[must_use]
+    pub fn refused(&self) -> Vec<String> {
+        self.refused.values().cloned().collect()
+    }
+
+    /// The part of the catalog stream in `/status`.
+    #[must_use]
+    pub fn report(&self) -> SessionReport {
+        let (state, id, error) = match &self.state {
+            State::Never => ("never", None, None),
+            State::Open { session } => ("open", Some(session.to_string()), None),
+            State::Lost { error } => ("lost", None, Some(error.clone())),
+        };
+        SessionReport {
+            state,
+            id,
+            since: rfc3339(self.since),
+            last_heard: self.heard.map(rfc3339),
+            synced: self.synced,
+            acknowledged: self.acknowledged.to_string(),
+            error,
+        }
+    }
+}
+
+impl Answers {
+    /// Follows the state of the stream.
+    #[must_use]
+    pub fn stream(&self) -> watch::Receiver<CatalogStream> {
+        self.stream.subscribe()
+    }
+
+    /// Follows which exports the store refuses, and why.
+    #[must_use]
+    pub fn refused(&self) -> watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>> {
+        self.refused.subscribe()
+    }
+
+    /// Follows which exports the store has acknowledged.
+    #[must_use]
+    pub fn acknowledged(&self) -> watch::Receiver<Acknowledged> {
+        self.acknowledged.subscribe()
+    }
+
+    /// Follows which clusters do not have the published roots yet.
+    #[must_use]
+    pub fn holders(&self) -> watch::Receiver<Option<Holders>> {
+        self.holders.subscribe()
+    }
+
+    /// Which certificates of the federation expire soon, as its server said last.
+    #[must_use]
+    pub fn expiring(&self) -> watch::Receiver<Vec<String>> {
+        self.expiring.subscribe()
+    }
+
+    pub(super) fn expire(&self, said: Vec<String>) {
+        let shorten = |said: String| -> String { said.chars().take(LONGEST).collect() };
+        crate::news::tell(&self.expiring, said.into_iter().take(EXPIRING).map(shorten).collect());
+    }
+
+    /// A server said who has the roots of this number.
+    pub(super) fn held(&self, sequence: u64, missing: Vec<String>) {
+        crate::news::tell(&self.holders, Some(Holders { sequence, missing }));
+    }
+
+    pub(super) fn opened(&self, session: SessionId) {
+        self.stream.send_modify(|stream| {
+            stream.turn(State::Open { session });
+            stream.heard = Some(clock::now());
+            stream.refused.clear();
+        });
+    }
+
+    pub(super) fn lost(&self, error: String) {
+        crate::news::tell(&self.holders, None);
+        self.stream.send_modify(|stream| stream.turn(State::Lost { error }));
+    }
+
+    /// The store answered a heartbeat.
+    pub(super) fn heard(&self) {
+        self.stream.send_if_modified(|stream| {
+            stream.heard = Some(clock::now());
+            // Nobody needs to wake for a heartbeat.
+            false
+        });
+    }
+
+    /// The store answered a write.
+    pub(super) fn written(&self, answer: Answer) {
+        let Answer { revision, services, parts, synced, whole } = answer;
+        self.stream.send_modify(|stream| {
+            stream.heard = Some(clock::now());
+            (stream.acknowledged, stream.synced) = (revision, synced);
+            for (part, refusal) in parts {
+                match refusal {
+                    Some(refusal) => stream.refused.insert(part, refusal.message),
+                    None => stream.refused.remove(part),
+                };
+            }
+        });
+        let mut refused = BTreeMap::clone(&self.refused.borrow());
+        refused.retain(|service, _| whole.as_ref().is_none_or(|whole| whole.contains(service)));
+        for (service, refusal) in services {
+            match refusal {
+                Some(refusal) => refused.insert(service, refusal),
+                None => refused.remove(&service),
+            };
+        }
+        crate::news::tell(&self.refused, Arc::new(refused));
+    }
+
+    /// The store knows these exports, whether it takes or refuses them, and has reached this revision.
+    pub(super) fn settled(&self, shards: &Shared<ServiceKey, Shard>, revision: Revision) {
+        self.acknowledged.send_if_modified(|acknowledged| acknowledged.follow(shards, revision));
+    }
+}

@@ -1,0 +1,180 @@
+//! The agent's replicas tell each other what their proxies report of callers. The one that holds the Lease speaks for the
+//! cluster, at the servers and in the conditions of AccessPolicies. The others listen too: one of them may take the Lease over.
+//!
+//! They do so in a ConfigMap that the chart makes, so that the agent needs no right to make any. Law: each replica writes the
+//! key of its own name alone, and only when the ConfigMap says something else there.
+
+mod encoding;
+
+use crate::k8s::leader_election::ask_in_term;
+use crate::model::proxy_config::ProxyStatus;
+use crate::news;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
+use kube::api::{Api, Patch, PatchParams};
+use sealane_core::labels::MANAGER;
+use sealane_core::name::Namespace;
+use sealane_trust::clock;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+/// What the ConfigMap is called.
+const NAME: &str = "sealane-agent-reports";
+/// How long after a round the next one begins.
+const REST: Duration = Duration::from_secs(5);
+/// The same, after one that failed.
+const AGAIN: Duration = Duration::from_secs(30);
+
+/// Between whom reports go.
+#[derive(Debug)]
+pub struct Exchange {
+    /// Where the agent runs.
+    pub namespace: Namespace,
+    /// This replica.
+    pub replica: String,
+    /// What its own proxies report.
+    pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    /// Where it tells what those of the others do.
+    pub others: watch::Sender<Vec<ProxyStatus>>,
+}
+
+/// Exchanges reports until stopped.
+pub async fn keep(client: Client, exchange: Exchange, stop: CancellationToken) {
+    let maps: Api<ConfigMap> = Api::namespaced(client, exchange.namespace.as_str());
+    let mut told = String::new();
+    loop {
+        let Some(done) = stop.run_until_cancelled(exchange.round(&maps)).await else { return };
+        let pause = if done.is_ok() { REST } else { AGAIN };
+        let problem = done.err().unwrap_or_default();
+        if !problem.is_empty() && problem != told {
+            tracing::warn!(
+                problem,
+                "if the agent has several replicas, `sealane explain` and the conditions of AccessPolicies may lack \
+                 callers that proxies report"
+            );
+        }
+        told = problem;
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+impl Exchange {
+    /// Reads what the others say, and writes what this replica has to say, if the ConfigMap does not say so yet.
+    async fn round(&self, maps: &Api<ConfigMap>) -> Result<(), String> {
+        let found = ask_in_term(&format!("read the ConfigMap {NAME}"), maps.get_opt(NAME)).await?.flatten();
+        let is_there = found.is_some();
+        let texts = found.and_then(|map| map.data).unwrap_or_default();
+        let now = clock::now();
+        let (others, flaw) = encoding::read(&texts, &self.replica, now);
+        news::tell(&self.others, others);
+        let text = encoding::write(self.proxies.borrow().values(), now);
+        if let Some(change) = change(&texts, &self.replica, &text) {
+            if !is_there {
+                return Err(format!(
+                    "there is no ConfigMap {NAME}: install the chart sealane-cluster in the agent's version"
+                ));
+            }
+            let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
+            let patch = Patch::Merge(change);
+            // The next round writes again where somebody else was faster.
+            ask_in_term(&format!("write the ConfigMap {NAME}"), maps.patch(NAME, &params, &patch)).await?;
+        }
+        flaw.map_or(Ok(()), Err)
+    }
+}
+
+/// The change by which a replica says this in a ConfigMap with these texts; `None` where it says so already. Who has nothing
+/// to say has no key.
+fn change(texts: &BTreeMap<String, String>, replica: &str, text: &str) -> Option<Value> {
+    let text = (!text.is_empty()).then_some(text);
+    let is_said = texts.get(replica).map(String::as_str) == text;
+    (!is_said).then(|| json!({ "data": { replica: text } }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::{Method, Request, Response, StatusCode};
+    use kube::client::Body;
+    use std::convert::Infallible;
+    use std::sync::{Arc, Mutex};
+
+    #[test]
+    fn a_replica_changes_its_own_key_and_takes_it_away_when_it_has_nothing_to_say() {
+        let texts = BTreeMap::from([("agent-1".to_owned(), "said".to_owned())]);
+        let change = |replica, text| change(&texts, replica, text);
+        assert_eq!(change("agent-1", "new"), Some(json!({ "data": { "agent-1": "new" } })));
+        assert_eq!(change("agent-1", ""), Some(json!({ "data": { "agent-1": null } })));
+        assert_eq!(change("agent-2", "said"), Some(json!({ "data": { "agent-2": "said" } })));
+        assert_eq!((change("agent-1", "said"), change("agent-2", "")), (None, None));
+    }
+
+    /// What the API server has of the ConfigMap, and what it answers to the next write instead of taking it.
+    #[derive(Default)]
+    struct Server {
+        data: Option<Value>,
+        refusal: Option<StatusCode>,
+    }
+
+    impl Server {
+        fn answer(&mut self, written: Option<Value>) -> (StatusCode, Value) {
+            let refused = written.as_ref().and_then(|_| self.refusal.take());
+            let missing = self.data.is_none().then_some(StatusCode::NOT_FOUND);
+            if let Some(code) = refused.or(missing) {
+                let reason = if code == StatusCode::CONFLICT { "Conflict" } else { "NotFound" };
+                let said =
+                    json!({"status": "Failure", "message": reason, "reason": reason, "code": code.as_u16()});
+                return (code, said);
+            }
+            if let Some(written) = written {
+                self.data = Some(written["data"].clone());
+            }
+            (StatusCode::OK, json!({"metadata": {"name": NAME}, "data": self.data}))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_configmap_that_is_made_anew_gets_what_is_still_to_be_said() {
+        let server: Arc<Mutex<Server>> = Arc::default();
+        let state = server.clone();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let state = state.clone();
+            async move {
+                let is_write = request.method() == Method::PATCH;
+                let sent = request.into_body().collect_bytes().await.unwrap();
+                let written = is_write.then(|| serde_json::from_slice(&sent).unwrap());
+                let (status, answer) = state.lock().unwrap().answer(written);
+                let mut response = Response::new(Body::from(answer.to_string().into_bytes()));
+                *response.status_mut() = status;
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let maps: Api<ConfigMap> = Api::namespaced(Client::new(service, "default"), "sealane-system");
+        let called = encoding::tests::called();
+        let exchange = Exchange {
+            namespace: "sealane-system".parse().unwrap(),
+            replica: "agent-1".to_owned(),
+            proxies: watch::Sender::new(BTreeMap::from([(1, called)])).subscribe(),
+            others: watch::Sender::default(),
+        };
+        let has_said = || {
+            let data = server.lock().unwrap().data.clone();
+            data.is_some_and(|data| data["agent-1"].is_string())
+        };
+        assert!(exchange.round(&maps).await.unwrap_err().starts_with("there is no ConfigMap"));
+        for _ in 0..2 {
+            *server.lock().unwrap() = Server { data: Some(json!({})), refusal: Some(StatusCode::CONFLICT) };
+            assert_eq!(exchange.round(&maps).await, Ok(()), "a conflict is no failure");
+            assert!(!has_said());
+            assert_eq!(exchange.round(&maps).await, Ok(()));
+            assert!(has_said());
+        }
+    }
+}
