@@ -22,6 +22,7 @@ pub use view_persist::{OnDisk, persist};
 pub use view_stream::{ViewReport, ViewStream, WatchLoop, keep_watching};
 
 use crate::identity::federation_client::Store;
+use crate::identity::removal::is_removal;
 use crate::model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_trust::grpc::ChannelError;

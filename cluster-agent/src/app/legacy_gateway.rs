@@ -34,7 +34,7 @@ const REST: Duration = Duration::from_secs(60);
 const SETTLED: Duration = Duration::from_secs(15);
 
 /// Deletes the former gateway whenever there is one that is no longer needed.
-pub async fn retire(
+pub(super) async fn retire(
     client: Client,
     namespace: Namespace,
     mut leadership: Leadership,

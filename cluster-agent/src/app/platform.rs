@@ -8,7 +8,7 @@ use crate::health::gateways::{Home, Outlook, Witness, follow_outside};
 use crate::identity::enroll::Ticket;
 use crate::identity::key_store::{Secrets, Vault};
 use crate::identity::state_dir::{ApiServer, StateDir, StateError};
-use crate::k8s::leader_election::{self, Keeper, Leadership, LeaseStatus, Name, Standing};
+use crate::k8s::leader_election::{self, Keeper, Leadership, LeaseStatus, Standing};
 use crate::k8s::{self, Bell, Kubernetes, Restored, Reviews};
 use crate::model::index::Index;
 use crate::proxy_api::registry::Proxies;

@@ -21,7 +21,6 @@ use crate::model::index::Index;
 use crate::model::proxy_config::ProxyStatus;
 use crate::news;
 use crate::proxy_api::registry::Proxies;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -140,6 +139,7 @@ mod tests {
     use crate::model::catalog::testing::{endpoint, key, slice};
     use crate::model::index::{Change, SliceEndpoint};
     use GatewayState::{Down, Draining, Ready};
+    use sealane_core::endpoint::{GatewayAddress, GatewayHost};
 
     fn at(address: &str) -> GatewayAddress {
         let at: SocketAddr = address.parse().unwrap();

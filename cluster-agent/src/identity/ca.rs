@@ -1,7 +1,7 @@
 //! The cluster's own root of trust. Its key never leaves the state directory, or the Secret that stands for it.
 
 mod client_auth;
-mod external;
+pub(crate) mod external;
 mod roots;
 pub mod rotation_plan;
 pub(crate) mod token_mac;

@@ -16,7 +16,7 @@ pub(crate) use pods::{Proxied, audience};
 pub(crate) use token_file::vault_of;
 pub use token_file::{TokenFileError, await_agent, make_workload_token, write_workload_token};
 
-use super::token_grant::{Checked, Claim};
+use super::token_grant::Redeemed;
 use crate::identity::ca::Ca;
 use crate::model::index::Workload;
 use prometheus_client::metrics::counter::Counter;

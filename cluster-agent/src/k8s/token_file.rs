@@ -70,7 +70,7 @@ fn read(path: &Path) -> Result<HeaderValue, AuthError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::k8s::by;
+    use crate::k8s::client::by;
     use kube::Config;
     use sealane_trust::egress::Egress;
     use tokio::io::AsyncReadExt;

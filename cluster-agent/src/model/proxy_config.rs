@@ -1,13 +1,13 @@
 //! What the cluster's proxies run by: derived from the view, the catalog and the lanes, and sent as deltas.
 //!
-//! Pure but for the service. [`Common`] is what all proxies share; a proxy's own part is in [`slice`].
+//! Pure. [`Common`] is what all proxies share; a proxy's own part is in [`per_proxy`].
 
-mod authz;
+pub mod authz;
 mod gateway_ports;
 mod per_proxy;
 mod source_workloads;
 mod status;
-mod wire;
+pub mod wire;
 
 pub use authz::Judged;
 pub use gateway_ports::{Entrance, Entrances};

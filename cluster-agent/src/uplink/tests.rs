@@ -6,6 +6,7 @@ use crate::connection_stats::{Experiences, Sources};
 use crate::identity::enroll;
 use crate::identity::federation_client::Store;
 use crate::identity::key_store::{Credentials, Vault};
+use crate::identity::removal::Removal;
 use crate::identity::root_rotation::reconciler::Published;
 use crate::identity::state_dir::{Membership, StateDir};
 use crate::k8s::leader_election::{Leadership, Standing};
@@ -38,7 +39,7 @@ use sealane_trust::tls::{self, ClientAuth, FederationPeers, Identity};
 use sealane_trust::{clock, file};
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status as Refused, Streaming};
@@ -145,8 +146,8 @@ struct Script {
     store: Arc<Store>,
     answers: Answers,
     removal: Removal,
-    shown: view_stream::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    view_stream: view_stream::Sender<ViewStream>,
+    shown: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
+    view_stream: watch::Sender<ViewStream>,
     experiences: Experiences,
     server: Identity,
     exports: mpsc::Receiver<ExportTurn>,
@@ -207,8 +208,8 @@ impl Script {
             store,
             answers: Answers::default(),
             removal: Removal::new(None),
-            shown: view_stream::Sender::default(),
-            view_stream: view_stream::Sender::default(),
+            shown: watch::Sender::default(),
+            view_stream: watch::Sender::default(),
             experiences: Experiences::default(),
             server: identity,
             exports,
@@ -221,9 +222,8 @@ impl Script {
     fn exporting(
         &self,
         catalog: Catalogued,
-    ) -> (view_stream::Sender<Option<Catalogued>>, view_stream::Sender<Arc<Verdicts>>) {
-        let (published, lanes) =
-            (view_stream::Sender::new(Some(catalog)), view_stream::Sender::new(Arc::default()));
+    ) -> (watch::Sender<Option<Catalogued>>, watch::Sender<Arc<Verdicts>>) {
+        let (published, lanes) = (watch::Sender::new(Some(catalog)), watch::Sender::new(Arc::default()));
         let export = ExportLoop {
             opened: 0,
             leadership: Leadership::alone(),
@@ -233,9 +233,9 @@ impl Script {
             uid: None,
             catalog: published.subscribe(),
             lanes: lanes.subscribe(),
-            outside: view_stream::Sender::new(Some(vec![])).subscribe(),
-            gateways: view_stream::Sender::default().subscribe(),
-            roots: view_stream::Sender::new(Published { bundle: own().bundle, matters: false }).subscribe(),
+            outside: watch::Sender::new(Some(vec![])).subscribe(),
+            gateways: watch::Sender::default().subscribe(),
+            roots: watch::Sender::new(Published { bundle: own().bundle, matters: false }).subscribe(),
             answers: self.answers.clone(),
             removal: self.removal.clone(),
         };
@@ -244,7 +244,7 @@ impl Script {
     }
 
     /// An agent that holds this, and watches.
-    fn watching(&self, held: &view_stream::Sender<Arc<Held>>, leadership: Leadership) {
+    fn watching(&self, held: &watch::Sender<Arc<Held>>, leadership: Leadership) {
         let watch = WatchLoop {
             store: self.store.clone(),
             held: held.clone(),
@@ -254,7 +254,7 @@ impl Script {
                 exports: Findings::default().exported(),
                 shown: self.shown.subscribe(),
                 refused: self.answers.refused(),
-                access: view_stream::Sender::default().subscribe(),
+                access: watch::Sender::default().subscribe(),
             },
             told: self.view_stream.clone(),
             removal: self.removal.clone(),
@@ -393,7 +393,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
     let start = crate::model::proxy_config::testing::held(5, vec![a.clone()]);
-    let held = view_stream::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
+    let held = watch::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
     script.watching(&held, Leadership::alone());
 
     let mut turn = script.watch().await;
@@ -429,7 +429,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
 #[tokio::test]
 async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_stream() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let told = async |turn: &mut WatchTurn| match turn.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
@@ -457,8 +457,8 @@ async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_st
 #[tokio::test]
 async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
-    let standing = view_stream::Sender::new(Standing::Follower);
+    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let standing = watch::Sender::new(Standing::Follower);
     script.watching(&held, Leadership::new(standing.subscribe()));
     let mut turn = script.watch().await;
     turn.next().await;
@@ -478,7 +478,7 @@ async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
 #[tokio::test]
 async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothing_new() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = view_stream::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
@@ -533,7 +533,7 @@ async fn until_told(turn: &mut WatchTurn, expected: &str) {
 #[tokio::test]
 async fn another_federation_is_refused_on_both_streams() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = view_stream::Sender::new(Arc::new(Held::nothing()));
+    let held = watch::Sender::new(Arc::new(Held::nothing()));
     script.watching(&held, Leadership::alone());
     let mut turn = script.watch().await;
     turn.next().await;
@@ -551,13 +551,13 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
     let before = crate::model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
-    let held = view_stream::Sender::new(Arc::new(before.clone()));
+    let held = watch::Sender::new(Arc::new(before.clone()));
     script.watching(&held, Leadership::alone());
     tokio::spawn(persist(
         path.clone(),
         FEDERATION,
         held.subscribe(),
-        view_stream::Sender::default(),
+        watch::Sender::default(),
         script.stop.clone(),
     ));
 
@@ -614,10 +614,10 @@ async fn an_expired_certificate_is_renewed_and_kept() {
         leadership: Leadership::alone(),
         removal: script.removal.clone(),
         state: state.clone(),
-        held: view_stream::Sender::new(Arc::new(Held::nothing())),
+        held: watch::Sender::new(Arc::new(Held::nothing())),
         projected: None,
         given: None,
-        standing: view_stream::Sender::default(),
+        standing: watch::Sender::default(),
     };
     tokio::spawn(enroll::keep_renewed(renewal, script.stop.clone()));
     until("it is renewed", || script.store.identity().current().serial != before.serial).await;

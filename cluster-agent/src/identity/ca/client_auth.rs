@@ -38,13 +38,13 @@ impl Gate {
     }
 
     /// New connections are judged by the roots that the authority has now.
-    pub(super) fn follow(&self, ca: &Ca) {
+    pub(crate) fn follow(&self, ca: &Ca) {
         // It is of the same trust domain.
         self.policy.replace(ca.bundle());
     }
 
     /// Ends the connections of all who showed a certificate: whoever has a stolen root could go on to renew one.
-    pub(super) async fn clear(&self) {
+    pub(crate) async fn clear(&self) {
         self.revocations.set(|_| true);
         tokio::time::sleep(HANDSHAKES).await;
         self.revocations.set(|_| false);

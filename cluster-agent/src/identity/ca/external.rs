@@ -112,4 +112,4 @@ impl From<GivenError> for CaError {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

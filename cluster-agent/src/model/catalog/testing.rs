@@ -2,9 +2,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use super::*;
-use crate::model::index::{
-    Change, NamespacePart, Node, Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort,
-};
+use crate::model::index::{Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort};
 use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
 use sealane_core::service::{
     InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,

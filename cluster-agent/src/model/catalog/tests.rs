@@ -1,12 +1,8 @@
 use super::testing::*;
 use super::*;
-use crate::model::index::{
-    Change, NamespacePart, Node, Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort,
-};
-use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
-use sealane_core::service::{
-    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
-};
+use crate::model::index::{Change, NamespacePart, Node, Part, Pod, PodRef, SliceEndpoint};
+use sealane_core::name::{PodKey, PortName, ServiceAccount};
+use sealane_core::service::{Port, ServiceKind};
 use sealane_core::time::Millis;
 
 struct Cluster {

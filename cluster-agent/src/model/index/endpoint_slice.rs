@@ -1,9 +1,9 @@
 //! EndpointSlices.
 
-use super::pod::PodKey;
 use super::{FieldError, Flaws, good_ones, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
+use sealane_core::name::PodKey;
 use sealane_core::name::{Hostname, NameError, Namespace, PortName, ServiceKey, ServiceName, TopologyName};
 use sealane_core::service::{IpFamily, Protocol};
 use std::net::IpAddr;

@@ -4,8 +4,9 @@
 use super::policy::AccessPolicyObject;
 use super::{
     FieldError, Flaws, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodStatus,
-    ServiceExportObject, ServiceExportSpec, parse_error,
+    ServiceExportObject, ServiceExportSpec,
 };
+use crate::model::index::mistake;
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -5,10 +5,9 @@ use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, milli
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::PodKey;
-use sealane_core::name::{Namespace, NetworkName, ServiceAccount};
+use sealane_core::name::{NetworkName, ServiceAccount};
 use sealane_core::time::Millis;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 
 /// The annotation that names the port of a pod's inbound proxy.

@@ -1,7 +1,7 @@
 //! Which services' endpoints name a pod, an address or a node: so that a change of one of them costs no look at all slices.
 
 use super::endpoint_slice::Slice;
-use super::pod::PodKey;
+use sealane_core::name::PodKey;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

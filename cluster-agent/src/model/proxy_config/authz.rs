@@ -58,7 +58,7 @@ fn policy(access: &Access) -> wire::AccessPolicy {
 }
 
 /// The delta for a proxy that knows no policies: where one is enforced, nobody may come in.
-pub(super) fn without_policies(delta: &mut wire::ProxyDelta) {
+pub(crate) fn without_policies(delta: &mut wire::ProxyDelta) {
     for item in &mut delta.upserts {
         let Some(Kind::Inbound(inbound)) = &mut item.kind else { continue };
         let is_tried = |policy: &wire::AccessPolicy| policy.mode == i32::from(wire::AccessMode::Audit);
@@ -71,7 +71,7 @@ pub(super) fn without_policies(delta: &mut wire::ProxyDelta) {
 }
 
 /// What becomes of the callers of a sidecar's pod that do not encrypt.
-pub(super) fn mtls(said: Option<Mtls>) -> wire::Mtls {
+pub(crate) fn mtls(said: Option<Mtls>) -> wire::Mtls {
     match said {
         None => wire::Mtls::Unspecified,
         Some(Mtls::Permissive) => wire::Mtls::Permissive,
@@ -101,7 +101,7 @@ pub struct Judged {
 }
 
 /// What a proxy reports, within bounds. `policy` says which policy a report is about, if the proxy may speak of it.
-pub(super) fn judged(calls: Vec<wire::JudgedCalls>, policy: impl Fn(&str) -> Option<String>) -> Vec<Judged> {
+pub(crate) fn judged(calls: Vec<wire::JudgedCalls>, policy: impl Fn(&str) -> Option<String>) -> Vec<Judged> {
     let reduce = |calls: wire::JudgedCalls| {
         let service: Option<ServiceKey> = field::optional(calls.service, "judged.service").ok()?;
         Some(Judged {

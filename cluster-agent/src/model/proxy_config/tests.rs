@@ -1,16 +1,9 @@
+use super::testing::peer;
 use super::testing::*;
 use super::*;
-use crate::model::catalog::{Backend, Shard, endpoint_id};
-use crate::model::index::Selector;
-use crate::model::ip_allocator::Addresses;
-use crate::model::view::Origin;
+use crate::model::catalog::{Backend, endpoint_id};
 use proptest::prelude::*;
-use sealane_core::endpoint::{Endpoint, GatewayHost, Locality};
-use sealane_core::identity::ClusterId;
-use sealane_core::name::PodKey;
-use sealane_core::service::{Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity};
-use sealane_core::time::Millis;
-use sealane_core::view::{Candidate, ExportStatus, Path, Peer, Standing};
+use sealane_core::view::{Candidate, Path};
 use std::collections::BTreeMap;
 
 fn tiers(import: &Import) -> Vec<(&str, Tier)> {

@@ -9,7 +9,7 @@ use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::agent::v1::proxy_item_key::Kind as Key;
 use sealane_proto::convert::{WireEnum, field};
 
-pub(super) fn item(item: &Item) -> wire::ProxyItem {
+pub(crate) fn item(item: &Item) -> wire::ProxyItem {
     let kind = match item {
         Item::Outbound(value) => Kind::Outbound(outbound(value)),
         Item::Entrance(value) => Kind::Outbound(entrance(value)),
@@ -19,7 +19,7 @@ pub(super) fn item(item: &Item) -> wire::ProxyItem {
     wire::ProxyItem { kind: Some(kind) }
 }
 
-pub(super) fn key(key: &ItemKey) -> wire::ProxyItemKey {
+pub(crate) fn key(key: &ItemKey) -> wire::ProxyItemKey {
     let kind = match key {
         ItemKey::Outbound(service) => Key::Outbound(service.to_wire()),
         ItemKey::Inbound(service) => Key::Inbound(service.to_wire()),

@@ -113,7 +113,7 @@ pub(super) async fn ask<T>(request: impl Future<Output = Result<T, Error>>) -> R
 
 /// The resources that the sink watches and writes.
 #[derive(Clone)]
-pub(super) struct Resources {
+pub(crate) struct Resources {
     client: Client,
     import: ApiResource,
     export: ApiResource,

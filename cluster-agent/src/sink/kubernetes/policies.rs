@@ -154,9 +154,9 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use conditions::tests::{pod, policy};
     use http::{Method, Request, Response};
     use kube::client::Body;
-    use say::tests::{pod, policy};
     use serde_json::Value;
     use std::convert::Infallible;
     use tokio::sync::mpsc;

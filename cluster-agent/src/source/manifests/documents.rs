@@ -7,7 +7,7 @@ use super::yaml::{untyped, yaml};
 use crate::model::index::policy::{AccessPolicyObject, header_flaws};
 use crate::model::index::{
     EndpointsPart, FieldError, Flaws, NamespacePart, Node, Part, PartKey, Pod, PodObject, Policy, PolicyKey,
-    SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, parse_error,
+    SERVICE_LABEL, ServiceExport, ServiceExportObject, Sift, Slice, SliceKey, filled, misfit, mistake,
     service,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;

@@ -3,7 +3,8 @@
 use super::header::misplaced_labels;
 use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
 use crate::model::index::last_applied::spec_with_nulls;
-use crate::model::index::{FieldError, Flaws, name_of, namespace_of, parse_error};
+use crate::model::index::mistake;
+use crate::model::index::{FieldError, Flaws, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ClusterName, Namespace};
 use serde::Deserialize;

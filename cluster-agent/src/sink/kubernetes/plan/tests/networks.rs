@@ -328,7 +328,7 @@ fn endpoints_of_a_headless_import_get_addresses_of_this_cluster() {
 #[test]
 fn more_endpoints_than_may_have_an_address_are_told() {
     let (mut api, mut agent) = (Api::default(), Agent::new());
-    let ids: Vec<String> = (0..far::MOST + 2).map(|n| n.to_string()).collect();
+    let ids: Vec<String> = (0..remote_networks::MOST + 2).map(|n| n.to_string()).collect();
     let many: Vec<(&str, Option<&str>)> = ids.iter().map(|id| (id.as_str(), None)).collect();
     agent.settle(&mut api, &headless(&many));
     agent.hear(&[("10.1.0.8", &[80])]);
