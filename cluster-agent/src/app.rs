@@ -17,7 +17,6 @@ mod tasks;
 
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
 use crate::connection_stats::Sources;
-use crate::dns;
 use crate::health::gateways::{self, Doorbell, Lookout, Outlook};
 use crate::health::peer_probe;
 use crate::identity::ca::{Ca, Gate};
@@ -38,7 +37,6 @@ use crate::model::ip_allocator::Addresses;
 use crate::model::view::{self, Held};
 use crate::proxy_api::config_service::{ConfigService, PROBES};
 use crate::proxy_api::listener::proxies;
-use crate::sink;
 use crate::sink::files::Writer;
 use crate::sink::kubernetes::ImportAddresses;
 use crate::source::EVENTS;
@@ -47,6 +45,7 @@ use crate::status::admin::{self, Admin};
 use crate::status::metrics::Metrics;
 use crate::status::startup::Waiting;
 use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop, diagnostics, replica_reports};
+use crate::{dns, sink};
 use anyhow::{Context, bail};
 use bootstrap::Begun;
 use channels::Channels;
@@ -56,7 +55,7 @@ use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
-use sealane_trust::acceptor::{self};
+use sealane_runtime::acceptor::{self, Acceptor, Limits};
 use sealane_trust::tls::Identity;
 use shutdown::Ending;
 use std::io::Write;
@@ -610,7 +609,7 @@ impl Agent {
         let acceptor = proxies(listener, gate, &self.serving, stop);
         let routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
-        tasks.spawn(sealane_trust::grpc::serve(acceptor, routes));
+        tasks.spawn(sealane_runtime::grpc::serve(acceptor, routes));
         let (ca, serving, ttl) = (self.ca.clone(), self.serving.clone(), self.args.svid_ttl);
         tasks.spawn(loops::upkeep(ca, serving, ttl, grants, stop.clone()));
     }

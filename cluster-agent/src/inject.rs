@@ -33,8 +33,8 @@ use crate::k8s::Bell;
 use crate::k8s::leader_election::Leadership;
 use crate::model::index::Index;
 use clap::Args as ClapArgs;
-use sealane_core::cidr::Cidr;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
+use sealane_core::net::cidr::Cidr;
 use sealane_trust::tls::Identity;
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -65,7 +65,7 @@ pub struct InjectArgs {
         long,
         value_name = "ADDR",
         requires = "sidecar_image",
-        value_parser = sealane_trust::acceptor::address
+        value_parser = sealane_runtime::acceptor::address
     )]
     pub inject_listen: Option<SocketAddr>,
     /// The image of the sidecars: that of this program.

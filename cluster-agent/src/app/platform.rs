@@ -18,7 +18,7 @@ use crate::source::manifests::Files;
 use crate::source::{self, SourceEvent};
 use crate::status::startup::Waiting;
 use anyhow::{Context, ensure};
-use sealane_core::endpoint::GatewayAddress;
+use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, ClusterUid, PodKey};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
     use crate::model::index::{Change, Node, Part};
-    use sealane_core::service::ServiceKind;
+    use sealane_core::model::service::ServiceKind;
     use sealane_core::time::Millis;
     use std::time::Duration;
 

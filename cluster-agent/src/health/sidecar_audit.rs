@@ -5,9 +5,9 @@
 use crate::connection_stats::Experiences;
 use crate::model::index::{Index, Injection, Pod};
 use crate::model::proxy_config::ProxyStatus;
+use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, short};
 use sealane_core::labels::LABEL;
 use sealane_core::name::{Namespace, PodKey};
-use sealane_core::summary::{SidecarFault, SidecarFaultKind, short};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;

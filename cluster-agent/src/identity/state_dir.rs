@@ -4,8 +4,8 @@
 
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::name::{ClusterName, NameError, TrustDomain};
-use sealane_trust::cause::system;
-use sealane_trust::file::{self, Access, FileError};
+use sealane_runtime::error_text::system;
+use sealane_runtime::file::{self, Access, FileError};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File};
 use std::io;

@@ -8,8 +8,8 @@ use super::options::Wish;
 use super::{ADMIN, CAPTURE, INBOUND, Settings, TEST};
 use crate::identity::roots_config_map;
 use crate::model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
-use sealane_core::cidr::Cidr;
 use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS, USER};
+use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
 use serde_json::{Map, Value, json};
 

@@ -16,7 +16,7 @@ use kube::client::{Body, ConfigExt};
 use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use sealane_core::name::{ClusterUid, NameError, Namespace};
-use sealane_trust::egress::{Connector, Egress, ProxyError};
+use sealane_runtime::egress::{Connector, Egress, ProxyError};
 use sealane_trust::tls;
 use std::path::PathBuf;
 use std::time::Duration;

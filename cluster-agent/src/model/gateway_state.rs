@@ -1,6 +1,6 @@
 //! The health of this cluster's gateways, by address.
 
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

@@ -42,9 +42,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::Outage;
 use policy::System;
 use reverse_index::Backing;
-use sealane_core::name::PodKey;
-use sealane_core::name::{Namespace, PodUid, ServiceKey};
-use sealane_core::service::ServiceFacts;
+use sealane_core::model::service::ServiceFacts;
+use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -498,8 +497,8 @@ pub(crate) fn port_number(field: impl Fn() -> String, number: i32) -> Result<u16
 pub(crate) fn protocol(
     field: impl Fn() -> String,
     name: Option<&str>,
-) -> Result<sealane_core::service::Protocol, FieldError> {
-    use sealane_core::service::Protocol;
+) -> Result<sealane_core::model::service::Protocol, FieldError> {
+    use sealane_core::model::service::Protocol;
     match filled(name).unwrap_or("TCP") {
         "TCP" => Ok(Protocol::Tcp),
         "UDP" => Ok(Protocol::Udp),

@@ -1,7 +1,7 @@
 //! The TLS listener that proxies connect to.
 
 use crate::identity::ca::Gate;
-use sealane_trust::acceptor::{Acceptor, Limits};
+use sealane_runtime::acceptor::{Acceptor, Limits};
 use sealane_trust::tls::{self, ClientAuth, Identity};
 use std::time::Duration;
 use tokio::net::TcpListener;

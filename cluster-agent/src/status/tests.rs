@@ -4,8 +4,8 @@ use crate::identity::state_dir::{Membership, StateDir};
 use crate::model::lanes::{Moment, Probe, Reporter as Gateway};
 use crate::model::proxy_config::testing::{catalog, name, shard};
 use crate::source::{Findings, Problem};
-use sealane_core::command::RefusalCode;
 use sealane_core::identity::{ClusterId, FederationId};
+use sealane_core::reply::RefusalCode;
 use sealane_core::time::{Millis, Revision};
 use std::time::Duration;
 

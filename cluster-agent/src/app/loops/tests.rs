@@ -3,7 +3,8 @@ use crate::model::ip_allocator::Addresses;
 use crate::model::proxy_config::Given;
 use crate::model::proxy_config::testing::{catalog, direct, held, import, name, own};
 use crate::sink::kubernetes::ImportAddresses;
-use sealane_core::view::{Tier, ViewItem};
+use sealane_core::model::service::Tier;
+use sealane_core::view::ViewItem;
 
 type Told = watch::Receiver<Option<Arc<Common>>>;
 

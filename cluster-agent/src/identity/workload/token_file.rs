@@ -11,7 +11,7 @@ use crate::identity::token_grant::{Claim, Grant};
 use crate::k8s::{self, ClientError, Kubernetes};
 use data_encoding::BASE64URL_NOPAD;
 use sealane_core::name::{NameError, TrustDomain};
-use sealane_trust::file::{self, Access, FileError};
+use sealane_runtime::file::{self, Access, FileError};
 use sealane_trust::{RandomError, clock};
 use serde::Serialize;
 use std::path::{Path, PathBuf};

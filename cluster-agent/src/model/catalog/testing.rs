@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::model::index::{Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort};
-use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
-use sealane_core::service::{
+use sealane_core::model::service::{
     InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
 };
+use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
 use sealane_core::time::Millis;
 
 pub fn own() -> Own {

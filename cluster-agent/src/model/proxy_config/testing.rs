@@ -6,10 +6,12 @@ use crate::model::catalog::{Backend, Shard, endpoint_id};
 use crate::model::index::Selector;
 use crate::model::ip_allocator::Addresses;
 use crate::model::view::Origin;
-use sealane_core::endpoint::{Endpoint, GatewayHost, Locality};
 use sealane_core::identity::ClusterId;
+use sealane_core::model::endpoint::{Endpoint, GatewayHost, Locality};
+use sealane_core::model::service::{
+    Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity,
+};
 use sealane_core::name::PodKey;
-use sealane_core::service::{Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity};
 use sealane_core::time::Millis;
 use sealane_core::view::{Candidate, ExportStatus, Path, Peer, Standing};
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@ use crate::model::proxy_config::Common;
 use crate::model::proxy_config::testing::{
     World, catalog, exported, gateway_candidate, held, import, name, peer, shard,
 };
-use sealane_core::command::{Refusal, RefusalCode};
-use sealane_core::service::Invalid;
-use sealane_core::view::{Conflict, ConflictField, ExportStatus, Tier, ViewItem, ViewKey};
+use sealane_core::model::service::{Invalid, Tier};
+use sealane_core::reply::{Refusal, RefusalCode};
+use sealane_core::view::{Conflict, ConflictField, ExportStatus, ViewItem, ViewKey};
 use std::sync::Arc;
 
 /// 2026-01-02T03:04:05Z.

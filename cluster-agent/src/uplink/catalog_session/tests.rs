@@ -2,11 +2,12 @@ use super::*;
 use crate::model::catalog::Own;
 use crate::model::gateway_state::Living;
 use crate::model::proxy_config::testing::{catalog, name, own, shard};
-use sealane_core::command::RefusalCode;
-use sealane_core::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::EndpointId;
+use sealane_core::reply::RefusalCode;
 use sealane_core::state::LaneVerdict;
 use sealane_core::time::Revision;
+use sealane_proto::types::v1 as wire_types;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,8 +34,6 @@ fn said(write: Option<wire::Write>) -> Vec<String> {
     };
     changes.map(short).collect()
 }
-
-use sealane_proto::types::v1 as wire_types;
 
 fn written(sequence: u64, refused: Vec<(u32, Refusal)>) -> wire::Written {
     let revision = Some(Revision { generation: 1, index: sequence }.to_wire());

@@ -6,9 +6,9 @@
 use super::backends::Place;
 use crate::model::desired::family_of;
 use crate::model::gateway_ports::{DOORS, DoorKey, Doors, Listening};
+use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier};
 use sealane_core::name::{ClusterName, EndpointId, Hostname, PortName};
-use sealane_core::service::{IpFamily, Port, Protocol, ServiceType};
-use sealane_core::view::{Import, Path, Tier};
+use sealane_core::view::{Import, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -6,8 +6,8 @@ use crate::model::gateway_ports::{DoorKey, Doors, Listening, Register};
 use crate::model::proxy_config::testing::gateway_candidate;
 use crate::sink::kubernetes::objects::remote_networks::{self, ENDPOINT, RECORD};
 use crate::sink::kubernetes::reconciler::Conductor;
+use sealane_core::model::service::Protocol;
 use sealane_core::name::EndpointId;
-use sealane_core::service::Protocol;
 use tokio::time::Instant;
 
 /// The agent, as far as it is about doors: which it gives, and which gateways listen.
