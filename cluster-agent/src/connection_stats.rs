@@ -14,12 +14,12 @@ use crate::model::index::Index;
 use crate::model::proxy_config::ProxyStatus;
 use crate::model::view::Held;
 use crate::monotonic::now_ms;
-use crate::news;
 use crate::source::Reading;
 use sealane_core::diagnostics::summary::{Experience, Failure, Side, SidecarFault, Summary, Totals, short};
 use sealane_core::name::{Namespace, NetworkName, PodKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -182,8 +182,8 @@ impl Pace {
         loop {
             let soon = tokio::select! {
                 () = sleep_until(*next) => return,
-                () = news::next(&mut self.began) => *last + SOON,
-                () = news::next(&mut self.reading) => tokio::time::Instant::now() + SOON,
+                () = watch_ext::next(&mut self.began) => *last + SOON,
+                () = watch_ext::next(&mut self.reading) => tokio::time::Instant::now() + SOON,
             };
             *next = soon.min(*next);
         }

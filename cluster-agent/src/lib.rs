@@ -6,7 +6,6 @@
 
 mod app;
 pub mod args;
-pub mod backoff;
 pub mod connection_stats;
 pub mod dns;
 pub mod health;
@@ -15,7 +14,6 @@ pub mod inject;
 pub mod k8s;
 pub mod model;
 mod monotonic;
-pub mod news;
 pub mod proxy_api;
 pub mod sink;
 pub mod source;

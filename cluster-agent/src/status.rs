@@ -19,13 +19,13 @@ use crate::model::catalog::{Catalog, ExportReport, Shard};
 use crate::model::lanes::{LaneReport, Lanes};
 use crate::model::proxy_config::ProxyStatus;
 use crate::model::view::{Held, Origin};
-use crate::news;
 use crate::sink::{Outcome, OutputReport};
 use crate::source::{Reading, SourceReport};
 use crate::uplink::{CatalogStream, OnDisk, SessionReport, ViewReport, ViewStream};
 use sealane_core::identity::InstanceId;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
+use sealane_runtime::watch_ext;
 use sealane_trust::tls::Identity;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -127,18 +127,18 @@ impl Parts {
             injection,
         } = self;
         tokio::select! {
-            () = news::next(catalog_stream) => {}
-            () = news::next(removal) => {}
-            () = news::next(standing) => {}
-            () = news::next(view_stream) => {}
-            () = news::next(on_disk) => {}
-            () = news::next(reading) => {}
-            () = news::next(lease) => {}
-            () = news::next(proxies) => {}
-            () = news::next(outcome) => {}
-            () = news::next(dns) => {}
-            () = news::next(root) => {}
-            () = news::next(injection) => {}
+            () = watch_ext::next(catalog_stream) => {}
+            () = watch_ext::next(removal) => {}
+            () = watch_ext::next(standing) => {}
+            () = watch_ext::next(view_stream) => {}
+            () = watch_ext::next(on_disk) => {}
+            () = watch_ext::next(reading) => {}
+            () = watch_ext::next(lease) => {}
+            () = watch_ext::next(proxies) => {}
+            () = watch_ext::next(outcome) => {}
+            () = watch_ext::next(dns) => {}
+            () = watch_ext::next(root) => {}
+            () = watch_ext::next(injection) => {}
         }
         catalog_stream.mark_unchanged();
         removal.mark_unchanged();

@@ -4,6 +4,7 @@
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
 pub mod acceptor;
+pub mod backoff;
 pub mod egress;
 pub mod env;
 pub mod error_text;
@@ -14,6 +15,7 @@ mod happy_eyeballs;
 pub mod https;
 pub mod key_file;
 pub mod native_roots;
+pub mod watch_ext;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

@@ -2,7 +2,6 @@
 
 use super::platform::Place;
 use crate::args::RunArgs;
-use crate::backoff::Backoff;
 use crate::identity::ca::Ca;
 use crate::identity::enroll::{self, EnrollError, GivenToken, Projected, Ticket, is_input};
 use crate::identity::key_store::{Credentials, Vault, VaultError};
@@ -10,6 +9,7 @@ use crate::identity::state_dir::StateDir;
 use crate::status::startup::Waiting;
 use anyhow::{Context, bail};
 use sealane_core::name::ClusterUid;
+use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use std::time::Duration;
 

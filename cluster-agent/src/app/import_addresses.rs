@@ -4,9 +4,9 @@ use crate::model::ip_allocator::Addresses;
 use crate::model::proxy_config::{Changed, Given};
 use crate::model::shared_map;
 use crate::model::view::Held;
-use crate::news;
 use crate::sink::kubernetes::ImportAddresses;
 use sealane_core::name::ServiceKey;
+use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ impl Addressing {
         match self {
             Addressing::Own(addresses, troubles) => {
                 let given = addresses.follow(changed.addressed(held));
-                news::tell(troubles, Arc::new(addresses.troubles()));
+                watch_ext::tell(troubles, Arc::new(addresses.troubles()));
                 given
             }
             Addressing::Cluster(told, last) => {

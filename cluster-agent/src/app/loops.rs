@@ -1,7 +1,6 @@
 //! The loops of the agent: each waits for what it follows, makes one synchronous call, and passes the result on.
 
 use super::import_addresses::Addressing;
-use crate::backoff::Rest;
 use crate::health::gateways::Outside;
 use crate::identity::ca::Ca;
 use crate::identity::root_rotation::reconciler::Published;
@@ -19,6 +18,7 @@ use crate::status::metrics::Metrics;
 use crate::status::{Reporter, Text};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
+use sealane_runtime::backoff::Rest;
 use sealane_trust::clock;
 use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,6 @@
 use super::lease_holder;
 use super::tasks::Tasks;
 use crate::args::Source;
-use crate::backoff::Backoff;
 use crate::health::gateways::{Home, Outlook, Witness, follow_outside};
 use crate::identity::enroll::Ticket;
 use crate::identity::key_store::{Secrets, Vault};
@@ -20,6 +19,7 @@ use crate::status::startup::Waiting;
 use anyhow::{Context, ensure};
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, ClusterUid, PodKey};
+use sealane_runtime::backoff::Backoff;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;

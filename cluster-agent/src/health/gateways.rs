@@ -19,10 +19,10 @@ pub use system_pods::{Home, Lookout, Ready};
 use crate::model::gateway_state::{GatewayState, GatewayStates, Living};
 use crate::model::index::Index;
 use crate::model::proxy_config::ProxyStatus;
-use crate::news;
 use crate::proxy_api::registry::Proxies;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
+use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -128,7 +128,7 @@ pub async fn follow(witness: Witness, living: watch::Sender<Living>, stop: Cance
             _ = looks.tick() => {}
         }
         let now = seen.see(Instant::now(), witness.say());
-        if news::tell(&living, now.clone()) {
+        if watch_ext::tell(&living, now.clone()) {
             tracing::debug!(living = ?now, "other gateways of this cluster live now");
         }
     }

@@ -31,14 +31,14 @@ impl Removal {
     /// that is restored from a backup may know the cluster again. It deletes imports only after a signed goodbye.
     pub(crate) fn told(&self, cluster: &ClusterName, said: &str) {
         let why = advice(cluster);
-        if crate::news::tell(&self.0, Some(why.clone())) {
+        if sealane_runtime::watch_ext::tell(&self.0, Some(why.clone())) {
             tracing::error!(said, "{why}");
         }
     }
 
     /// The store has opened a session, so this cluster is a member.
     pub(crate) fn over(&self) {
-        if crate::news::tell(&self.0, None) {
+        if sealane_runtime::watch_ext::tell(&self.0, None) {
             tracing::info!("this cluster is a member of the federation again");
         }
     }

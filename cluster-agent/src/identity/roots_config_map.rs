@@ -6,12 +6,12 @@
 use crate::identity::root_rotation::reconciler::Published;
 use crate::k8s::leader_election::{Leadership, ask_in_term};
 use crate::k8s::ownership::is_ours;
-use crate::news::next;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::Namespace;
+use sealane_runtime::watch_ext::next;
 use sealane_trust::pem;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -1,10 +1,10 @@
 //! Which namespaces need the cluster's roots: the agents' own, and those of pods with a sidecar or that will have one.
 
 use crate::model::index::Index;
-use crate::news;
 use crate::source::Reading;
 use sealane_core::labels::LABEL;
 use sealane_core::name::Namespace;
+use sealane_runtime::watch_ext;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub async fn follow(
             continue;
         }
         let found = needing(&index.read().unwrap_or_else(PoisonError::into_inner), &own);
-        news::tell(&told, found);
+        watch_ext::tell(&told, found);
     }
 }
 

@@ -29,14 +29,12 @@ mod writer;
 pub use metrics::SinkMetrics;
 pub(crate) use preflight::unclaimed;
 
-use crate::backoff::Backoff;
 use crate::k8s::leader_election::Leadership;
 use crate::model::desired::{Acknowledged, Confirmed, Edition, Sources};
 use crate::model::gateway_ports::{Doors, Listening};
 use crate::model::proxy_config::{Common, Given};
 use crate::model::shared_map::Shared;
 use crate::model::view::Held;
-use crate::news;
 use crate::sink::{Outcome, service_cidrs};
 use api::{Resources, Versions};
 use cache::object::Kind;
@@ -55,6 +53,8 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::time::Revision;
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -434,7 +434,7 @@ impl Sink {
             }
         }
         if let Some(doors) = self.conductor.doors() {
-            news::tell(&self.inputs.doors, doors.clone());
+            watch_ext::tell(&self.inputs.doors, doors.clone());
         }
         let Some(assigned) = self.conductor.assigned() else { return };
         self.inputs.assigned.send_if_modified(|told| {
@@ -500,7 +500,7 @@ impl Sink {
     fn tell(&self) {
         let (objects, foreign, error) = self.conductor.told();
         self.inputs.outcome.send_if_modified(|outcome| outcome.written(objects, foreign, error));
-        news::tell(&self.inputs.troubles, self.conductor.troubles().clone());
+        watch_ext::tell(&self.inputs.troubles, self.conductor.troubles().clone());
     }
 }
 

@@ -4,16 +4,16 @@
 //! The API server has objects for that since Kubernetes 1.33. An older one names the range when it refuses a Service with an
 //! address outside it.
 
-use crate::backoff::Backoff;
 use crate::k8s::{REQUEST, why};
 use crate::model::gateway_ports::DOORS;
-use crate::news;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use sealane_core::labels::MANAGER;
 use sealane_core::net::cidr::Cidr;
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -64,7 +64,7 @@ pub(crate) async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, sto
         let trouble = match found {
             Ok(found) if found.is_empty() => "the API server does not tell them".to_owned(),
             Ok(found) => {
-                news::tell(&ranges, found);
+                watch_ext::tell(&ranges, found);
                 String::new()
             }
             Err(error) => error,

@@ -74,7 +74,7 @@ impl Findings {
 
     /// This is wrong with the services that the cluster exports.
     pub fn exports(&self, mistakes: &Arc<BTreeMap<ServiceKey, String>>) {
-        crate::news::tell(&self.exports, Arc::clone(mistakes));
+        sealane_runtime::watch_ext::tell(&self.exports, Arc::clone(mistakes));
     }
 
     /// The agent has read the whole cluster.
@@ -97,7 +97,7 @@ impl Findings {
 
     fn tell_mistakes(&self) {
         let mistakes = Arc::new(Mistakes::of(&self.reading.borrow()));
-        crate::news::tell(&self.mistakes, mistakes);
+        sealane_runtime::watch_ext::tell(&self.mistakes, mistakes);
     }
 }
 

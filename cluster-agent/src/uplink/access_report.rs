@@ -8,9 +8,9 @@ use crate::model::index::policy::Mode;
 use crate::model::index::{Index, Policy};
 use crate::model::proxy_config::ProxyStatus;
 use crate::model::truncated_list::Few;
-use crate::news;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -50,13 +50,13 @@ pub struct AccessLoop {
 pub async fn keep_telling_access(mut access: AccessLoop, stop: CancellationToken) {
     loop {
         let lines = access.look(clock::now());
-        news::tell(&access.told, Arc::new(lines));
+        watch_ext::tell(&access.told, Arc::new(lines));
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(LOOK) => {}
-            () = news::next(&mut access.catalog) => {}
-            () = news::next(&mut access.proxies) => {}
-            () = news::next(&mut access.others) => {}
+            () = watch_ext::next(&mut access.catalog) => {}
+            () = watch_ext::next(&mut access.proxies) => {}
+            () = watch_ext::next(&mut access.others) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -150,12 +150,15 @@ impl Answers {
 
     pub(super) fn expire(&self, said: Vec<String>) {
         let shorten = |said: String| -> String { said.chars().take(LONGEST).collect() };
-        crate::news::tell(&self.expiring, said.into_iter().take(EXPIRING).map(shorten).collect());
+        sealane_runtime::watch_ext::tell(
+            &self.expiring,
+            said.into_iter().take(EXPIRING).map(shorten).collect(),
+        );
     }
 
     /// A server said who has the roots of this number.
     pub(super) fn held(&self, sequence: u64, missing: Vec<String>) {
-        crate::news::tell(&self.holders, Some(Holders { sequence, missing }));
+        sealane_runtime::watch_ext::tell(&self.holders, Some(Holders { sequence, missing }));
     }
 
     pub(super) fn opened(&self, session: SessionId) {
@@ -167,7 +170,7 @@ impl Answers {
     }
 
     pub(super) fn lost(&self, error: String) {
-        crate::news::tell(&self.holders, None);
+        sealane_runtime::watch_ext::tell(&self.holders, None);
         self.stream.send_modify(|stream| stream.turn(State::Lost { error }));
     }
 
@@ -201,7 +204,7 @@ impl Answers {
                 None => refused.remove(&service),
             };
         }
-        crate::news::tell(&self.refused, Arc::new(refused));
+        sealane_runtime::watch_ext::tell(&self.refused, Arc::new(refused));
     }
 
     /// The store knows these exports, whether it takes or refuses them, and has reached this revision.

@@ -4,7 +4,6 @@ use super::catalog_diff::Upward;
 use super::catalog_session::Session;
 use super::catalog_status::Answers;
 use super::{FIRST, MAX_MESSAGE, MOST, OPENING, StreamError, TTL};
-use crate::backoff::Backoff;
 use crate::health::gateways::Outside;
 use crate::identity::federation_client::Store;
 use crate::identity::removal::Removal;
@@ -13,7 +12,6 @@ use crate::k8s::leader_election::{self, Leadership};
 use crate::model::catalog::{Catalog, Own};
 use crate::model::gateway_state::Living;
 use crate::model::lanes::Verdicts;
-use crate::news;
 use sealane_core::identity::{FederationId, InstanceId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
@@ -23,6 +21,8 @@ use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Reply;
 use sealane_proto::federation::v1::export_request::Kind as Request;
 use sealane_proto::{Wire, compat, hello};
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -272,9 +272,9 @@ impl ExportLoop {
                 _ = again.tick() => session.again(),
                 changed = self.catalog.changed() => changed.map_err(|_| StreamError::Ended)?,
                 changed = self.lanes.changed() => changed.map_err(|_| StreamError::Ended)?,
-                () = news::next(&mut self.outside) => {}
-                () = news::next(&mut self.gateways) => {}
-                () = news::next(&mut self.roots) => {}
+                () = watch_ext::next(&mut self.outside) => {}
+                () = watch_ext::next(&mut self.gateways) => {}
+                () = watch_ext::next(&mut self.roots) => {}
             }
         }
     }

@@ -8,12 +8,12 @@ mod encoding;
 
 use crate::k8s::leader_election::ask_in_term;
 use crate::model::proxy_config::ProxyStatus;
-use crate::news;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use sealane_core::labels::MANAGER;
 use sealane_core::name::Namespace;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl Exchange {
         let texts = found.and_then(|map| map.data).unwrap_or_default();
         let now = clock::now();
         let (others, flaw) = encoding::read(&texts, &self.replica, now);
-        news::tell(&self.others, others);
+        watch_ext::tell(&self.others, others);
         let text = encoding::write(self.proxies.borrow().values(), now);
         if let Some(change) = change(&texts, &self.replica, &text) {
             if !is_there {

@@ -3,11 +3,11 @@
 
 use super::access_report::AccessLines;
 use crate::model::desired::refusal;
-use crate::news;
 use crate::source::Mistakes;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
 use sealane_proto::service_errors;
+use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -42,11 +42,11 @@ impl Troubles {
     /// Waits until something else is wrong, or nothing is. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
-            () = news::next(&mut self.mistakes) => {}
-            () = news::next(&mut self.exports) => {}
-            () = news::next(&mut self.shown) => {}
-            () = news::next(&mut self.refused) => {}
-            () = news::next(&mut self.access) => {}
+            () = watch_ext::next(&mut self.mistakes) => {}
+            () = watch_ext::next(&mut self.exports) => {}
+            () = watch_ext::next(&mut self.shown) => {}
+            () = watch_ext::next(&mut self.refused) => {}
+            () = watch_ext::next(&mut self.access) => {}
         }
     }
 

@@ -3,7 +3,6 @@
 use super::service_problems::Troubles;
 use super::view_persist::OnDisk;
 use super::{FIRST, MAX_MESSAGE, MOST, OPENING, StreamError};
-use crate::backoff::Backoff;
 use crate::connection_stats::Sources;
 use crate::identity::federation_client::Store;
 use crate::identity::removal::Removal;
@@ -20,6 +19,7 @@ use sealane_proto::federation::v1::watch_reply::Kind as Reply;
 use sealane_proto::federation::v1::watch_request::Kind as Request;
 use sealane_proto::summary::v1::Answer;
 use sealane_proto::{Wire, hello};
+use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use serde::Serialize;
 use std::pin::pin;

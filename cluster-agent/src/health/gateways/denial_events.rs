@@ -6,8 +6,8 @@
 
 use crate::k8s::Bell;
 use crate::model::proxy_config::{Judged, ProxyStatus};
-use crate::news;
 use sealane_core::time::Millis;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub async fn keep_telling_refused(
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = news::next(&mut proxies) => {}
+            () = watch_ext::next(&mut proxies) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,

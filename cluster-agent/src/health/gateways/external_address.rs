@@ -3,9 +3,7 @@
 //! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
 
 use crate::args::parse_gateway;
-use crate::backoff::Backoff;
 use crate::k8s::{WATCH, why_unwatched};
-use crate::news;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::runtime::watcher::{self, Event};
@@ -13,7 +11,9 @@ use kube::{Api, Client};
 use sealane_core::labels::ADDRESS;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
+use sealane_runtime::backoff::Backoff;
 use sealane_runtime::egress::without_brackets;
+use sealane_runtime::watch_ext;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -82,7 +82,7 @@ fn tell(told: &watch::Sender<Outside>, service: Option<&Service>, nodes: &BTreeS
     let mut flaws = Vec::new();
     let found = service.map(|service| addresses(service, nodes, &mut flaws)).unwrap_or_default();
     let shown = found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    if !news::tell(told, Some(found)) {
+    if !watch_ext::tell(told, Some(found)) {
         return;
     }
     if !shown.is_empty() {

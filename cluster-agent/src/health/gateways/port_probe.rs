@@ -7,8 +7,8 @@ use super::probe_schedule::{Asking, Question};
 use super::system_pods::Ready;
 use crate::k8s::leader_election::Leadership;
 use crate::model::gateway_ports::{Doors, Listening};
-use crate::news;
 use futures::stream::{FuturesUnordered, StreamExt};
+use sealane_runtime::watch_ext;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -48,7 +48,7 @@ pub async fn keep_ringing(mut bell: Doorbell, stop: CancellationToken) {
             open.extend(asking.next(Instant::now(), AT_ONCE - open.len()).into_iter().map(ask));
         }
         if let Some(listening) = asking.news() {
-            news::tell(&bell.listening, Arc::new(listening));
+            watch_ext::tell(&bell.listening, Arc::new(listening));
         }
         let due = asking.due().filter(|_| writes && open.len() < AT_ONCE);
         follow = tokio::select! {

@@ -2,8 +2,8 @@
 
 use crate::model::index::{Index, Workload};
 use crate::model::proxy_config::Origins;
-use crate::news;
 use sealane_core::name::{Namespace, ServiceAccount, ServiceKey, ServiceName};
+use sealane_runtime::watch_ext;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use tokio::sync::watch;
@@ -90,10 +90,10 @@ impl Lookout {
     /// Tells how the index is; `watched` says whether the agent sees which pods there are.
     pub fn tell(&self, index: &Index, watched: bool) {
         let agent = self.home.as_ref().map(|home| home.agent.clone());
-        news::tell(&self.origins, Origins { watched, owners: index.owners.clone(), agent });
+        watch_ext::tell(&self.origins, Origins { watched, owners: index.owners.clone(), agent });
         let (ready, nodes) = self.home.as_ref().map(|home| home.ready(index)).unwrap_or_default();
-        news::tell(&self.ready, ready);
-        news::tell(&self.drain, self.home.as_ref().and_then(|home| home.drain(index)));
+        watch_ext::tell(&self.ready, ready);
+        watch_ext::tell(&self.drain, self.home.as_ref().and_then(|home| home.drain(index)));
         self.nodes.send_if_modified(|told| {
             // Gateways that all restart come back, and mostly where they were: others are told that none lives, and not that there
             // are none.

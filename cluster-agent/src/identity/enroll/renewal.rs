@@ -2,7 +2,6 @@
 
 use super::readmission::Readmission;
 use super::{EnrollError, GivenToken, Projected, Ticket, admit, ask, load};
-use crate::backoff::Backoff;
 use crate::identity::enroll::certificate_status::{Standing, WayBack};
 use crate::identity::federation_client::Store;
 use crate::identity::key_store::{Credentials, Vault};
@@ -12,7 +11,8 @@ use crate::identity::state_dir::{Membership, StateDir};
 use crate::k8s::leader_election::Leadership;
 use crate::model::timestamp::rfc3339;
 use crate::model::view::Held;
-use crate::news;
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use sealane_trust::key::PrivateKey;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl Renewal {
         };
         let (cluster, end) = (&self.kept.membership.cluster, self.store.identity().current().not_after);
         let standing = Standing::of(cluster, end, clock::now(), &way);
-        if news::tell(&self.standing, standing.clone())
+        if watch_ext::tell(&self.standing, standing.clone())
             && let Standing::Over(said) = standing
         {
             tracing::error!("{said}");

@@ -13,9 +13,9 @@ use crate::k8s::leader_election::Leadership;
 use crate::model::proxy_config::ProxyStatus;
 use crate::model::timestamp::rfc3339;
 use crate::model::view::Held;
-use crate::news;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::time::Millis;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use sealane_trust::issue::Authority;
 use sealane_trust::tls::Identity;
@@ -229,7 +229,7 @@ impl Keeping {
         let is_dropped = roots.rest().is_none() && roots.sequence() != self.ca.roots().sequence();
         self.ca.replace(roots)?;
         self.gate.follow(&self.ca);
-        news::tell(&self.published, Published { bundle: self.ca.record(), matters: true });
+        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters: true });
         if self.ca.root_pem() == before && !is_dropped {
             return Ok(());
         }
@@ -249,7 +249,7 @@ impl Keeping {
         let former_trusted = matches!(roots.rest(), Some(Rest::Trusted(_)));
         let behind = self.behind(roots);
         let matters = former_trusted || is_wished || behind.as_ref().is_none_or(|names| !names.is_empty());
-        news::tell(&self.published, Published { bundle: self.ca.record(), matters });
+        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters });
         let waits = match step {
             Step::Wait(awaited) => Some(waits(awaited)),
             _ => behind.and_then(|names| impact::until_told(&names)),
@@ -263,7 +263,7 @@ impl Keeping {
                 "cannot use the root certificate in --root-dir: the agent keeps the present one"
             );
         }
-        news::tell(&self.told, RootReport { sequence, not_after, end, former_trusted, waits, problem });
+        watch_ext::tell(&self.told, RootReport { sequence, not_after, end, former_trusted, waits, problem });
     }
 }
 

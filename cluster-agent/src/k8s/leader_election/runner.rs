@@ -2,13 +2,13 @@
 
 use super::{DURATION, Election, Name, RENEW, Record, Standing, Step, WRITE};
 use crate::k8s::{Break, History, Restored, is_overtaken};
-use crate::news;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Client;
 use kube::api::{Api, PostParams};
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::Namespace;
+use sealane_runtime::watch_ext;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -145,7 +145,7 @@ impl Keeper {
             transitions: election.transitions(),
             error,
         };
-        news::tell(&self.told, Some(status));
+        watch_ext::tell(&self.told, Some(status));
     }
 }
 

@@ -13,11 +13,11 @@ use crate::model::catalog::Catalog;
 use crate::model::desired::{Condition, Draft};
 use crate::model::index::{Index, PolicyKey};
 use crate::model::proxy_config::ProxyStatus;
-use crate::news;
 use conditions::Wanted;
 use kube::Client;
 use kube::api::{Api, ApiResource, GroupVersionKind, Patch, PatchParams};
 use sealane_core::labels::MANAGER;
+use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use serde::Deserialize;
 use serde_json::json;
@@ -108,9 +108,9 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(LOOK) => {}
-            () = news::next(&mut inputs.catalog) => {}
-            () = news::next(&mut inputs.proxies) => {}
-            () = news::next(&mut inputs.others) => {}
+            () = watch_ext::next(&mut inputs.catalog) => {}
+            () = watch_ext::next(&mut inputs.proxies) => {}
+            () = watch_ext::next(&mut inputs.others) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -4,7 +4,7 @@
 //! lasts, and for whom the cluster belongs to now. Looks are one after the other, and nothing but the first write waits for one.
 
 use super::preflight::GroundError;
-use crate::backoff::Backoff;
+use sealane_runtime::backoff::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -6,17 +6,17 @@
 
 use super::kind::{Kind, ObjectName};
 use super::partial_object::Thin;
-use crate::backoff::Backoff;
 use crate::k8s::{REQUEST, WATCH, why};
 use crate::model::index::{Flaws, Part};
-use crate::news;
 use crate::source::Problem;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Client;
 use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::{Request, Status};
+use sealane_runtime::backoff::Backoff;
 use sealane_runtime::error_text::causes;
+use sealane_runtime::watch_ext;
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -193,7 +193,7 @@ pub(super) fn follow<T: Thin>(
         let told = loop {
             tokio::select! {
                 biased;
-                () = news::next(&mut restored) => follow.begin_again(),
+                () = watch_ext::next(&mut restored) => follow.begin_again(),
                 told = follow.step() => break told,
             }
         };

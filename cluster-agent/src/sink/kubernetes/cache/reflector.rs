@@ -1,10 +1,8 @@
 //! The reflectors: what the API server holds of the sink's kinds, reduced at the door.
 
 use super::object::{Kind, ObjectKey, Seen, service_of};
-use crate::backoff::Backoff;
 use crate::k8s::object::Object;
 use crate::k8s::why_unwatched;
-use crate::news;
 use crate::sink::kubernetes::api::{Resources, ask};
 use crate::sink::kubernetes::invalid_names::Misnamed;
 use futures::StreamExt;
@@ -12,6 +10,8 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt, watcher};
 use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 use sealane_core::name::{Namespace, ServiceKey};
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch as channel};
@@ -93,7 +93,7 @@ pub(crate) async fn watch(
     let (mut listed, mut misnamed, mut failed) = (Vec::new(), Vec::new(), false);
     loop {
         let event = tokio::select! {
-            () = news::next(&mut restored) => {
+            () = watch_ext::next(&mut restored) => {
                 stream = begin();
                 continue;
             }

@@ -10,11 +10,11 @@ use crate::k8s::object::Object;
 use crate::model::desired::Draft;
 use crate::model::index::{Index, PolicyKey};
 use crate::model::proxy_config::ProxyStatus;
-use crate::news;
 use crate::sink::kubernetes::api::{RequestError, ask};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::api::{Api, ApiResource};
+use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub async fn keep_telling(client: Client, mut reports: Reports, stop: Cancellati
         tokio::select! {
             () = stop.cancelled() => return,
             () = sleep(LOOK) => {}
-            () = news::next(&mut reports.proxies) => {}
+            () = watch_ext::next(&mut reports.proxies) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -4,13 +4,13 @@
 mod conflicts;
 mod mutations;
 
-use crate::backoff::Backoff;
 use crate::sink::kubernetes::cache::object::{Digest, ObjectKey, Part};
 use crate::sink::kubernetes::effect::{Apply, Effect, Target};
 use crate::sink::kubernetes::timers::Timers;
 use conflicts::Contests;
 use mutations::Alterations;
 use sealane_core::name::ServiceKey;
+use sealane_runtime::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;

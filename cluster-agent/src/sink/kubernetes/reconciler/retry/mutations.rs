@@ -4,10 +4,10 @@
 //! Such a rule often changes thousands of objects. So the more there are, the longer each of them waits. Once one of them is
 //! stored as it should be, the rule may be gone, and all the others are tried.
 
-use crate::backoff::Backoff;
 use crate::sink::kubernetes::cache::object::Digest;
 use crate::sink::kubernetes::effect::Target;
 use sealane_core::name::ServiceKey;
+use sealane_runtime::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
