@@ -14,7 +14,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
 use next::{Next, What, next};
-use sealane_agent::k8s::kubeconfig;
+use sealane_agent_k8s::kubeconfig;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;

@@ -26,7 +26,7 @@ pub use pod::{Member, PodArgs};
 use crate::backup::{CredentialArgs, Place};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use sealane_agent::k8s::REQUEST;
+use sealane_agent_k8s::REQUEST;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
 use tokio::time::timeout;

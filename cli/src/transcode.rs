@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
-use sealane_agent::k8s::kubeconfig;
+use sealane_agent_k8s::kubeconfig;
 use sealane_core::text::encoding;
 use sealane_runtime::file::{self, Access};
 use std::ffi::OsString;

@@ -18,9 +18,9 @@ use kube::core::ObjectMeta;
 use kube::{Api, Client};
 use ours::{AGENTS, Proof};
 use pages::{PAGE, Pages};
-use sealane_agent::k8s::Kubernetes;
-use sealane_agent::k8s::object::Object;
-use sealane_agent::k8s::ownership::{has_our_entry, is_ours};
+use sealane_agent_k8s::Kubernetes;
+use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::ownership::{has_our_entry, is_ours};
 use sealane_core::labels::MANAGER;
 use sealane_core::name::Namespace;
 use serde_json::json;
@@ -68,7 +68,7 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
         namespace: args.namespace.clone(),
         replica: String::new(),
     };
-    let client = sealane_agent::k8s::client(&kubernetes).await?;
+    let client = sealane_agent_k8s::client(&kubernetes).await?;
     let cleaner = Cleaner { client, namespace: args.namespace };
     if far {
         // A pod of the chart is beside the agents; elsewhere anybody may have pods that are labelled like them.

@@ -17,45 +17,46 @@ mod tasks;
 
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
 use crate::connection_stats::Sources;
+use crate::dns;
 use crate::health::gateways::{self, Doorbell, Lookout, Outlook};
 use crate::health::peer_probe;
-use crate::identity::ca::{Ca, Gate};
-use crate::identity::enroll::{self, GivenToken};
-use crate::identity::expiry_warning;
-use crate::identity::federation_client::Store;
-use crate::identity::key_store::{Credentials, Vault};
-use crate::identity::state_dir::{Membership, Serving, StateDir, StateError};
-use crate::identity::token_grant::Claim;
-use crate::identity::workload::{
-    Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
-};
-use crate::k8s::leader_election::Leadership;
-use crate::model::catalog::Own;
-use crate::model::desired::Confirmed;
-use crate::model::index::Index;
-use crate::model::ip_allocator::Addresses;
-use crate::model::view::{self, Held};
 use crate::proxy_api::config_service::{ConfigService, PROBES};
 use crate::proxy_api::listener::proxies;
-use crate::sink::files::Writer;
-use crate::sink::kubernetes::ImportAddresses;
-use crate::source::EVENTS;
 use crate::status::Reporter;
 use crate::status::admin::{self, Admin};
 use crate::status::metrics::Metrics;
 use crate::status::startup::Waiting;
 use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop, diagnostics, replica_reports};
-use crate::{dns, sink};
 use anyhow::{Context, bail};
 use bootstrap::Begun;
 use channels::Channels;
 use import_addresses::Addressing;
 use platform::Place;
+use sealane_agent_identity::ca::{Ca, Gate};
+use sealane_agent_identity::enroll::{self, GivenToken};
+use sealane_agent_identity::expiry_warning;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::key_store::{Credentials, Vault};
+use sealane_agent_identity::state_dir::{Membership, Serving, StateDir, StateError};
+use sealane_agent_identity::token_grant::Claim;
+use sealane_agent_identity::workload::{
+    Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
+};
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::catalog::Own;
+use sealane_agent_model::desired::Confirmed;
+use sealane_agent_model::index::Index;
+use sealane_agent_model::ip_allocator::Addresses;
+use sealane_agent_model::view::{self, Held};
+use sealane_agent_sink;
+use sealane_agent_sink::files::Writer;
+use sealane_agent_sink::kubernetes::ImportAddresses;
+use sealane_agent_source::EVENTS;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
-use sealane_runtime::acceptor::{self, Acceptor, Limits};
+use sealane_runtime::acceptor;
 use sealane_trust::tls::Identity;
 use shutdown::Ending;
 use std::io::Write;
@@ -89,8 +90,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
     await_agent(&args.dir).await?;
     let said = match args.status {
-        true => vec![crate::identity::root_rotation::command::progress(&args.dir).await?],
-        false => crate::identity::root_rotation::command::rotate(&args.dir, args.now).await?,
+        true => vec![sealane_agent_identity::root_rotation::command::progress(&args.dir).await?],
+        false => sealane_agent_identity::root_rotation::command::rotate(&args.dir, args.now).await?,
     };
     for sentence in said {
         writeln!(std::io::stdout().lock(), "{sentence}")?;
@@ -435,17 +436,18 @@ impl Agent {
                     others: c.others.clone(),
                 };
                 tasks.spawn(replica_reports::keep(client.clone(), exchange, stop.clone()));
-                let policies = sink::kubernetes::policies::Inputs {
+                let policies = sealane_agent_sink::kubernetes::policies::Inputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
                     proxies: c.proxies.subscribe(),
                     others: c.others.subscribe(),
                     leadership: parts.leadership.clone(),
                 };
-                let run = sink::kubernetes::policies::keep(client.clone(), policies, stop.clone());
+                let run =
+                    sealane_agent_sink::kubernetes::policies::keep(client.clone(), policies, stop.clone());
                 tasks.spawn(writers.track_future(run));
                 let membership = self.store.membership();
-                let inputs = sink::kubernetes::Inputs {
+                let inputs = sealane_agent_sink::kubernetes::Inputs {
                     cluster: membership.cluster.clone(),
                     federation: membership.federation,
                     namespace: args.namespace.to_string(),
@@ -466,7 +468,7 @@ impl Agent {
                     restored: restored.subscribe(),
                     over: false,
                 };
-                let run = sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
+                let run = sealane_agent_sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
                 tasks.spawn(writers.track_future(run));
             }
         }
@@ -481,18 +483,26 @@ impl Agent {
         index: &Arc<RwLock<Index>>,
     ) {
         let c = &self.channels;
-        let refused = sink::kubernetes::policies::events::Reports {
+        let refused = sealane_agent_sink::kubernetes::policies::events::Reports {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sink::kubernetes::policies::events::keep_telling(client.clone(), refused, stop.clone()));
-        let uncaptured = sink::kubernetes::capture_events::Inputs {
+        tasks.spawn(sealane_agent_sink::kubernetes::policies::events::keep_telling(
+            client.clone(),
+            refused,
+            stop.clone(),
+        ));
+        let uncaptured = sealane_agent_sink::kubernetes::capture_events::Inputs {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sink::kubernetes::capture_events::keep(client.clone(), uncaptured, stop.clone()));
+        tasks.spawn(sealane_agent_sink::kubernetes::capture_events::keep(
+            client.clone(),
+            uncaptured,
+            stop.clone(),
+        ));
     }
 
     fn spawn_source(
@@ -546,7 +556,7 @@ impl Agent {
         (leadership, pods): (&Leadership, &Pods),
     ) {
         let c = &self.channels;
-        let keeping = crate::identity::root_rotation::reconciler::Keeping {
+        let keeping = sealane_agent_identity::root_rotation::reconciler::Keeping {
             ca: self.ca.clone(),
             vault: self.vault.clone(),
             state: self.state.clone(),
@@ -562,7 +572,7 @@ impl Agent {
             published: c.roots.clone(),
             told: c.root.clone(),
         };
-        tasks.spawn(crate::identity::root_rotation::reconciler::keep(keeping, stop.clone()));
+        tasks.spawn(sealane_agent_identity::root_rotation::reconciler::keep(keeping, stop.clone()));
     }
 
     fn spawn_services(

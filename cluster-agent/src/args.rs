@@ -1,14 +1,14 @@
 //! The command line, and the plain values that it becomes.
 
-use crate::identity::ca::Given;
-use crate::identity::enroll::Projected;
-use crate::inject::InjectArgs;
-use crate::k8s::Kubernetes;
-use crate::model::catalog::{flaw_of_annotation, flaw_of_label};
-use crate::model::index::Selector;
-use crate::model::ip_allocator::Range;
-use crate::sink::kubernetes::objects::derived::Marks;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use sealane_agent_identity::ca::Given;
+use sealane_agent_identity::enroll::Projected;
+use sealane_agent_inject::InjectArgs;
+use sealane_agent_k8s::Kubernetes;
+use sealane_agent_model::catalog::{flaw_of_annotation, flaw_of_label};
+use sealane_agent_model::index::Selector;
+use sealane_agent_model::ip_allocator::Range;
+use sealane_agent_sink::kubernetes::objects::derived::Marks;
 use sealane_core::identity::FederationId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::service::Traffic;

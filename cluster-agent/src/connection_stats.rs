@@ -10,11 +10,11 @@ pub use summary::{Besides, sum_up};
 pub use window::Window;
 
 use crate::dns::DnsMetrics;
-use crate::model::index::Index;
-use crate::model::proxy_config::ProxyStatus;
-use crate::model::view::Held;
 use crate::monotonic::now_ms;
-use crate::source::Reading;
+use sealane_agent_model::index::Index;
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::view::Held;
+use sealane_agent_source::Reading;
 use sealane_core::diagnostics::summary::{Experience, Failure, Side, SidecarFault, Summary, Totals, short};
 use sealane_core::name::{Namespace, NetworkName, PodKey};
 use sealane_proto::Wire;

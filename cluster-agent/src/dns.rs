@@ -26,7 +26,7 @@ pub use nxdomain_stats::Absent;
 pub use server::{Server, Sockets, serve};
 pub use zone::Zone;
 
-use crate::model::proxy_config::Common;
+use sealane_agent_model::proxy_config::Common;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;

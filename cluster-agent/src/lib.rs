@@ -9,14 +9,8 @@ pub mod args;
 pub mod connection_stats;
 pub mod dns;
 pub mod health;
-pub mod identity;
-pub mod inject;
-pub mod k8s;
-pub mod model;
 mod monotonic;
 pub mod proxy_api;
-pub mod sink;
-pub mod source;
 pub mod status;
 pub mod uplink;
 

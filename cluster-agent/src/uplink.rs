@@ -21,9 +21,9 @@ pub use service_problems::Troubles;
 pub use view_persist::{OnDisk, persist};
 pub use view_stream::{ViewReport, ViewStream, WatchLoop, keep_watching};
 
-use crate::identity::federation_client::Store;
-use crate::identity::removal::is_removal;
-use crate::model::timestamp::rfc3339;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::removal::is_removal;
+use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::time::Millis;
 use sealane_runtime::grpc::ChannelError;
 use std::time::Duration;
@@ -70,7 +70,7 @@ pub enum StreamError {
     },
     /// The view was refused.
     #[error(transparent)]
-    View(#[from] crate::model::view::ViewError),
+    View(#[from] sealane_agent_model::view::ViewError),
     /// A message is not a domain value.
     #[error(transparent)]
     Invalid(#[from] sealane_proto::Invalid),

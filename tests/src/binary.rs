@@ -61,9 +61,11 @@ pub(crate) fn build_folder() -> Result<PathBuf> {
 /// A binary of yesterday's sources proves nothing of today's.
 fn newest(root: &Path) -> Option<SystemTime> {
     let crates = ["core", "trust", "runtime", "proto", "federation", "cluster-agent", "proxy", "cli"];
+    let agent = ["identity", "inject", "k8s", "model", "sink", "source"];
     crates
         .iter()
         .flat_map(|name| [root.join(name).join("src"), root.join(name).join("proto")])
+        .chain(agent.map(|name| root.join("cluster-agent").join(name).join("src")))
         // They are built in.
         .chain([root.join("charts")])
         .filter_map(|d| in_tree(&d))

@@ -12,9 +12,9 @@ use kube::api::{
 };
 use kube::core::ObjectMeta;
 use kube::{Api, Client};
-use sealane_agent::k8s::REQUEST;
-use sealane_agent::k8s::object::Object;
-use sealane_agent::k8s::ownership::bears;
+use sealane_agent_k8s::REQUEST;
+use sealane_agent_k8s::object::Object;
+use sealane_agent_k8s::ownership::bears;
 use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::Namespace;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use kube::Client;
-use sealane_agent::k8s::Kubernetes;
+use sealane_agent_k8s::Kubernetes;
 use sealane_core::name::Namespace;
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ impl Access {
             namespace: Namespace::parse("default")?,
             replica: String::new(),
         };
-        Ok(sealane_agent::k8s::client(&kubernetes).await?)
+        Ok(sealane_agent_k8s::client(&kubernetes).await?)
     }
 
     fn file(&self, variable: Option<&OsStr>) -> Result<PathBuf> {

@@ -14,8 +14,8 @@ use decide::{CHART, Crd, Mode, Step, decide};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use kube::{Api, Client};
-use sealane_agent::k8s::Kubernetes;
-use sealane_agent::k8s::object::Object;
+use sealane_agent_k8s::Kubernetes;
+use sealane_agent_k8s::object::Object;
 use sealane_core::name::Namespace;
 use sealane_core::text::encoding::decode_strict;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub async fn crds(args: CrdsArgs) -> Result<()> {
         namespace: Namespace::parse("default")?,
         replica: String::new(),
     };
-    let definitions = Definitions::new(sealane_agent::k8s::client(&kubernetes).await?);
+    let definitions = Definitions::new(sealane_agent_k8s::client(&kubernetes).await?);
     let auto = args.auto.iter().map(|file| (file, Mode::Auto));
     for (file, mode) in auto.chain(args.always.iter().map(|file| (file, Mode::Always))) {
         let given = read(file)?;

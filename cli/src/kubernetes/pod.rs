@@ -5,7 +5,7 @@ use crate::context::Reach;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
-use sealane_agent::k8s::Kubernetes;
+use sealane_agent_k8s::Kubernetes;
 use sealane_core::name::Namespace;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -76,7 +76,7 @@ impl PodArgs {
             namespace: self.namespace.clone(),
             replica: self.pod.clone(),
         };
-        Ok(sealane_agent::k8s::client(&kubernetes).await?)
+        Ok(sealane_agent_k8s::client(&kubernetes).await?)
     }
 
     /// The place of the federation's record.

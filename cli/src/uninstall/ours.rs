@@ -1,7 +1,7 @@
 //! What says that an object which has its name from us is ours.
 
 use kube::core::ObjectMeta;
-use sealane_agent::k8s::ownership::{bears, is_ours};
+use sealane_agent_k8s::ownership::{bears, is_ours};
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 
 /// The labels of the agents and their pods, as the chart gives them.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::{ObjectList, Request};
-use sealane_agent::k8s::object::Object;
+use sealane_agent_k8s::object::Object;
 
 /// How many objects are asked for at a time.
 pub(super) const PAGE: u32 = 500;

@@ -2,12 +2,12 @@
 
 use super::platform::Place;
 use crate::args::RunArgs;
-use crate::identity::ca::Ca;
-use crate::identity::enroll::{self, EnrollError, GivenToken, Projected, Ticket, is_input};
-use crate::identity::key_store::{Credentials, Vault, VaultError};
-use crate::identity::state_dir::StateDir;
 use crate::status::startup::Waiting;
 use anyhow::{Context, bail};
+use sealane_agent_identity::ca::Ca;
+use sealane_agent_identity::enroll::{self, EnrollError, GivenToken, Projected, Ticket, is_input};
+use sealane_agent_identity::key_store::{Credentials, Vault, VaultError};
+use sealane_agent_identity::state_dir::StateDir;
 use sealane_core::name::ClusterUid;
 use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;

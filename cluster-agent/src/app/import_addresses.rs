@@ -1,10 +1,10 @@
 //! Who gives imports their addresses: this agent from a range of its own, or the cluster's API server.
 
-use crate::model::ip_allocator::Addresses;
-use crate::model::proxy_config::{Changed, Given};
-use crate::model::shared_map;
-use crate::model::view::Held;
-use crate::sink::kubernetes::ImportAddresses;
+use sealane_agent_model::ip_allocator::Addresses;
+use sealane_agent_model::proxy_config::{Changed, Given};
+use sealane_agent_model::shared_map;
+use sealane_agent_model::view::Held;
+use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_core::name::ServiceKey;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;

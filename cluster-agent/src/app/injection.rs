@@ -4,11 +4,12 @@ use super::platform::Place;
 use super::tasks::Tasks;
 use super::{Agent, bind};
 use crate::health::sidecar_audit::SidecarAudit;
-use crate::inject::{self, Webhook};
-use crate::k8s::leader_election::Leadership;
-use crate::model::index::Index;
-use crate::sink::service_cidrs;
 use anyhow::ensure;
+use sealane_agent_inject;
+use sealane_agent_inject::Webhook;
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::index::Index;
+use sealane_agent_sink::service_cidrs;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
@@ -62,7 +63,7 @@ impl Agent {
         };
         tasks.spawn(webhook.begin(bind("--inject-listen", address)?, args, stop.clone())?);
         let read = (index.clone(), self.channels.findings.reading());
-        tasks.spawn(inject::follow_namespaces(read, own, told, stop.clone()));
+        tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, told, stop.clone()));
         Ok(namespaces)
     }
 }

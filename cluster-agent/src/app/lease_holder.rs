@@ -5,8 +5,8 @@
 //! kernel that gives out the lock took it from them. That is true of one kernel, since it was started; what another machine
 //! wrote into the directory says nothing.
 
-use crate::identity::state_dir::{StateDir, StateError, read_json, write_json};
-use crate::k8s::leader_election::Name;
+use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
+use sealane_agent_k8s::leader_election::Name;
 use serde::{Deserialize, Serialize};
 
 /// The kernel's name for the time since it was started.

@@ -9,12 +9,12 @@
 //! `helm upgrade --wait` ends when everything that was rendered is ready at once, and fails where the StatefulSet is gone before.
 //! So that stays until the agents are ready, too, and a little longer.
 
-use crate::k8s::leader_election::{Leadership, ask_in_term};
-use crate::k8s::object::Object;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Client;
 use kube::api::{Api, ApiResource, DeleteParams, Preconditions};
+use sealane_agent_k8s::leader_election::{Leadership, ask_in_term};
+use sealane_agent_k8s::object::Object;
 use sealane_core::name::Namespace;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

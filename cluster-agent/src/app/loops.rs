@@ -2,20 +2,20 @@
 
 use super::import_addresses::Addressing;
 use crate::health::gateways::Outside;
-use crate::identity::ca::Ca;
-use crate::identity::root_rotation::reconciler::Published;
-use crate::identity::state_dir::StateDir;
-use crate::identity::workload::Grants;
-use crate::model::catalog::{Catalog, Own};
-use crate::model::desired::{Acknowledged, Confirmed, Sources};
-use crate::model::gateway_ports::Doors;
-use crate::model::lanes::{LaneEvent, Lanes, Moment, Verdicts};
-use crate::model::proxy_config::{Changed, Common, Inputs};
-use crate::model::view::{Held, Origin};
-use crate::sink::Outcome;
-use crate::sink::files::{self, Desired, Writer};
 use crate::status::metrics::Metrics;
 use crate::status::{Reporter, Text};
+use sealane_agent_identity::ca::Ca;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::state_dir::StateDir;
+use sealane_agent_identity::workload::Grants;
+use sealane_agent_model::catalog::{Catalog, Own};
+use sealane_agent_model::desired::{Acknowledged, Confirmed, Sources};
+use sealane_agent_model::gateway_ports::Doors;
+use sealane_agent_model::lanes::{LaneEvent, Lanes, Moment, Verdicts};
+use sealane_agent_model::proxy_config::{Changed, Common, Inputs};
+use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_sink::Outcome;
+use sealane_agent_sink::files::{self, Desired, Writer};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
 use sealane_runtime::backoff::Rest;
@@ -337,7 +337,7 @@ pub(super) async fn keep_lanes(
     }
 }
 
-fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<crate::model::lanes::Transition> {
+fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<sealane_agent_model::lanes::Transition> {
     match event {
         LaneEvent::Join(reporter) => {
             lanes.join(reporter);

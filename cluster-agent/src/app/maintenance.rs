@@ -3,9 +3,9 @@
 use super::platform::Place;
 use super::tasks::Tasks;
 use crate::app::legacy_gateway;
-use crate::identity::root_rotation::reconciler::Published;
-use crate::identity::roots_config_map;
-use crate::k8s::leader_election::Leadership;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::roots_config_map;
+use sealane_agent_k8s::leader_election::Leadership;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
 use tokio::sync::watch;

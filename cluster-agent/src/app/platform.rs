@@ -4,19 +4,21 @@ use super::lease_holder;
 use super::tasks::Tasks;
 use crate::args::Source;
 use crate::health::gateways::{Home, Outlook, Witness, follow_outside};
-use crate::identity::enroll::Ticket;
-use crate::identity::key_store::{Secrets, Vault};
-use crate::identity::state_dir::{ApiServer, StateDir, StateError};
-use crate::k8s::leader_election::{self, Keeper, Leadership, LeaseStatus, Standing};
-use crate::k8s::{self, Bell, Kubernetes, Restored, Reviews};
-use crate::model::index::Index;
 use crate::proxy_api::registry::Proxies;
-use crate::sink::files::Writer;
-use crate::sink::kubernetes::unclaimed;
-use crate::source::manifests::Files;
-use crate::source::{self, SourceEvent};
 use crate::status::startup::Waiting;
 use anyhow::{Context, ensure};
+use sealane_agent_identity::enroll::Ticket;
+use sealane_agent_identity::key_store::{Secrets, Vault};
+use sealane_agent_identity::state_dir::{ApiServer, StateDir, StateError};
+use sealane_agent_k8s;
+use sealane_agent_k8s::leader_election::{self, Keeper, Leadership, LeaseStatus, Standing};
+use sealane_agent_k8s::{Bell, Kubernetes, Restored, Reviews};
+use sealane_agent_model::index::Index;
+use sealane_agent_sink::files::Writer;
+use sealane_agent_sink::kubernetes::unclaimed;
+use sealane_agent_source;
+use sealane_agent_source::SourceEvent;
+use sealane_agent_source::manifests::Files;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, ClusterUid, PodKey};
 use sealane_runtime::backoff::Backoff;
@@ -76,7 +78,7 @@ impl Place {
                 Place::Files { manifests, recursive, out, writer }
             }
             Source::Kubernetes(args) => {
-                let client = k8s::client(&args).await?;
+                let client = sealane_agent_k8s::client(&args).await?;
                 Place::Kubernetes { client, args, restored: Restored::default() }
             }
         })
@@ -134,7 +136,7 @@ impl Place {
         let Place::Kubernetes { client, .. } = self else { return None };
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
-            match k8s::cluster_uid(client).await {
+            match sealane_agent_k8s::cluster_uid(client).await {
                 Ok(uid) => return Some(uid),
                 Err(error) => {
                     waiting.tell(format!("cannot find out yet which Kubernetes cluster this is: {error}"));
@@ -226,10 +228,14 @@ impl Place {
                 let files = if *recursive { files.with_subfolders() } else { files };
                 let files = files.with_copies(path.clone());
                 let files = files.map_err(|source| StateError::Io { what: "use", path, source })?;
-                tasks.spawn(source::manifests::run(files, events));
+                tasks.spawn(sealane_agent_source::manifests::run(files, events));
             }
             Place::Kubernetes { client, restored, .. } => {
-                tasks.spawn(source::kubernetes::run(client.clone(), restored.subscribe(), events));
+                tasks.spawn(sealane_agent_source::kubernetes::run(
+                    client.clone(),
+                    restored.subscribe(),
+                    events,
+                ));
             }
         }
         Ok(())

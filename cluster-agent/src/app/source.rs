@@ -2,10 +2,10 @@
 
 use super::node_outage::Doubt;
 use crate::health::gateways::Lookout;
-use crate::model::catalog::{Catalog, Own};
-use crate::model::index::{Index, Touched};
-use crate::source::kubernetes::PODS;
-use crate::source::{Findings, SourceEvent};
+use sealane_agent_model::catalog::{Catalog, Own};
+use sealane_agent_model::index::{Index, Touched};
+use sealane_agent_source::kubernetes::PODS;
+use sealane_agent_source::{Findings, SourceEvent};
 use sealane_core::name::PodKey;
 use sealane_trust::clock;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -89,8 +89,8 @@ fn told(kept: Touched) -> Touched {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
-    use crate::model::index::{Change, Node, Part};
+    use sealane_agent_model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
+    use sealane_agent_model::index::{Change, Node, Part};
     use sealane_core::model::service::ServiceKind;
     use sealane_core::time::Millis;
     use std::time::Duration;

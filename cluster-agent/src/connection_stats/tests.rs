@@ -1,8 +1,8 @@
 use super::*;
-use crate::model::catalog::testing::pod;
-use crate::model::index::Change;
-use crate::source::Findings;
 use prost::Message;
+use sealane_agent_model::catalog::testing::pod;
+use sealane_agent_model::index::Change;
+use sealane_agent_source::Findings;
 use sealane_core::diagnostics::summary::{
     Failure, MAX_SUMMARY, ProxyRole, Reason, Side, Traffic, Unknown, Unread, short,
 };

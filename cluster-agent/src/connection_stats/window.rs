@@ -1,6 +1,6 @@
 //! The last minute of this replica's proxies, and those that it lost.
 
-use crate::model::proxy_config::ProxyStatus;
+use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{Experience, Failures, Proxy, ProxyRole, Tally, short};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,7 +3,7 @@
 //! The address of an endpoint behind a gateway means something else in this network. Its name answers with the one that it has here,
 //! while gateways of this cluster lead from there to it; else it has no name.
 
-use crate::model::proxy_config::Outbound;
+use sealane_agent_model::proxy_config::Outbound;
 use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType};
 use sealane_core::name::{ClusterName, Hostname, PortName};
 use sealane_core::view::Path;

@@ -4,11 +4,11 @@ mod follow;
 mod packets;
 
 use super::*;
-use crate::model::catalog::{Catalog, endpoint_id};
-use crate::model::proxy_config::testing::{import, name};
-use crate::model::proxy_config::{Given, Outbound};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use sealane_agent_model::catalog::{Catalog, endpoint_id};
+use sealane_agent_model::proxy_config::testing::{import, name};
+use sealane_agent_model::proxy_config::{Given, Outbound};
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType, Tier, Traffic};
 use sealane_core::name::ServiceKey;

@@ -1,8 +1,8 @@
 //! The zone: what every name answers, by import. It is brought up to date import by import, and shares the rest.
 
 use super::entry::Entry;
-use crate::model::proxy_config::Common;
-use crate::model::shared_map::{self, Shared};
+use sealane_agent_model::proxy_config::Common;
+use sealane_agent_model::shared_map::{self, Shared};
 use sealane_core::name::{Namespace, ServiceKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;

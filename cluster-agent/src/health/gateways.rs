@@ -16,11 +16,10 @@ pub use external_address::{Outlook, Outside, follow_outside};
 pub use port_probe::{Doorbell, keep_ringing};
 pub use system_pods::{Home, Lookout, Ready};
 
-use crate::model::gateway_state::{GatewayState, GatewayStates, Living};
-use crate::model::index::Index;
-use crate::model::proxy_config::ProxyStatus;
 use crate::proxy_api::registry::Proxies;
-use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+use sealane_agent_model::gateway_state::{GatewayState, GatewayStates, Living};
+use sealane_agent_model::index::Index;
+use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::name::ServiceKey;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeMap;
@@ -137,9 +136,9 @@ pub async fn follow(witness: Witness, living: watch::Sender<Living>, stop: Cance
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::catalog::testing::{endpoint, key, slice};
-    use crate::model::index::{Change, SliceEndpoint};
     use GatewayState::{Down, Draining, Ready};
+    use sealane_agent_model::catalog::testing::{endpoint, key, slice};
+    use sealane_agent_model::index::{Change, SliceEndpoint};
     use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 
     fn at(address: &str) -> GatewayAddress {

@@ -16,12 +16,12 @@ mod targets;
 
 pub use state::Memory;
 
-use crate::identity::state_dir::StateDir;
-use crate::model::lanes::{LaneEvent, Probe, Reporter};
-use crate::model::proxy_config::Common;
-use crate::model::view::{Held, Origin};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use sealane_agent_identity::state_dir::StateDir;
+use sealane_agent_model::lanes::{LaneEvent, Probe, Reporter};
+use sealane_agent_model::proxy_config::Common;
+use sealane_agent_model::view::{Held, Origin};
 use sealane_core::name::ClusterName;
 use state::{Answer, Lease, Question, Witness};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,8 +3,8 @@
 //! It also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
 
 use crate::connection_stats::Experiences;
-use crate::model::index::{Index, Injection, Pod};
-use crate::model::proxy_config::ProxyStatus;
+use sealane_agent_model::index::{Index, Injection, Pod};
+use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, short};
 use sealane_core::labels::LABEL;
 use sealane_core::name::{Namespace, PodKey};
@@ -119,8 +119,8 @@ fn should_be_connected(index: &Index, pod: &Pod) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::index::{Flaws, INBOUND_PORT, NamespacePart};
     use SidecarFaultKind::{Bypassed, Disconnected, Missing};
+    use sealane_agent_model::index::{Flaws, INBOUND_PORT, NamespacePart};
     use sealane_core::labels::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
     use serde_json::{Value, json};
 

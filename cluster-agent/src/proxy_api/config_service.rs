@@ -5,11 +5,13 @@
 
 use super::registry::Proxies;
 use crate::connection_stats::Experiences;
-use crate::model::catalog::{Own, locality_of};
-use crate::model::index::policy::Mtls;
-use crate::model::index::{INBOUND_PORT, Index, PolicyKey};
-use crate::model::lanes::{LaneEvent, Probe, Reporter};
-use crate::model::proxy_config::{Common, Origins, ProxyStatus, Role, Told, Traced, authz, wire as convert};
+use sealane_agent_model::catalog::{Own, locality_of};
+use sealane_agent_model::index::policy::Mtls;
+use sealane_agent_model::index::{INBOUND_PORT, Index, PolicyKey};
+use sealane_agent_model::lanes::{LaneEvent, Probe, Reporter};
+use sealane_agent_model::proxy_config::{
+    Common, Origins, ProxyStatus, Role, Told, Traced, authz, wire as convert,
+};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::name::{ClusterName, Namespace, PodKey};

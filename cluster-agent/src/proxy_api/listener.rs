@@ -1,6 +1,6 @@
 //! The TLS listener that proxies connect to.
 
-use crate::identity::ca::Gate;
+use sealane_agent_identity::ca::Gate;
 use sealane_runtime::acceptor::{Acceptor, Limits};
 use sealane_trust::tls::{self, ClientAuth, Identity};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The connected proxies, as `/status` shows them.
 
 use super::diagnostics::Questions;
-use crate::model::proxy_config::{Judged, ProxyStatus};
+use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::summary::v1::ask::Kind as Asked;

@@ -1,13 +1,13 @@
 //! Metrics, registered in one place under the prefix `sealane_agent_`.
 
 use crate::dns::DnsMetrics;
-use crate::sink::kubernetes::SinkMetrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use sealane_agent_sink::kubernetes::SinkMetrics;
 use sealane_core::diagnostics::summary::Totals;
 use std::fmt;
 use std::sync::atomic::AtomicU64;

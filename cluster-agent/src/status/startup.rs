@@ -1,7 +1,7 @@
 //! What an agent says of itself before it runs: what it waits for.
 
 use crate::args::ProjectedArgs;
-use crate::model::timestamp::rfc3339;
+use sealane_agent_model::timestamp::rfc3339;
 use sealane_trust::clock;
 use serde::Serialize;
 use std::sync::{Arc, Mutex, PoisonError};

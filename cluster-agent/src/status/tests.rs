@@ -1,9 +1,9 @@
 use super::*;
-use crate::identity::ca::Ca;
-use crate::identity::state_dir::{Membership, StateDir};
-use crate::model::lanes::{Moment, Probe, Reporter as Gateway};
-use crate::model::proxy_config::testing::{catalog, name, shard};
-use crate::source::{Findings, Problem};
+use sealane_agent_identity::ca::Ca;
+use sealane_agent_identity::state_dir::{Membership, StateDir};
+use sealane_agent_model::lanes::{Moment, Probe, Reporter as Gateway};
+use sealane_agent_model::proxy_config::testing::{catalog, name, shard};
+use sealane_agent_source::{Findings, Problem};
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::reply::RefusalCode;
 use sealane_core::time::{Millis, Revision};
@@ -60,7 +60,7 @@ fn reporter() -> Reporter {
         service: Some(name("shop/web")),
         field: "spec.ports".to_owned(),
         reason: "missing".to_owned(),
-        outcome: crate::source::Outcome::Refused,
+        outcome: sealane_agent_source::Outcome::Refused,
     };
     findings.problems(vec![problem]);
     let lease = LeaseStatus {

@@ -2,8 +2,8 @@
 //! stand in the text as they did.
 
 use super::{Reporter, read};
-use crate::model::catalog::Shard;
-use crate::model::shared_map::{Shared, changed};
+use sealane_agent_model::catalog::Shard;
+use sealane_agent_model::shared_map::{Shared, changed};
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
 use sealane_core::text::visible;

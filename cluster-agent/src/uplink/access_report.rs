@@ -3,11 +3,11 @@
 //!
 //! What is told is pure. It names callers and not how often they call: the store hears only of what differs.
 
-use crate::model::catalog::{Catalog, Shard};
-use crate::model::index::policy::Mode;
-use crate::model::index::{Index, Policy};
-use crate::model::proxy_config::ProxyStatus;
-use crate::model::truncated_list::Few;
+use sealane_agent_model::catalog::{Catalog, Shard};
+use sealane_agent_model::index::policy::Mode;
+use sealane_agent_model::index::{Index, Policy};
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::truncated_list::Few;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use sealane_runtime::watch_ext;

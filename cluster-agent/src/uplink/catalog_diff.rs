@@ -1,8 +1,8 @@
 //! What the store should have, and the changes that bring it there. Pure.
 
-use crate::model::catalog::{Catalog, Own, Shard};
-use crate::model::lanes::Verdicts;
-use crate::model::shared_map;
+use sealane_agent_model::catalog::{Catalog, Own, Shard};
+use sealane_agent_model::lanes::Verdicts;
+use sealane_agent_model::shared_map;
 use sealane_core::apply::MAX_PROBES;
 use sealane_core::command::CatalogChange;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress};

@@ -4,8 +4,8 @@
 //! silence. A write whose fate is unknown ends with its session: the next session's digests tell what became of it.
 
 use super::catalog_diff::{Subject, Upward, empties, may_fit};
-use crate::model::catalog::Catalog;
 use prost::Message;
+use sealane_agent_model::catalog::Catalog;
 use sealane_core::command::{CATALOG_CHANGES, CatalogChange};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;

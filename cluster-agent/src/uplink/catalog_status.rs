@@ -1,11 +1,11 @@
 //! What the store answers on the catalog stream. The rest of the agent follows it here.
 
 use super::catalog_session::Answer;
-use crate::identity::ca::rotation_plan::Holders;
-use crate::model::catalog::Shard;
-use crate::model::desired::Acknowledged;
-use crate::model::shared_map::Shared;
-use crate::model::timestamp::rfc3339;
+use sealane_agent_identity::ca::rotation_plan::Holders;
+use sealane_agent_model::catalog::Shard;
+use sealane_agent_model::desired::Acknowledged;
+use sealane_agent_model::shared_map::Shared;
+use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::identity::SessionId;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;

@@ -5,13 +5,13 @@ use super::catalog_session::Session;
 use super::catalog_status::Answers;
 use super::{FIRST, MAX_MESSAGE, MOST, OPENING, StreamError, TTL};
 use crate::health::gateways::Outside;
-use crate::identity::federation_client::Store;
-use crate::identity::removal::Removal;
-use crate::identity::root_rotation::reconciler::Published;
-use crate::k8s::leader_election::{self, Leadership};
-use crate::model::catalog::{Catalog, Own};
-use crate::model::gateway_state::Living;
-use crate::model::lanes::Verdicts;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::removal::Removal;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_k8s::leader_election::{self, Leadership};
+use sealane_agent_model::catalog::{Catalog, Own};
+use sealane_agent_model::gateway_state::Living;
+use sealane_agent_model::lanes::Verdicts;
 use sealane_core::identity::{FederationId, InstanceId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterUid;
@@ -335,10 +335,10 @@ fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamE
         return Err(StreamError::Protocol("something else than an opening".to_owned()));
     };
     let theirs = opened.hello.unwrap_or_default();
-    hello::negotiate(&hello::hello(None), &theirs).map_err(crate::model::view::ViewError::from)?;
+    hello::negotiate(&hello::hello(None), &theirs).map_err(sealane_agent_model::view::ViewError::from)?;
     match hello::federation(&theirs)? {
         Some(id) if id == federation => Ok(theirs),
-        found => Err(crate::model::view::ViewError::WrongFederation {
+        found => Err(sealane_agent_model::view::ViewError::WrongFederation {
             found: found.map_or_else(|| "none".to_owned(), |id| id.to_string()),
             pinned: federation,
         }

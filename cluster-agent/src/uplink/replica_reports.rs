@@ -6,11 +6,11 @@
 
 mod encoding;
 
-use crate::k8s::leader_election::ask_in_term;
-use crate::model::proxy_config::ProxyStatus;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
+use sealane_agent_k8s::leader_election::ask_in_term;
+use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::labels::MANAGER;
 use sealane_core::name::Namespace;
 use sealane_runtime::watch_ext;

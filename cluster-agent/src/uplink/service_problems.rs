@@ -2,8 +2,8 @@
 //! nobody outside the cluster sees it.
 
 use super::access_report::AccessLines;
-use crate::model::desired::refusal;
-use crate::source::Mistakes;
+use sealane_agent_model::desired::refusal;
+use sealane_agent_source::Mistakes;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
 use sealane_proto::service_errors;

@@ -3,19 +3,19 @@
 use super::catalog_session::Answer;
 use super::*;
 use crate::connection_stats::{Experiences, Sources};
-use crate::identity::enroll;
-use crate::identity::federation_client::Store;
-use crate::identity::key_store::{Credentials, Vault};
-use crate::identity::removal::Removal;
-use crate::identity::root_rotation::reconciler::Published;
-use crate::identity::state_dir::{Membership, StateDir};
-use crate::k8s::leader_election::{Leadership, Standing};
-use crate::model::lanes::Verdicts;
-use crate::model::proxy_config::testing::{catalog, exported, name, own, shard};
-use crate::model::view::{Held, Origin};
 use crate::proxy_api::registry::Proxies;
-use crate::source::Findings;
 use prost::Message;
+use sealane_agent_identity::enroll;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::key_store::{Credentials, Vault};
+use sealane_agent_identity::removal::Removal;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::state_dir::{Membership, StateDir};
+use sealane_agent_k8s::leader_election::{Leadership, Standing};
+use sealane_agent_model::lanes::Verdicts;
+use sealane_agent_model::proxy_config::testing::{catalog, exported, name, own, shard};
+use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_source::Findings;
 use sealane_core::diagnostics::summary::{Experience, Failure, Reason, Side};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
@@ -64,7 +64,7 @@ impl<Q, A> Turn<Q, A> {
     }
 }
 
-type Catalogued = Arc<crate::model::catalog::Catalog>;
+type Catalogued = Arc<sealane_agent_model::catalog::Catalog>;
 type ExportTurn = Turn<wire::ExportRequest, wire::ExportReply>;
 type WatchTurn = Turn<wire::WatchRequest, wire::WatchReply>;
 
@@ -393,7 +393,7 @@ async fn a_silent_server_is_left_while_the_lease_still_lives() {
 async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
-    let start = crate::model::proxy_config::testing::held(5, vec![a.clone()]);
+    let start = sealane_agent_model::proxy_config::testing::held(5, vec![a.clone()]);
     let held = watch::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
     script.watching(&held, Leadership::alone());
 
@@ -415,7 +415,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     turn.say(synced(7)).await;
     let Some(watch_request::Kind::Applied(applied)) = turn.next().await.kind else { panic!("no applied") };
     assert_eq!((applied.revision, applied.error), (Some(at(7).to_wire()), String::new()));
-    let expected = crate::model::proxy_config::testing::held(7, vec![a, b]).items;
+    let expected = sealane_agent_model::proxy_config::testing::held(7, vec![a, b]).items;
     assert_eq!((held.borrow().revision, held.borrow().items.clone()), (at(7), expected.clone()));
 
     turn.say(synced(6)).await;
@@ -430,7 +430,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
 #[tokio::test]
 async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_stream() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let told = async |turn: &mut WatchTurn| match turn.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
@@ -458,7 +458,7 @@ async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_st
 #[tokio::test]
 async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     let standing = watch::Sender::new(Standing::Follower);
     script.watching(&held, Leadership::new(standing.subscribe()));
     let mut turn = script.watch().await;
@@ -479,7 +479,7 @@ async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
 #[tokio::test]
 async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothing_new() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::model::proxy_config::testing::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
@@ -551,7 +551,7 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
-    let before = crate::model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
+    let before = sealane_agent_model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
     let held = watch::Sender::new(Arc::new(before.clone()));
     script.watching(&held, Leadership::alone());
     tokio::spawn(persist(
@@ -586,8 +586,9 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     turn.answers.send(Err(refused)).await.unwrap();
     until("the goodbye is heeded", || held.borrow().is_over()).await;
     assert_eq!(**held.borrow(), Held::over(at(9)));
-    let kept =
-        || crate::model::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over());
+    let kept = || {
+        sealane_agent_model::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over())
+    };
     until("it is kept", kept).await;
 
     let mut later = script.watch().await;

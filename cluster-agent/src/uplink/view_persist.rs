@@ -1,7 +1,7 @@
 //! The view's way to disk: what changes is added to what is there, and while nothing changes, how far the store has gone on. The
 //! view is saved whole at first, and when its changes are as large as itself.
 
-use crate::model::view::{self, Changes, Held, Origin, ViewFileError};
+use sealane_agent_model::view::{self, Changes, Held, Origin, ViewFileError};
 use sealane_core::identity::FederationId;
 use sealane_core::time::Revision;
 use std::path::PathBuf;
@@ -142,8 +142,8 @@ pub async fn persist(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::state_dir::StateDir;
-    use crate::model::proxy_config::testing::{exported, held};
+    use sealane_agent_identity::state_dir::StateDir;
+    use sealane_agent_model::proxy_config::testing::{exported, held};
     use std::path::Path;
 
     const FEDERATION: FederationId = FederationId([7; 16]);

@@ -128,7 +128,7 @@ fn agents_and_contexts_learn_of_added_servers() {
         federation.voting(3).await?;
         let third = federation.servers[2].grpc.to_string();
         wait::until_true("the agent has saved the third server", PATIENCE, async || {
-            let saved = sealane_agent::identity::state_dir::StateDir::at(&west.state()).membership()?;
+            let saved = sealane_agent_identity::state_dir::StateDir::at(&west.state()).membership()?;
             Ok(saved.is_some_and(|membership| membership.servers.contains(&third)))
         })
         .await?;

@@ -93,13 +93,13 @@ fn with_one_seat_everything_arrives_a_little_later() {
 /// Changes the address of `shop/web` in east fifty times a second, until told to stop. Gives the last address, and how many
 /// changes a second there were.
 async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) -> Result<(String, f64)> {
-    let args = sealane_agent::k8s::Kubernetes {
+    let args = sealane_agent_k8s::Kubernetes {
         kubeconfig: Some(kubeconfig.to_owned()),
         context: None,
         namespace: "sealane-system".parse()?,
         replica: "churn".to_owned(),
     };
-    let client = sealane_agent::k8s::client(&args).await?;
+    let client = sealane_agent_k8s::client(&args).await?;
     let slices: Api<EndpointSlice> = Api::namespaced(client, "shop");
     let mut pace = tokio::time::interval(Duration::from_millis(20));
     let write = |address: &str| {

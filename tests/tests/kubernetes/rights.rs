@@ -5,7 +5,7 @@ use super::member::Member;
 use anyhow::{Context, Result, ensure};
 use sealane::local::wait::until_true;
 use sealane::local::{Federation, Lab};
-use sealane_agent::sink::kubernetes::objects::derived;
+use sealane_agent_sink::kubernetes::objects::derived;
 use sealane_tests::charts::{RELEASE, objects, render};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use sealane_tests::{PATIENCE, skip, tools};

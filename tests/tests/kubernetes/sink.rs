@@ -13,15 +13,15 @@ use anyhow::{Context, Result, ensure};
 use kube::Client;
 use sealane::local::Lab;
 use sealane::local::wait::{until, until_true};
-use sealane_agent::k8s::leader_election::Leadership;
-use sealane_agent::model::catalog::Catalog;
-use sealane_agent::model::desired::Confirmed;
-use sealane_agent::model::gateway_ports::{Doors, Listening};
-use sealane_agent::model::proxy_config::{Common, Given, Outbound};
-use sealane_agent::model::view::Held;
-use sealane_agent::sink::Outcome;
-use sealane_agent::sink::kubernetes::objects::derived::Marks;
-use sealane_agent::sink::kubernetes::{self, Inputs, SinkMetrics};
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::catalog::Catalog;
+use sealane_agent_model::desired::Confirmed;
+use sealane_agent_model::gateway_ports::{Doors, Listening};
+use sealane_agent_model::proxy_config::{Common, Given, Outbound};
+use sealane_agent_model::view::Held;
+use sealane_agent_sink::Outcome;
+use sealane_agent_sink::kubernetes::objects::derived::Marks;
+use sealane_agent_sink::kubernetes::{self, Inputs, SinkMetrics};
 use sealane_core::identity::FederationId;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::model::service::{
@@ -98,13 +98,13 @@ impl Bench {
 
     /// A client as the agent has it.
     async fn client(&self) -> Result<Client> {
-        let args = sealane_agent::k8s::Kubernetes {
+        let args = sealane_agent_k8s::Kubernetes {
             kubeconfig: Some(self.plane.kubeconfig().to_owned()),
             context: None,
             namespace: "sealane-system".parse()?,
             replica: "agent-0".to_owned(),
         };
-        Ok(sealane_agent::k8s::client(&args).await?)
+        Ok(sealane_agent_k8s::client(&args).await?)
     }
 
     /// Starts the sink, which is not running.
@@ -393,7 +393,7 @@ fn what_others_made_is_not_touched() {
 
         // The derived Service, where somebody was before.
         let name =
-            sealane_agent::sink::kubernetes::objects::derived::name(&ServiceKey::parse("shop/late").unwrap());
+            sealane_agent_sink::kubernetes::objects::derived::name(&ServiceKey::parse("shop/late").unwrap());
         bench
             .plane
             .kubectl(&["create", "service", "clusterip", &name, "--tcp=1", "--namespace=shop"])

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::version::Info;
 use kube::api::PostParams;
 use kube::client::Body;
 use kube::{Api, Client};
-use sealane_agent::k8s::why;
+use sealane_agent_k8s::why;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde_json::Value;

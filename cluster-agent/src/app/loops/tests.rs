@@ -1,8 +1,8 @@
 use super::*;
-use crate::model::ip_allocator::Addresses;
-use crate::model::proxy_config::Given;
-use crate::model::proxy_config::testing::{catalog, direct, held, import, name, own};
-use crate::sink::kubernetes::ImportAddresses;
+use sealane_agent_model::ip_allocator::Addresses;
+use sealane_agent_model::proxy_config::Given;
+use sealane_agent_model::proxy_config::testing::{catalog, direct, held, import, name, own};
+use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_core::model::service::Tier;
 use sealane_core::view::ViewItem;
 

@@ -4,8 +4,8 @@
 //! Law: each replica of the agent speaks of the gateways that are connected to it, whoever holds the Lease. So everything is said
 //! by one of them.
 
-use crate::k8s::Bell;
-use crate::model::proxy_config::{Judged, ProxyStatus};
+use sealane_agent_k8s::Bell;
+use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
 use sealane_core::time::Millis;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;

@@ -3,11 +3,11 @@
 //! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
 
 use crate::args::parse_gateway;
-use crate::k8s::{WATCH, why_unwatched};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use kube::runtime::watcher::{self, Event};
+use kube::runtime::watcher;
 use kube::{Api, Client};
+use sealane_agent_k8s::{WATCH, why_unwatched};
 use sealane_core::labels::ADDRESS;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::ServiceKey;
@@ -59,11 +59,11 @@ pub async fn follow_outside(client: Client, key: ServiceKey, mut outlook: Outloo
             Some(event) = events.next() => event,
         };
         match event {
-            Ok(Event::Init) => listing = None,
-            Ok(Event::InitApply(found)) => listing = Some(found),
-            Ok(Event::InitDone) => (service, is_read) = (listing.take(), true),
-            Ok(Event::Apply(found)) => service = Some(found),
-            Ok(Event::Delete(_)) => service = None,
+            Ok(watcher::Event::Init) => listing = None,
+            Ok(watcher::Event::InitApply(found)) => listing = Some(found),
+            Ok(watcher::Event::InitDone) => (service, is_read) = (listing.take(), true),
+            Ok(watcher::Event::Apply(found)) => service = Some(found),
+            Ok(watcher::Event::Delete(_)) => service = None,
             Err(error) => {
                 if !std::mem::replace(&mut has_failed, true) {
                     let reason = why_unwatched(&error);

@@ -5,9 +5,9 @@
 
 use super::probe_schedule::{Asking, Question};
 use super::system_pods::Ready;
-use crate::k8s::leader_election::Leadership;
-use crate::model::gateway_ports::{Doors, Listening};
 use futures::stream::{FuturesUnordered, StreamExt};
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::gateway_ports::{Doors, Listening};
 use sealane_runtime::watch_ext;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +76,8 @@ async fn ask(question: Question) -> (Question, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::k8s::leader_election::Standing;
-    use crate::model::gateway_ports::DoorKey;
+    use sealane_agent_k8s::leader_election::Standing;
+    use sealane_agent_model::gateway_ports::DoorKey;
     use std::net::IpAddr;
     use tokio::net::TcpListener;
 

@@ -4,7 +4,7 @@
 //! shown to others once it was asked at every door, so that whoever begins to ask takes no gateway away that has long been there.
 
 use super::system_pods::Ready;
-use crate::model::gateway_ports::Listening;
+use sealane_agent_model::gateway_ports::Listening;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Sealane's own pods in a Kubernetes cluster, by the names that the chart gives them, and what others must know of its pods.
 
-use crate::model::index::{Index, Workload};
-use crate::model::proxy_config::Origins;
+use sealane_agent_model::index::{Index, Workload};
+use sealane_agent_model::proxy_config::Origins;
 use sealane_core::name::{Namespace, ServiceAccount, ServiceKey, ServiceName};
 use sealane_runtime::watch_ext;
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,8 +109,8 @@ impl Lookout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::catalog::testing::{endpoint, key, pod, slice};
-    use crate::model::index::{Change, Node, Part, SliceEndpoint};
+    use sealane_agent_model::catalog::testing::{endpoint, key, pod, slice};
+    use sealane_agent_model::index::{Change, Node, Part, SliceEndpoint};
 
     #[test]
     fn the_shortest_drain_counts_and_none_while_a_gateway_does_not_say_its_own() {

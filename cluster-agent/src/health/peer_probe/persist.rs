@@ -1,7 +1,7 @@
 //! Saves and loads the probe targets that answered, in the state directory.
 
 use super::{Memories, Memory};
-use crate::identity::state_dir::{StateDir, StateError, read_json, write_json};
+use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
 use sealane_core::name::{ClusterName, NameError};
 use serde::Deserialize;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //!
 //! Pure.
 
-use crate::model::proxy_config::{Common, Outbound};
-use crate::model::view::Held;
+use sealane_agent_model::proxy_config::{Common, Outbound};
+use sealane_agent_model::view::Held;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::ClusterName;
 use sealane_core::view::Path;
@@ -119,7 +119,7 @@ fn speaks_http(port: &Port) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::proxy_config::{TrustedPeer, testing};
+    use sealane_agent_model::proxy_config::{TrustedPeer, testing};
     use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
     use sealane_core::model::service::Tier;
     use sealane_core::view::{Candidate, Import, ViewItem};

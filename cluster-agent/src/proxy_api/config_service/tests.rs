@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::connection_stats::Sources;
-use crate::identity::ca::{Ca, Gate};
-use crate::identity::state_dir::{Serving, StateDir};
-use crate::identity::token_grant::Claim;
-use crate::identity::workload::{Grants, IdentityService, Pods, write_workload_token};
-use crate::model::index::policy::{Access, Mode};
-use crate::model::index::{Change, Node, Part, PartKey, Pod, Policy, Workload};
-use crate::model::proxy_config::testing::{World, catalog, exported, held, name, own, pod, shard};
-use crate::model::view::Held;
-use crate::source::Findings;
+use sealane_agent_identity::ca::{Ca, Gate};
+use sealane_agent_identity::state_dir::{Serving, StateDir};
+use sealane_agent_identity::token_grant::Claim;
+use sealane_agent_identity::workload::{Grants, IdentityService, Pods, write_workload_token};
+use sealane_agent_model::index::policy::{Access, Mode};
+use sealane_agent_model::index::{Change, Node, Part, PartKey, Pod, Policy, Workload};
+use sealane_agent_model::proxy_config::testing::{World, catalog, exported, held, name, own, pod, shard};
+use sealane_agent_model::view::Held;
+use sealane_agent_source::Findings;
 use sealane_core::diagnostics::summary::{Experience, Side, Traffic};
 use sealane_core::name::PodUid;
 use sealane_proto::agent::v1::config_client::ConfigClient;
@@ -269,8 +269,10 @@ async fn a_proxy_gets_all_then_changes_and_reports_back() {
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
     let second = Arc::new(agent.world.make(&before));
     agent.common.send_replace(Some(second.clone()));
-    agent.world.held =
-        held(3, vec![exported("shop/cart", &["west"]), crate::model::proxy_config::testing::peer("west")]);
+    agent.world.held = held(
+        3,
+        vec![exported("shop/cart", &["west"]), sealane_agent_model::proxy_config::testing::peer("west")],
+    );
     agent.world.catalog = catalog(&[]);
     agent.common.send_replace(Some(Arc::new(agent.world.make(&second))));
     let change = delta_of(&mut replies).await;

@@ -1,7 +1,7 @@
 use super::*;
-use crate::model::index::{Change, Part, Pod};
-use crate::model::proxy_config::Judged;
-use crate::model::proxy_config::testing::{catalog, name, pod, shard};
+use sealane_agent_model::index::{Change, Part, Pod};
+use sealane_agent_model::proxy_config::Judged;
+use sealane_agent_model::proxy_config::testing::{catalog, name, pod, shard};
 use serde_json::{Value, json};
 
 const WEB: &str = "spiffe://east.fed/ns/shop/sa/web";

@@ -1,7 +1,7 @@
 use super::*;
-use crate::model::catalog::Own;
-use crate::model::gateway_state::Living;
-use crate::model::proxy_config::testing::{catalog, name, own, shard};
+use sealane_agent_model::catalog::Own;
+use sealane_agent_model::gateway_state::Living;
+use sealane_agent_model::proxy_config::testing::{catalog, name, own, shard};
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::name::EndpointId;
 use sealane_core::reply::RefusalCode;
@@ -11,7 +11,7 @@ use sealane_proto::types::v1 as wire_types;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-fn upward(shards: &[(&str, crate::model::catalog::Shard)]) -> Upward {
+fn upward(shards: &[(&str, sealane_agent_model::catalog::Shard)]) -> Upward {
     Upward { own: Arc::new(own()), catalog: catalog(shards), lanes: Arc::default(), gateways: Vec::new() }
 }
 
@@ -289,7 +289,7 @@ fn large_shards_go_in_chunks_and_writes_are_bounded() {
     assert_eq!(said(session.next(&start)), ["lanes 0", "synced 0"]);
     session.on_written(written(1, vec![])).unwrap();
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
-    let mut shards: Vec<(&str, crate::model::catalog::Shard)> =
+    let mut shards: Vec<(&str, sealane_agent_model::catalog::Shard)> =
         services.iter().map(|s| (s.as_str(), shard(&[]))).collect();
     shards[0].1 = shard(&pods);
     shards.iter_mut().skip(1).for_each(|(_, s)| {
@@ -330,7 +330,7 @@ fn what_the_store_has_as_a_whole_is_told_once_and_a_change_that_is_none_to_it_at
     assert_eq!(session.settle(), Some((start.catalog.clone(), at(1))));
     assert_eq!((session.next(&start), session.settle()), (None, None));
 
-    let renamed = crate::model::catalog::Shard { generation: Some(9), ..shard(&["a-0"]) };
+    let renamed = sealane_agent_model::catalog::Shard { generation: Some(9), ..shard(&["a-0"]) };
     let edited = upward(&[("shop/a", renamed)]);
     assert_eq!(said(session.next(&edited)), Vec::<String>::new());
     assert_eq!(session.settle(), Some((edited.catalog.clone(), at(1))));

@@ -2,7 +2,7 @@
 //!
 //! How often somebody calls is left out, and times are rounded: who calls all the time is written about once in a [`STEP`].
 
-use crate::model::proxy_config::{Judged, ProxyStatus};
+use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
 use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -38,13 +38,13 @@ impl Member {
         }
         let token = lab.directory(name)?.join("join.token");
         federation.sealane(&["token", "create", "--cluster", name, "--out", &text(&token)]).await?;
-        let access = sealane_agent::k8s::Kubernetes {
+        let access = sealane_agent_k8s::Kubernetes {
             kubeconfig: Some(plane.kubeconfig().to_owned()),
             context: None,
             namespace: "sealane-system".parse()?,
             replica: "bench".to_owned(),
         };
-        let client = sealane_agent::k8s::client(&access).await?;
+        let client = sealane_agent_k8s::client(&access).await?;
         let mut member = Member { agent: None, plane, client, lab: lab.clone(), place, token };
         member.start().await?;
         Ok(member)

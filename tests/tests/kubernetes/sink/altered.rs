@@ -1,7 +1,7 @@
 //! What the sink wrote and others change: by hand, or by a policy of the cluster each time that it is written.
 
 use super::*;
-use sealane_agent::sink::kubernetes::objects::derived;
+use sealane_agent_sink::kubernetes::objects::derived;
 
 /// How soon a change by hand is put right.
 const SOON: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Who writes the status of a ServiceExport: another controller's is left alone, and everything else is written all the same.
 
 use super::*;
-use sealane_agent::model::catalog::Shard;
+use sealane_agent_model::catalog::Shard;
 use sealane_core::model::service::{Export, Invalid};
 use sealane_core::time::Millis;
 

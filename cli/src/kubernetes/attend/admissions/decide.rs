@@ -1,7 +1,7 @@
 //! What is to be done about one Admission, from what it asks for and what the servers know.
 
 use crate::commands::add::AGENT;
-use sealane_agent::model::desired::Condition;
+use sealane_agent_model::desired::Condition;
 use sealane_core::command::DECLARED;
 use sealane_federation::rest::types::Added;
 use serde::Deserialize;

@@ -1,0 +1,130 @@
+//! Says that a certificate ends soon, though it should have been renewed by now: in the log, and on Kubernetes by Events. The
+//! server names those of the federation: people of this cluster may not be able to ask it.
+
+use crate::ca::Ca;
+use crate::federation_client::Store;
+use sealane_agent_k8s::Bell;
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::timestamp::rfc3339;
+use sealane_core::time::Millis;
+use sealane_trust::clock;
+use sealane_trust::issue::Validity;
+use sealane_trust::svid::Svid;
+use sealane_trust::tls::Identity;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio_util::sync::CancellationToken;
+
+/// How often it is looked. What is renewed as the agent starts has been renewed by the first look.
+const LOOK: Duration = Duration::from_secs(60);
+/// How often the same is said. An API server keeps Events for an hour.
+const AGAIN: Duration = Duration::from_secs(3600);
+
+/// The certificates, and who is told.
+pub struct Watched {
+    /// The agent's identity towards the store.
+    pub store: Arc<Store>,
+    /// Its identity towards its proxies.
+    pub serving: Identity,
+    /// The cluster's root.
+    pub ca: Arc<Ca>,
+    /// Whether the cluster's owner gives the root.
+    pub is_given: bool,
+    /// Which ones of the federation end soon, as its server says in the session.
+    pub federation: watch::Receiver<Vec<String>>,
+    /// Of several replicas one writes Events, and has the session.
+    pub leadership: Leadership,
+    /// How Events are written, where there are any.
+    pub bell: Option<Bell>,
+}
+
+/// Looks until stopped.
+pub async fn keep_warning(watched: Watched, stop: CancellationToken) {
+    let mut looks = interval_at(Instant::now() + LOOK, LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut before, mut told) = (Vec::new(), Instant::now());
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = looks.tick() => {}
+        }
+        let now = watched.ending(clock::now());
+        if now == before && told.elapsed() < AGAIN {
+            continue;
+        }
+        for sentence in &now {
+            tracing::warn!("{sentence}");
+            if let Some(bell) = watched.bell.as_ref().filter(|_| watched.leadership.may_write()) {
+                bell.warn("CertificateExpires", sentence).await;
+            }
+        }
+        (before, told) = (now, Instant::now());
+    }
+}
+
+impl Watched {
+    fn ending(&self, now: Millis) -> Vec<String> {
+        let of = |svid: Svid| Validity { not_before: svid.not_before, not_after: svid.not_after };
+        let root = Validity::of(self.ca.roots().certificate());
+        let (agent, serving) = (of(self.store.identity().current()), of(self.serving.current()));
+        let mut all = ending(agent, serving, root, self.is_given, now);
+        if self.leadership.may_write() {
+            all.extend(self.federation.borrow().iter().cloned());
+        }
+        all
+    }
+}
+
+/// What is to be said. Pure.
+fn ending(
+    agent: Validity,
+    serving: Validity,
+    root: Option<Validity>,
+    is_given: bool,
+    now: Millis,
+) -> Vec<String> {
+    let late = "and was not renewed: the agent's log says why";
+    let way_out = match is_given {
+        true => "renew the authority that the agent has from --root-dir",
+        false => "exchange it with `sealane agent rotate-root`",
+    };
+    let root = root.map(|root| ("this cluster's root certificate", root, format!(": {way_out}")));
+    let renewed = [
+        ("the certificate by which this cluster's agent speaks to the federation", agent),
+        ("the certificate that this cluster's agent shows to proxies", serving),
+    ];
+    let renewed = renewed.map(|(what, validity)| (what, validity, format!(" {late}")));
+    let ending = renewed.into_iter().chain(root).filter(|(_, validity, _)| validity.is_ending(now));
+    ending
+        .map(|(what, validity, rest)| format!("{what} expires on {}{rest}", rfc3339(validity.not_after)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn what_should_have_been_renewed_is_named_well_before_it_ends_with_the_way_out() {
+        let days =
+            |from: u64, to: u64| Validity { not_before: Millis(from * DAY), not_after: Millis(to * DAY) };
+        let (agent, serving, root) = (days(3_646, 3_653), days(3_650, 3_651), days(0, 3_650));
+        let at = |day: u64, is_given| ending(agent, serving, Some(root), is_given, Millis(day * DAY));
+        assert_eq!(at(3_559, false), Vec::<String>::new());
+        let [said] = &at(3_561, false)[..] else { panic!("not the root alone") };
+        let expected = "this cluster's root certificate expires on 1979-12-30T00:00:00Z: exchange it with `sealane agent rotate-root`";
+        assert_eq!(said, expected);
+        assert!(at(3_561, true)[0].ends_with("renew the authority that the agent has from --root-dir"));
+        let late = at(3_652, false);
+        assert_eq!(late.len(), 3, "{late:?}");
+        assert!(
+            late[0].starts_with(
+                "the certificate by which this cluster's agent speaks to the federation expires"
+            )
+        );
+    }
+}

@@ -1,0 +1,107 @@
+//! The command that has the agent exchange the root of its cluster.
+
+use super::reconciler::stays;
+use crate::ca::rotation_plan::Rest;
+use crate::ca::{Request, Roots};
+use crate::key_store::{Vault, VaultError};
+use crate::workload::{TokenFileError, vault_of};
+use sealane_agent_model::timestamp::rfc3339;
+use sealane_core::name::TrustDomain;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the command waits for the agent to begin.
+const PATIENCE: Duration = Duration::from_secs(25);
+/// How often it looks.
+const LOOK: Duration = Duration::from_millis(500);
+/// What is said of a request that the agent has not taken up.
+const UNBEGUN: &str = "the agent has not begun to exchange the root certificate yet: it may be stopped, or wait for a federation \
+                       server (see `root` in its /status)";
+
+/// The root was not exchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum RotateError {
+    /// There is no agent, or no way to what it keeps.
+    #[error(transparent)]
+    Agent(#[from] TokenFileError),
+    /// What it keeps can not be read or written.
+    #[error(transparent)]
+    Vault(#[from] VaultError),
+    /// No random bytes.
+    #[error(transparent)]
+    Random(#[from] sealane_trust::RandomError),
+    /// The agent does not begin.
+    #[error(
+        "the agent has not exchanged the root certificate yet, and does so as soon as it can: it may be stopped, or wait for a \
+         federation server (see `root` in its /status). The request is kept; run the command with --status to see what became \
+         of it"
+    )]
+    Waiting,
+}
+
+/// Has the agent exchange the root, and gives what it says about it. A request that was made before and is not done goes on.
+///
+/// # Errors
+/// When there is no agent, it does not begin in time, or its state can not be used.
+pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateError> {
+    let (vault, domain) = vault_of(state_path).await?;
+    let roots = vault.kept_ca(&domain).await?.roots();
+    if let (false, Some(Rest::Trusted(until))) = (now, roots.rest()) {
+        return Ok(vec![format!(
+            "the root certificate is being exchanged already. The former one stays trusted until {} at least, and until every \
+             connected cluster has the new one",
+            rfc3339(until)
+        )]);
+    }
+    let pending = vault.look(&roots).await?.request.filter(|request| request.now == now);
+    let request = match pending {
+        Some(request) => request,
+        None => {
+            let id = u64::from_be_bytes(sealane_trust::random()?);
+            let request = Request { id: format!("{id:016x}"), now };
+            vault.request_root(&request).await?;
+            request
+        }
+    };
+    let end = Instant::now() + PATIENCE;
+    while Instant::now() < end {
+        if let Some(said) = said(&vault, &domain, &request).await? {
+            return Ok(said);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    Err(RotateError::Waiting)
+}
+
+/// Says how far the exchange of the root is, and changes nothing.
+///
+/// # Errors
+/// When the agent never ran, or its state can not be read.
+pub async fn progress(state_path: &Path) -> Result<String, RotateError> {
+    let (vault, domain) = vault_of(state_path).await?;
+    let roots = vault.kept_ca(&domain).await?.roots();
+    let request = vault.look(&roots).await?.request;
+    Ok(match (request, roots.rest()) {
+        (Some(_), _) => UNBEGUN.to_owned(),
+        (None, Some(Rest::Trusted(_))) => {
+            format!("the root certificate is being exchanged. {}", stays(&roots))
+        }
+        (None, Some(Rest::Withdrawn(since))) => format!(
+            "the exchange of the root certificate ended at {}: the former one is not trusted any more",
+            rfc3339(since)
+        ),
+        (None, None) => {
+            format!("the root certificate is not being exchanged. It is valid until {}", rfc3339(roots.end()))
+        }
+    })
+}
+
+async fn said(
+    vault: &Vault,
+    domain: &TrustDomain,
+    request: &Request,
+) -> Result<Option<Vec<String>>, VaultError> {
+    let roots: Roots = vault.kept_ca(domain).await?.roots();
+    Ok(roots.done().filter(|done| done.id == request.id).map(|done| done.said.clone()))
+}

@@ -1,0 +1,197 @@
+//! Who can not talk to whom once nothing is trusted any more that was signed before. Pure.
+
+use crate::ca::rotation_plan::listed;
+use crate::workload::Proxied;
+use sealane_agent_model::index::INBOUND_PORT;
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::view::{Held, Origin};
+use sealane_core::view::{Peer, Standing};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// What is said where the present root stays, and the one before it is not trusted any more.
+const FORMER: &str = "the former root certificate is not trusted any more. A proxy that has no certificate of the present one yet is \
+                      cut off until it gets one: by itself within minutes if it uses the ServiceAccount of its pod, and else by \
+                      a new token. The agent does not know which proxies these are";
+
+/// Says it in sentences where only the former root is dropped. The clusters in `missing` do not have the present one; it is `None`
+/// where nobody knows that.
+pub(crate) fn by_former(missing: Option<Vec<String>>) -> Vec<String> {
+    let clusters = match missing {
+        Some(missing) => until_told(&missing),
+        None => Some(
+            "no federation server has said which clusters have the present root certificate: calls between this cluster and those \
+             without it fail until they have it"
+                .to_owned(),
+        ),
+    };
+    [FORMER.to_owned()].into_iter().chain(clusters).collect()
+}
+
+/// Which clusters are cut off until they are told of the present root; `None` where all have it.
+pub(crate) fn until_told(missing: &[String]) -> Option<String> {
+    (!missing.is_empty()).then(|| {
+        format!(
+            "calls between this cluster and these clusters fail until they have its present root certificate: {}",
+            listed(missing)
+        )
+    })
+}
+
+/// The same where nothing is trusted that was before. `connected` are the proxies of this replica, and `pods` are those that have a
+/// proxy, or the reason why they are not known.
+pub(crate) fn by_all(
+    connected: &BTreeMap<u64, ProxyStatus>,
+    pods: Result<Vec<Proxied>, String>,
+    held: &Held,
+) -> Vec<String> {
+    let mut said = vec![
+        "this cluster has a new root certificate, and nothing that was signed before is trusted any more. Every proxy of this \
+         cluster is cut off until it gets a new certificate: by itself within minutes if it uses the ServiceAccount of its pod, \
+         and else by a new token"
+            .to_owned(),
+    ];
+    let (pods, limit) = match pods {
+        Ok(pods) => (
+            pods,
+            format!(
+                "a proxy that is not connected to this agent can be named only if its pod has the annotation {INBOUND_PORT}"
+            ),
+        ),
+        Err(why) => {
+            (Vec::new(), format!("proxies that are not connected to this agent cannot be named now: {why}"))
+        }
+    };
+    let proxies = proxies(connected, &pods);
+    if !proxies.is_empty() {
+        said.push(format!("these proxies are cut off: {}", listed(&proxies)));
+    }
+    said.push(limit);
+    let partners = held.peers().filter(|peer| peer.is_partner());
+    let (near, away): (Vec<_>, Vec<_>) = partners.partition(|peer| peer.standing == Standing::Live);
+    if !near.is_empty() {
+        said.push(format!(
+            "these clusters are told of the new root certificate now, and calls between them and this cluster fail until they \
+             have it (see `root` in the agent's /status): {}",
+            names(&near)
+        ));
+    }
+    if !away.is_empty() {
+        said.push(format!(
+            "these clusters are not connected to the federation, and trust the former roots until they are: {}",
+            names(&away)
+        ));
+    }
+    if held.origin == Origin::Nothing {
+        let why = "no federation server has told this agent of them yet";
+        said.push(format!("other clusters cannot be named: {why}"));
+    }
+    said
+}
+
+fn names(peers: &[&Arc<Peer>]) -> String {
+    listed(&peers.iter().map(|peer| peer.name.to_string()).collect::<Vec<_>>())
+}
+
+/// The proxies by their names, each once.
+fn proxies(connected: &BTreeMap<u64, ProxyStatus>, pods: &[Proxied]) -> Vec<String> {
+    let of_pods = pods.iter().map(|found| match found.is_gateway {
+        true => format!("the gateway in Pod {}", found.pod),
+        false => format!("the sidecar of Pod {}", found.pod),
+    });
+    let others = connected.values().filter_map(|proxy| match &proxy.pod {
+        Some(pod) => Some(format!("the sidecar of Pod {pod}")),
+        None if pods.iter().any(|found| is_in(proxy, found)) => None,
+        None => Some(format!("the {} at {}", proxy.role, proxy.inbound_address)),
+    });
+    of_pods.chain(others).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Whether a proxy that names no pod is the gateway in this one. One that listens on all addresses names none of them.
+fn is_in(proxy: &ProxyStatus, found: &Proxied) -> bool {
+    let at = proxy.inbound_address.parse::<SocketAddr>().map(|at| at.ip());
+    found.is_gateway
+        && proxy.role == "gateway"
+        && at.is_ok_and(|ip| ip.is_unspecified() || found.ips.contains(&ip))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_agent_model::proxy_config::testing::{held, peer};
+    use sealane_core::name::PodKey;
+    use sealane_core::view::ViewItem;
+
+    fn connected(role: &'static str, pod: Option<&str>, inbound_address: &str) -> ProxyStatus {
+        ProxyStatus {
+            role,
+            spiffe_id: String::new(),
+            pod: pod.map(str::to_owned),
+            inbound_address: inbound_address.to_owned(),
+            draining: false,
+            sent_version: 0,
+            applied_version: 0,
+            applied_revision: String::new(),
+            error: String::new(),
+            unreached: None,
+            uncaptured: None,
+            bypassed: None,
+            judged: Vec::new(),
+        }
+    }
+
+    fn pod(name: &str, is_gateway: bool) -> Proxied {
+        let pod = PodKey { namespace: "shop".parse().unwrap(), name: name.to_owned() };
+        Proxied { pod, is_gateway, ips: vec!["10.0.0.1".parse().unwrap()] }
+    }
+
+    #[test]
+    fn proxies_of_other_replicas_are_named_by_their_pods_and_none_is_named_twice() {
+        let here = [
+            connected("sidecar", Some("shop/a"), "10.0.0.9:15008"),
+            connected("sidecar", Some("shop/by-hand"), "10.0.0.8:15008"),
+            connected("gateway", None, "[::]:15443"),
+            connected("gateway", None, "10.0.0.1:15443"),
+            connected("gateway", None, "192.0.2.1:15443"),
+        ];
+        let here: BTreeMap<u64, ProxyStatus> = (0..).zip(here).collect();
+        let pods = vec![pod("a", false), pod("b", false), pod("gateway-1", true)];
+        let said = by_all(&here, Ok(pods), &held(1, vec![]));
+        let expected = "these proxies are cut off: the gateway at 192.0.2.1:15443, the gateway in Pod shop/gateway-1, the \
+                        sidecar of Pod shop/a, the sidecar of Pod shop/b, the sidecar of Pod shop/by-hand";
+        assert_eq!(said[1], expected);
+        assert!(
+            said[2].ends_with("can be named only if its pod has the annotation sealane.dev/inbound-port")
+        );
+        assert_eq!(said.len(), 3);
+    }
+
+    #[test]
+    fn clusters_without_the_present_root_are_named_where_a_server_has_said_it() {
+        let said = |missing: Option<&[&str]>| {
+            by_former(missing.map(|names| names.iter().map(ToString::to_string).collect())).split_off(1)
+        };
+        assert_eq!(said(Some(&[])), Vec::<String>::new());
+        assert!(said(Some(&["west", "north"]))[0].ends_with("its present root certificate: west, north"));
+        assert!(said(None)[0].starts_with("no federation server has said"));
+    }
+
+    #[test]
+    fn other_clusters_are_named_and_what_is_not_known_is_said() {
+        let ViewItem::Peer(west) = peer("west") else { panic!("no peer") };
+        let mut away = Arc::unwrap_or_clone(west);
+        (away.name, away.standing) = ("north".parse().unwrap(), Standing::Suspect);
+        let view = held(1, vec![peer("west"), ViewItem::Peer(Arc::new(away))]);
+        let said = by_all(&BTreeMap::new(), Err("it has not read them".to_owned()), &view);
+        assert!(said[1].ends_with("cannot be named now: it has not read them"), "{said:?}");
+        assert!(
+            said[2].ends_with("until they have it (see `root` in the agent's /status): west"),
+            "{said:?}"
+        );
+        assert!(said[3].ends_with("trust the former roots until they are: north"), "{said:?}");
+        assert_eq!(said.len(), 4);
+        let said = by_all(&BTreeMap::new(), Ok(Vec::new()), &Held::nothing());
+        assert!(said[2].starts_with("other clusters cannot be named"), "{said:?}");
+    }
+}

@@ -1,0 +1,286 @@
+//! The part of the agent that follows the cluster's roots, and takes the next step with them when it is time.
+//!
+//! A change is kept first and counts then, so that an agent that is stopped in between goes on where it was. Of several replicas
+//! the one that leads takes steps; all of them follow.
+
+use super::impact;
+use crate::ca::rotation_plan::{Awaited, Facts, Holders, Rest, Step, Wish, next};
+use crate::ca::{Ca, CaError, Gate, Given, Request, Roots};
+use crate::key_store::{Vault, VaultError};
+use crate::state_dir::StateDir;
+use crate::workload::Pods;
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::timestamp::rfc3339;
+use sealane_agent_model::view::Held;
+use sealane_core::model::trust_bundle::Bundle;
+use sealane_core::time::Millis;
+use sealane_runtime::watch_ext;
+use sealane_trust::clock;
+use sealane_trust::issue::Authority;
+use sealane_trust::tls::Identity;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+/// How often it is looked whether something is to do, where that costs nobody anything.
+const LOOK: Duration = Duration::from_secs(1);
+/// The same where the API server is asked.
+const ASK: Duration = Duration::from_secs(5);
+
+/// What is said to who wants another root where the cluster's owner gives it.
+const FIXED: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl renew`), and the \
+                     agent exchanges it by itself. If the former one was stolen, run this command with --now after that";
+
+/// What the store learns of the roots.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Published {
+    /// The roots.
+    pub bundle: Bundle,
+    /// Whether it matters who has them already.
+    pub matters: bool,
+}
+
+/// The roots as `/status` shows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct RootReport {
+    /// The number of the published roots.
+    pub sequence: u64,
+    /// When the present one ends.
+    pub not_after: String,
+    /// The same, for metrics.
+    #[serde(skip)]
+    pub end: Millis,
+    /// Whether the one before it is still trusted.
+    pub former_trusted: bool,
+    /// What the next step waits for, or which clusters are cut off until they have the present root.
+    pub waits: Option<String>,
+    /// Why the root that the cluster's owner gives can not be used.
+    pub problem: Option<String>,
+}
+
+/// What following the roots needs.
+pub struct Keeping {
+    /// The authority of all parts of the agent.
+    pub ca: Arc<Ca>,
+    /// Where the roots are kept.
+    pub vault: Vault,
+    /// Where commands read the present root.
+    pub state: StateDir,
+    /// Of several replicas one takes steps.
+    pub leadership: Leadership,
+    /// Who is let in.
+    pub gate: Gate,
+    /// The agent's identity towards its proxies.
+    pub serving: Identity,
+    /// How long certificates last.
+    pub life: Duration,
+    /// Where the cluster's owner gives it a root.
+    pub given: Option<Given>,
+    /// The pods of the cluster.
+    pub pods: Pods,
+    /// The connected proxies.
+    pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    /// The other clusters.
+    pub held: watch::Receiver<Arc<Held>>,
+    /// Which clusters do not have the published roots yet.
+    pub holders: watch::Receiver<Option<Holders>>,
+    /// Where it tells what the store should have.
+    pub published: watch::Sender<Published>,
+    /// Where it tells how far it is.
+    pub told: watch::Sender<RootReport>,
+}
+
+/// Follows the roots until stopped.
+pub async fn keep(keeping: Keeping, stop: CancellationToken) {
+    let mut looks = interval(match &keeping.vault {
+        Vault::Directory(_) => LOOK,
+        Vault::Secrets(_) => ASK,
+    });
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut failed = None;
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = looks.tick() => {}
+        }
+        // A step that has begun is ended: what it keeps must also count here.
+        let error = keeping.turn().await.err().map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|_| error != failed) {
+            tracing::warn!(error, "cannot follow the root certificates of this cluster");
+        }
+        failed = error;
+    }
+}
+
+impl Keeping {
+    async fn turn(&self) -> Result<(), VaultError> {
+        let looked = self.vault.look(&self.ca.roots()).await?;
+        if let Some(roots) = looked.roots {
+            self.take(roots).await?;
+        }
+        let roots = self.ca.roots();
+        let offered = self.offered(&roots);
+        let is_offered = matches!(offered, Ok(Some(_)));
+        let step = self.next(&roots, looked.request.as_ref(), is_offered);
+        self.tell(&roots, looked.request.is_some() || is_offered, &step, offered.as_ref().err());
+        if !self.leadership.may_write() {
+            return Ok(());
+        }
+        let next = self.after(&roots, looked.request, &step, offered.ok().flatten())?;
+        let Some(next) = next else { return Ok(()) };
+        // Another replica may have been faster: the next look finds what it did.
+        if self.vault.keep_roots(&next).await? {
+            self.take(next).await?;
+        }
+        Ok(())
+    }
+
+    /// The root that the cluster's owner gives, where it is another one than the present.
+    fn offered(&self, roots: &Roots) -> Result<Option<Authority>, String> {
+        let Some(given) = &self.given else { return Ok(None) };
+        given.read(roots.trust_domain(), Some(roots.certificate())).map_err(|error| error.to_string())
+    }
+
+    fn next(&self, roots: &Roots, request: Option<&Request>, is_offered: bool) -> Step {
+        let holders = self.holders.borrow().clone();
+        next(&Facts {
+            now: clock::now(),
+            sequence: roots.sequence(),
+            rest: roots.rest(),
+            end: roots.end(),
+            life: roots.life(),
+            wish: request.map(|request| if request.now { Wish::Now } else { Wish::Another }),
+            is_offered,
+            holders: holders.as_ref(),
+        })
+    }
+
+    /// The roots after a step; `None` where they stay.
+    fn after(
+        &self,
+        roots: &Roots,
+        request: Option<Request>,
+        step: &Step,
+        offered: Option<Authority>,
+    ) -> Result<Option<Roots>, CaError> {
+        let (now, lag) = (clock::now(), self.vault.lag());
+        // Whoever gives the root renews it, too.
+        let is_fixed = self.given.is_some() && offered.is_none();
+        let (next, said) = match step {
+            Step::Rest | Step::Wait(_) => return Ok(roots.lasting(self.life)),
+            Step::Drop if is_fixed && roots.rest().is_some() => {
+                (roots.alone(now), impact::by_former(self.missing(roots)))
+            }
+            Step::Replace | Step::Drop if is_fixed => (roots.renumbered(), vec![FIXED.to_owned()]),
+            Step::Replace => {
+                let next = roots.replaced(offered, now, self.life, lag)?;
+                let said = vec![format!("this cluster has a new root certificate. {}", stays(&next))];
+                (next, said)
+            }
+            Step::GoOn => {
+                let said = format!("the root certificate is being exchanged already. {}", stays(roots));
+                (roots.renumbered(), vec![said])
+            }
+            Step::Drop => (roots.dropped(offered, now, self.life)?, self.cut_off()),
+            Step::Withdraw => {
+                tracing::info!("the former root certificate of this cluster is not trusted any more");
+                (roots.withdrawn(now), Vec::new())
+            }
+            Step::Forget => (roots.forgotten(), Vec::new()),
+        };
+        for sentence in &said {
+            tracing::warn!("{sentence}");
+        }
+        Ok(Some(match request {
+            Some(request) => next.answering(request, said),
+            None => next,
+        }))
+    }
+
+    /// Who can not talk to whom once nothing is trusted that was before.
+    fn cut_off(&self) -> Vec<String> {
+        let pods = self.pods.proxied().map_err(|denial| denial.why().to_owned());
+        let held = self.held.borrow().clone();
+        impact::by_all(&self.proxies.borrow(), pods, &held)
+    }
+
+    /// Who does not have the published roots yet; `None` as long as no server has said it.
+    fn missing(&self, roots: &Roots) -> Option<Vec<String>> {
+        let holders = self.holders.borrow();
+        let holders = holders.as_ref().filter(|holders| holders.sequence == roots.sequence());
+        holders.map(|holders| holders.missing.clone())
+    }
+
+    /// The same after all that was before was dropped; else nobody is cut off.
+    fn behind(&self, roots: &Roots) -> Option<Vec<String>> {
+        let is_dropped = roots.rest().is_none() && roots.done().is_some_and(|done| done.now);
+        if is_dropped { self.missing(roots) } else { Some(Vec::new()) }
+    }
+
+    /// Has all parts of the agent work with these roots.
+    async fn take(&self, roots: Roots) -> Result<(), VaultError> {
+        let before = self.ca.root_pem();
+        // Nothing changes for others when what is left of a former root is forgotten.
+        let is_dropped = roots.rest().is_none() && roots.sequence() != self.ca.roots().sequence();
+        self.ca.replace(roots)?;
+        self.gate.follow(&self.ca);
+        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters: true });
+        if self.ca.root_pem() == before && !is_dropped {
+            return Ok(());
+        }
+        let (issued, key) = self.ca.own(self.life)?;
+        self.serving.replace(issued.chain, &key).map_err(CaError::from)?;
+        if let Some(mut serving) = self.state.serving()? {
+            serving.root = self.ca.root_pem();
+            self.state.set_serving(&serving)?;
+        }
+        if is_dropped {
+            self.gate.clear().await;
+        }
+        Ok(())
+    }
+
+    fn tell(&self, roots: &Roots, is_wished: bool, step: &Step, problem: Option<&String>) {
+        let former_trusted = matches!(roots.rest(), Some(Rest::Trusted(_)));
+        let behind = self.behind(roots);
+        let matters = former_trusted || is_wished || behind.as_ref().is_none_or(|names| !names.is_empty());
+        watch_ext::tell(&self.published, Published { bundle: self.ca.record(), matters });
+        let waits = match step {
+            Step::Wait(awaited) => Some(waits(awaited)),
+            _ => behind.and_then(|names| impact::until_told(&names)),
+        };
+        let (sequence, end) = (roots.sequence(), roots.end());
+        let not_after = rfc3339(end);
+        let problem = problem.cloned();
+        if let Some(problem) = problem.as_ref().filter(|_| self.told.borrow().problem != problem) {
+            tracing::error!(
+                problem,
+                "cannot use the root certificate in --root-dir: the agent keeps the present one"
+            );
+        }
+        watch_ext::tell(&self.told, RootReport { sequence, not_after, end, former_trusted, waits, problem });
+    }
+}
+
+fn waits(awaited: &Awaited) -> String {
+    format!("the exchange of this cluster's root certificate waits {awaited}")
+}
+
+/// What is left of the trust in the former root.
+pub(crate) fn stays(roots: &Roots) -> String {
+    match roots.rest() {
+        Some(Rest::Trusted(until)) => format!(
+            "The former one stays trusted until {} at least, and until every connected cluster has the new one",
+            rfc3339(until)
+        ),
+        _ => "The former one is not trusted any more".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

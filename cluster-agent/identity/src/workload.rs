@@ -1,0 +1,175 @@
+//! `Identity`: how a proxy gets its certificate, and keeps it.
+//!
+//! Law: the token decides who the proxy is, then its current certificate does; what a request asks for is ignored. A certificate
+//! that has expired, because the agent was away, opens `Renew` and nothing else. One that was issued to a pod ends with the pod.
+//! A gateway alone may ask for more: for certificates under which it calls for workloads of its cluster.
+
+mod bound_token;
+mod denial_events;
+mod grant_store;
+mod pods;
+mod token_file;
+
+pub use grant_store::Grants;
+pub use pods::Pods;
+pub(crate) use pods::Proxied;
+pub use pods::audience;
+pub(crate) use token_file::vault_of;
+pub use token_file::{TokenFileError, await_agent, make_workload_token, write_workload_token};
+
+use super::token_grant::Redeemed;
+use crate::ca::Ca;
+use prometheus_client::metrics::counter::Counter;
+use sealane_agent_model::index::Workload;
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::{NameError, Namespace, PodUid, ServiceAccount, TrustDomain};
+use sealane_proto::Wire;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::identity_server::Identity;
+use sealane_runtime::acceptor::Peer;
+use sealane_runtime::grpc::RemoteAddr;
+use sealane_trust::csr::Csr;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+/// The service.
+#[derive(Debug, Clone)]
+pub struct IdentityService {
+    /// The cluster's authority.
+    pub ca: Arc<Ca>,
+    /// The tokens.
+    pub grants: Arc<Grants>,
+    /// The pods that may come with a ServiceAccount token.
+    pub pods: Pods,
+    /// The cluster's trust domain.
+    pub trust_domain: TrustDomain,
+    /// How long certificates last.
+    pub ttl: Duration,
+    /// Where issues are counted.
+    pub issued: Counter,
+}
+
+#[tonic::async_trait]
+impl Identity for IdentityService {
+    async fn issue(
+        &self,
+        request: Request<wire::IssueRequest>,
+    ) -> Result<Response<wire::IssueReply>, Status> {
+        let wire::IssueRequest { token, csr } = request.into_inner();
+        let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        let claim = match self.grants.redeem(&token, csr.public_key_hash()).await {
+            Redeemed::Granted(claim) => claim,
+            Redeemed::Refused(reason) => return Err(Status::permission_denied(reason)),
+            Redeemed::Failed(error) => {
+                tracing::error!(error, "cannot redeem a workload token");
+                return Err(Status::internal("the agent cannot redeem tokens now; its log says why"));
+            }
+        };
+        self.reply(&csr, claim.spiffe_id(&self.trust_domain), None)
+    }
+
+    async fn issue_to_pod(
+        &self,
+        request: Request<wire::IssueToPodRequest>,
+    ) -> Result<Response<wire::IssueReply>, Status> {
+        let Some(RemoteAddr(remote)) = request.extensions().get::<RemoteAddr>().copied() else {
+            return Err(Status::internal("the agent does not know where this request came from"));
+        };
+        // An IPv4 address that a socket for both families shows.
+        let from = remote.ip().to_canonical();
+        let wire::IssueToPodRequest { token, csr } = request.into_inner();
+        let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        let bound = self.pods.attest(&token, from).await.inspect_err(|denial| {
+            tracing::warn!(%from, reason = denial.why(), "a pod gets no certificate by its ServiceAccount token");
+            self.pods.tell(denial);
+        })?;
+        self.reply(&csr, self.pods.identity(&bound), Some(&bound.uid))
+    }
+
+    async fn renew(
+        &self,
+        request: Request<wire::RenewRequest>,
+    ) -> Result<Response<wire::IssueReply>, Status> {
+        let peer = request.extensions().get::<Peer>();
+        let has_expired = matches!(peer, Some(Peer::Expired(_)));
+        let (id, pod) = match peer {
+            Some(Peer::Verified(proxy) | Peer::Expired(proxy)) => {
+                (proxy.spiffe_id.clone(), proxy.pod.clone())
+            }
+            Some(Peer::Anonymous) | None => {
+                return Err(Status::unauthenticated(
+                    "to renew its certificate, a proxy must connect with the one that it has",
+                ));
+            }
+        };
+        if id == SpiffeId::cluster_agent(&self.trust_domain) {
+            return Err(Status::permission_denied("the agent renews its own certificate"));
+        }
+        if id.is_on_behalf() {
+            return Err(Status::permission_denied(
+                "a certificate for calls on a workload's behalf is not renewed: the gateway asks for another one with its own",
+            ));
+        }
+        if let Some(pod) = &pod {
+            self.pods.renews(&id, pod).inspect_err(|denial| {
+                tracing::warn!(spiffe_id = %id, %pod, reason = denial.why(), "a pod's certificate is not renewed");
+                self.pods.tell(denial);
+            })?;
+        }
+        let wire::RenewRequest { csr, behalf } = request.into_inner();
+        let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        let id = match behalf {
+            None => id,
+            Some(_) if has_expired => {
+                return Err(Status::unauthenticated(
+                    "the gateway's certificate expired: it has to be renewed before others are issued",
+                ));
+            }
+            Some(behalf) => self.on_behalf(&id, &behalf)?,
+        };
+        self.reply(&csr, id, pod.as_ref())
+    }
+}
+
+impl IdentityService {
+    /// The identity under which whoever asks calls for a workload.
+    fn on_behalf(&self, asks: &SpiffeId, behalf: &wire::Workload) -> Result<SpiffeId, Status> {
+        if *asks != SpiffeId::gateway(&self.trust_domain) {
+            return Err(Status::permission_denied(format!(
+                "only a gateway calls for others, and {asks} is none"
+            )));
+        }
+        let invalid = |e: NameError| Status::invalid_argument(e.to_string());
+        let workload = Workload {
+            namespace: Namespace::parse(&behalf.namespace).map_err(invalid)?,
+            account: ServiceAccount::parse(&behalf.service_account).map_err(invalid)?,
+        };
+        Ok(self.pods.on_behalf(&workload)?)
+    }
+
+    /// Issues a certificate; one for a pod states which.
+    fn reply(
+        &self,
+        csr: &Csr,
+        id: SpiffeId,
+        pod: Option<&PodUid>,
+    ) -> Result<Response<wire::IssueReply>, Status> {
+        let issued = match pod {
+            Some(pod) => self.ca.issue_to_pod(csr.public_key(), id.clone(), pod, self.ttl),
+            None => self.ca.issue(csr.public_key(), id.clone(), self.ttl),
+        };
+        let issued = issued.map_err(|error| {
+            tracing::error!(error = %error, "cannot issue a certificate");
+            Status::internal("the agent cannot issue certificates now; its log says why")
+        })?;
+        self.issued.inc();
+        tracing::info!(spiffe_id = %id, serial = %issued.serial, not_after = issued.not_after.0, "certificate issued");
+        Ok(Response::new(wire::IssueReply {
+            spiffe_id: id.to_string(),
+            chain: issued.chain.iter().map(|c| c.to_vec()).collect(),
+            not_after_ms: issued.not_after.0,
+            bundle: Some(self.ca.record().to_wire()),
+        }))
+    }
+}

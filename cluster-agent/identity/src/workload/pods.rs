@@ -1,0 +1,402 @@
+//! Which pods the agent issues certificates to, and for how long it renews them.
+//!
+//! Law: a ServiceAccount token counts only if it comes from the address of its own pod, by a list of pods that is up to date, and
+//! if the API server accepts it. The list is asked first, so that what a stranger sends costs the API server nothing. A
+//! certificate that was issued to a pod is renewed until the pod is known to be gone: also while the API server is away.
+
+use super::bound_token::Bound;
+use super::denial_events::Refusals;
+use sealane_agent_k8s::{Bell, Reviews};
+use sealane_agent_model::index::{Index, Workload};
+use sealane_agent_source::Reading;
+use sealane_agent_source::kubernetes::PODS;
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::{PodKey, PodUid, TrustDomain};
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use tokio::sync::watch;
+use tonic::Status;
+
+/// The audience that the tokens of the chart's gateways are for: the chart may not know the cluster's trust domain.
+const GATEWAYS: &str = "sealane.dev/gateway";
+
+/// The audience that the tokens of all other pods of a cluster are for.
+pub fn audience(trust_domain: &TrustDomain) -> String {
+    format!("sealane.dev/{trust_domain}")
+}
+
+/// The pods of the cluster, as the agent knows them.
+#[derive(Debug, Clone)]
+pub struct Pods {
+    index: Arc<RwLock<Index>>,
+    reading: watch::Receiver<Reading>,
+    /// `None` where no API server is read.
+    reviews: Option<Reviews>,
+    trust_domain: TrustDomain,
+    audience: String,
+    /// As whom this cluster's gateways run; `None` where they have no ServiceAccount.
+    gateway: Option<Workload>,
+    refusals: Refusals,
+}
+
+/// A pod that has a proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Proxied {
+    /// Which one.
+    pub(crate) pod: PodKey,
+    /// Whether it is one of this cluster's gateways; others have a sidecar.
+    pub(crate) is_gateway: bool,
+    /// Its addresses.
+    pub(crate) ips: Vec<IpAddr>,
+}
+
+/// Why a pod gets no certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Denial {
+    /// It may not have one.
+    Refused(String),
+    /// The agent can not tell yet.
+    Later(String),
+}
+
+impl Denial {
+    /// The reason.
+    pub(crate) fn why(&self) -> &str {
+        match self {
+            Denial::Refused(why) | Denial::Later(why) => why,
+        }
+    }
+}
+
+impl From<Denial> for Status {
+    fn from(denial: Denial) -> Status {
+        match denial {
+            Denial::Refused(why) => Status::permission_denied(why),
+            Denial::Later(why) => Status::unavailable(why),
+        }
+    }
+}
+
+impl Pods {
+    /// Those of an index that is filled as far as `reading` says.
+    #[must_use]
+    pub fn new(
+        index: Arc<RwLock<Index>>,
+        reading: watch::Receiver<Reading>,
+        reviews: Option<Reviews>,
+        trust_domain: &TrustDomain,
+    ) -> Self {
+        let audience = audience(trust_domain);
+        let (trust_domain, refusals) = (trust_domain.clone(), Refusals::default());
+        Pods { index, reading, reviews, trust_domain, audience, gateway: None, refusals }
+    }
+
+    /// The same, where gateways run as this workload.
+    #[must_use]
+    pub fn with_gateways(self, gateway: Option<Workload>) -> Self {
+        Pods { gateway, ..self }
+    }
+
+    /// The same, where people are told by this bell of pods that get no certificate.
+    #[must_use]
+    pub fn with_bell(self, bell: Option<Bell>) -> Self {
+        Pods { refusals: Refusals::by(bell), ..self }
+    }
+
+    /// Tells people that a pod gets no certificate.
+    pub(crate) fn tell(&self, denial: &Denial) {
+        self.refusals.note(denial);
+    }
+
+    /// The pods that have a proxy, as far as they say so.
+    pub(crate) fn proxied(&self) -> Result<Vec<Proxied>, Denial> {
+        let index = self.whole()?;
+        let found = index.pods.iter().filter_map(|(key, pod)| {
+            let workload = Workload::of(key, pod);
+            let is_gateway = workload.is_some() && workload == self.gateway;
+            let has_one = is_gateway || pod.inbound_port.is_some();
+            has_one.then(|| Proxied { pod: key.clone(), is_gateway, ips: pod.ips.clone() })
+        });
+        Ok(found.collect())
+    }
+
+    /// Whether a pod is one of this cluster's gateways.
+    fn is_gateway(&self, bound: &Bound) -> bool {
+        let workload = (&bound.pod.namespace, &bound.account);
+        self.gateway.as_ref().is_some_and(|gateway| (&gateway.namespace, &gateway.account) == workload)
+    }
+
+    /// The identity of a pod.
+    pub(crate) fn identity(&self, bound: &Bound) -> SpiffeId {
+        if self.is_gateway(bound) {
+            return SpiffeId::gateway(&self.trust_domain);
+        }
+        SpiffeId::workload(&self.trust_domain, &bound.pod.namespace, &bound.account)
+    }
+
+    /// The identity under which a gateway calls for a workload: one that has a pod here.
+    pub(crate) fn on_behalf(&self, workload: &Workload) -> Result<SpiffeId, Denial> {
+        if !self.whole()?.has(workload) {
+            // Another replica of the agent may have heard of the pod first.
+            return Err(Denial::Later(format!(
+                "the agent knows no pod of {workload} (namespace and ServiceAccount) that a gateway could call for: it was \
+                 deleted, has ended, or is very new"
+            )));
+        }
+        Ok(SpiffeId::gateway_for(&self.trust_domain, &workload.namespace, &workload.account))
+    }
+
+    /// Whose a ServiceAccount token is that came from an address.
+    pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<Bound, Denial> {
+        let Some(reviews) = &self.reviews else {
+            return Err(Denial::Refused(
+                "this agent reads no API server that could check a ServiceAccount token: use a token from `sealane agent \
+                 workload-token`"
+                    .to_owned(),
+            ));
+        };
+        let (claimed, audience) = self.claimed(token)?;
+        self.is_home(&claimed, from)?;
+        let status = reviews.ask(token, audience).await;
+        let status = status.map_err(|why| {
+            Denial::Later(format!("cannot have the API server check the ServiceAccount token: {why}"))
+        })?;
+        let bound = Bound::reviewed(&status, audience).map_err(Denial::Refused)?;
+        // Until here the token spoke for itself, also of the account that its audience is for.
+        if bound != claimed {
+            return Err(Denial::Refused(
+                "the API server says that the ServiceAccount token belongs to another pod than the token itself says"
+                    .to_owned(),
+            ));
+        }
+        self.is_home(&bound, from)?;
+        Ok(bound)
+    }
+
+    /// Whose a token is by its own word, and the audience that it is for: the usual one, or for a gateway its own.
+    fn claimed(&self, token: &str) -> Result<(Bound, &str), Denial> {
+        let of_gateway = Bound::claimed(token, GATEWAYS).ok().filter(|bound| self.is_gateway(bound));
+        if let Some(bound) = of_gateway {
+            return Ok((bound, GATEWAYS));
+        }
+        Ok((Bound::claimed(token, &self.audience).map_err(Denial::Refused)?, &self.audience))
+    }
+
+    /// Whether a certificate that was issued to a pod may be renewed.
+    pub(crate) fn renews(&self, id: &SpiffeId, uid: &PodUid) -> Result<(), Denial> {
+        let workload = if *id == SpiffeId::gateway(&self.trust_domain) {
+            self.gateway.clone()
+        } else {
+            id.caller().map(|(namespace, account)| Workload { namespace, account })
+        };
+        let index = self.whole()?;
+        if workload.is_some_and(|workload| exists(&index, &workload, uid)) {
+            return Ok(());
+        }
+        Err(Denial::Refused(format!(
+            "the pod that got this certificate (UID {uid}) was deleted or has ended, so {id} is not renewed for it"
+        )))
+    }
+
+    fn is_home(&self, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
+        let unreadable = self.reading.borrow().unreadable(PODS).map(str::to_owned);
+        if let Some(why) = unreadable {
+            return Err(Denial::Later(format!(
+                "the agent cannot tell now which pod has which address: {why}"
+            )));
+        }
+        is_home(&*self.whole()?, bound, from)
+    }
+
+    /// The index, once it has every pod. What an outage keeps from it is not gone.
+    fn whole(&self) -> Result<RwLockReadGuard<'_, Index>, Denial> {
+        // Whoever fills the index tells of it under its lock: nothing of that may be held here.
+        let unfinished = self.reading.borrow().unfinished();
+        match unfinished {
+            Some(unfinished) => Err(Denial::Later(unfinished)),
+            None => Ok(self.index.read().unwrap_or_else(PoisonError::into_inner)),
+        }
+    }
+}
+
+/// Whether there is a pod of a workload with this UID.
+fn exists(index: &Index, workload: &Workload, uid: &PodUid) -> bool {
+    let found = index.pod_with(&workload.namespace, uid);
+    found.is_some_and(|(_, pod)| pod.account.as_ref() == Some(&workload.account))
+}
+
+/// Whether the pod has an address of its own, and this is it.
+fn is_home(index: &Index, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
+    let Bound { pod: key, uid, account } = bound;
+    let found = index.pod_with(&key.namespace, uid);
+    let found = found.filter(|&(name, pod)| name == key && pod.account.as_ref() == Some(account));
+    let Some((_, pod)) = found else {
+        // The API server may have told it to the kubelet first.
+        return Err(Denial::Later(format!(
+            "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was deleted, has ended, or is \
+             very new"
+        )));
+    };
+    if pod.on_host {
+        return Err(Denial::Refused(format!(
+            "the pod {key} has the address of its node (hostNetwork), which others have too: give its proxy a token from \
+             `sealane agent workload-token`"
+        )));
+    }
+    if pod.ips.is_empty() {
+        return Err(Denial::Later(format!("the agent does not know the address of the pod {key} yet")));
+    }
+    if !pod.ips.contains(&from) {
+        let known: Vec<String> = pod.ips.iter().map(ToString::to_string).collect();
+        return Err(Denial::Refused(format!(
+            "the ServiceAccount token of the pod {key} came from {from}, but the pod has the address {}. The proxy must reach the \
+             agent without address translation",
+            known.join(" and ")
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::bound_token::tests::{cart, unsigned};
+    use sealane_agent_model::index::{Change, Part, PartKey, Pod};
+    use sealane_agent_source::{Failures, Findings};
+    use serde_json::json;
+
+    fn pod(change: impl FnOnce(&mut Pod)) -> Change {
+        let mut pod = Pod {
+            uid: Some("u-1".to_owned()),
+            account: Some("cart".parse().unwrap()),
+            ips: vec!["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
+            on_host: false,
+            ready: false,
+            node: None,
+            inbound_port: None,
+            past_sidecar: Default::default(),
+            injection: Default::default(),
+            network: None,
+            labels: Default::default(),
+            started: sealane_core::time::Millis(0),
+            notes: vec![],
+        };
+        change(&mut pod);
+        Change::Put(Part::Pod(key(), pod))
+    }
+
+    fn key() -> PodKey {
+        cart().pod
+    }
+
+    fn id(account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://east.fed/ns/shop/sa/{account}")).unwrap()
+    }
+
+    #[test]
+    fn a_token_counts_from_its_own_pod_alone() {
+        let from = |address: &str, change: fn(&mut Pod)| {
+            let mut index = Index::default();
+            index.apply(pod(change));
+            is_home(&index, &cart(), address.parse().unwrap())
+        };
+        let refused = |said: Result<(), Denial>| matches!(said, Err(Denial::Refused(_)));
+        let later = |said: Result<(), Denial>| matches!(said, Err(Denial::Later(_)));
+        assert_eq!(from("10.0.0.1", |_| ()), Ok(()));
+        assert_eq!(from("fd00::1", |_| ()), Ok(()));
+        assert!(refused(from("10.0.0.2", |_| ())));
+        assert!(refused(from("10.0.0.1", |pod| pod.on_host = true)));
+        assert!(later(from("10.0.0.1", |pod| pod.ips.clear())), "the kubelet has not told it yet");
+        assert!(later(from("10.0.0.1", |pod| pod.uid = Some("u-9".to_owned()))), "another pod of its name");
+        assert!(later(from("10.0.0.1", |pod| pod.account = Some("other".parse().unwrap()))));
+    }
+
+    #[test]
+    fn an_audience_of_their_own_is_for_gateways_beside_the_agent_alone() {
+        let (index, reading) = (Arc::new(RwLock::new(Index::default())), Findings::default().reading());
+        let pods = Pods::new(index, reading, None, &"east.fed".parse().unwrap());
+        let of = |audience: &str, namespace: &str, account: &str| {
+            let owner = json!({"namespace": namespace, "pod": {"name": "a", "uid": "u-1"},
+                "serviceaccount": {"name": account, "uid": "u-2"}});
+            unsigned(&json!({"aud": [audience], "kubernetes.io": owner}))
+        };
+        let gateway = of(GATEWAYS, "sealane-system", "sealane-gateway");
+        assert!(pods.claimed(&gateway).is_err(), "this agent has no gateways beside it");
+        let pods = pods.with_gateways(Some(Workload {
+            namespace: "sealane-system".parse().unwrap(),
+            account: "sealane-gateway".parse().unwrap(),
+        }));
+        let audience = |token: &str| pods.claimed(token).map(|(_, audience)| audience.to_owned());
+        assert_eq!(audience(&gateway), Ok(GATEWAYS.to_owned()));
+        let usual = "sealane.dev/east.fed";
+        assert_eq!(audience(&of(usual, "sealane-system", "sealane-gateway")), Ok(usual.to_owned()));
+        assert_eq!(audience(&of(usual, "shop", "cart")), Ok(usual.to_owned()));
+        for (namespace, account) in [("shop", "sealane-gateway"), ("sealane-system", "cart")] {
+            assert!(audience(&of(GATEWAYS, namespace, account)).is_err(), "{namespace}/{account}");
+        }
+    }
+
+    #[test]
+    fn the_pods_of_gateways_have_the_identity_of_gateways_and_call_for_workloads_that_live_here() {
+        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
+        let workload = |account: &str| Workload {
+            namespace: "shop".parse().unwrap(),
+            account: account.parse().unwrap(),
+        };
+        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
+        assert_eq!(pods.identity(&cart()), id("cart"));
+        let pods = pods.with_gateways(Some(workload("cart")));
+        let gateway = SpiffeId::gateway(&"east.fed".parse().unwrap());
+        assert_eq!(pods.identity(&cart()), gateway);
+
+        index.write().unwrap().apply(pod(|_| ()));
+        assert!(matches!(pods.on_behalf(&workload("cart")), Err(Denial::Later(_))), "not all is read");
+        findings.ready();
+        assert_eq!(pods.renews(&gateway, &cart().uid), Ok(()));
+        let behalf = SpiffeId::parse("spiffe://east.fed/sealane/gateway/ns/shop/sa/cart").unwrap();
+        assert_eq!(pods.on_behalf(&workload("cart")), Ok(behalf));
+        assert!(matches!(pods.on_behalf(&workload("other")), Err(Denial::Later(_))));
+        index.write().unwrap().apply(Change::Remove(PartKey::Pod(key())));
+        assert!(matches!(pods.renews(&gateway, &cart().uid), Err(Denial::Refused(_))));
+    }
+
+    #[test]
+    fn pods_with_a_proxy_are_those_that_say_so_and_the_gateways() {
+        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
+        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
+        assert!(matches!(pods.proxied(), Err(Denial::Later(_))), "not all is read");
+        index.write().unwrap().apply(pod(|_| ()));
+        findings.ready();
+        assert_eq!(pods.proxied(), Ok(vec![]));
+        let found = |pods: &Pods| -> Vec<(PodKey, bool)> {
+            pods.proxied().unwrap().into_iter().map(|found| (found.pod, found.is_gateway)).collect()
+        };
+        let gateway = Workload { namespace: key().namespace, account: "cart".parse().unwrap() };
+        assert_eq!(found(&pods.clone().with_gateways(Some(gateway))), [(key(), true)]);
+        index.write().unwrap().apply(pod(|pod| pod.inbound_port = Some(15_008)));
+        assert_eq!(found(&pods), [(key(), false)]);
+    }
+
+    #[test]
+    fn a_pods_certificate_is_renewed_until_the_pod_is_known_to_be_gone() {
+        let (index, findings) = (Arc::new(RwLock::new(Index::default())), Findings::default());
+        let pods = Pods::new(index.clone(), findings.reading(), None, &"east.fed".parse().unwrap());
+        let uid = cart().uid;
+        assert!(matches!(pods.renews(&id("cart"), &uid), Err(Denial::Later(_))), "the list is not complete");
+        index.write().unwrap().apply(pod(|_| ()));
+        findings.ready();
+        assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
+        assert!(matches!(pods.renews(&id("other"), &uid), Err(Denial::Refused(_))));
+
+        // While pods can not be followed, those that were there count; but nobody knows whose address is whose.
+        findings.unavailable(Failures::from([(PODS, "away".to_owned())]));
+        assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
+        assert!(matches!(pods.is_home(&cart(), "10.0.0.1".parse().unwrap()), Err(Denial::Later(_))));
+        findings.unavailable(Failures::new());
+        assert_eq!(pods.is_home(&cart(), "10.0.0.1".parse().unwrap()), Ok(()));
+
+        index.write().unwrap().apply(Change::Remove(PartKey::Pod(key())));
+        let Err(Denial::Refused(said)) = pods.renews(&id("cart"), &uid) else { panic!("it is renewed") };
+        assert!(said.contains("was deleted or has ended"), "{said}");
+    }
+}

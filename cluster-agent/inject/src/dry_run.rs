@@ -1,0 +1,191 @@
+//! The webhook's requests to the API server: the state of a namespace, and dry runs of pods.
+//!
+//! Only the API server knows all admission rules of a cluster: Pod Security, quotas, policy engines. So each pod is tested as it
+//! would be created, with its own labels, probes and resources.
+
+use super::options::Marks;
+use super::patch;
+use super::plan::{FARGATE, is_fargate};
+use super::sizing::Constraints;
+use k8s_openapi::api::core::v1::{Namespace as K8sNamespace, Pod};
+use kube::Client;
+use kube::api::{Api, ApiResource, DynamicObject, ListParams, PostParams};
+use sealane_agent_k8s::why;
+use sealane_core::labels::{MANAGER, PROXY, RULES};
+use sealane_core::name::Namespace;
+use serde_json::{Value, json};
+use std::sync::Once;
+
+/// Marks the webhook's own dry runs, which it must admit unchanged. It has no effect on a pod that is really created.
+pub(super) const DRY_RUN: &str = "sealane.dev/dry-run";
+
+/// The API server gave no usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiError {
+    /// The request failed.
+    #[error("a request to the API server failed: {}", why(.0))]
+    Call(#[from] kube::Error),
+    /// The namespace does not exist.
+    #[error("there is no namespace {0}")]
+    NoNamespace(Namespace),
+    /// The reviewed object is not a pod.
+    #[error("cannot build the pod for a dry run: {0}")]
+    Malformed(String),
+}
+
+/// What a namespace says about the sidecars of its pods.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct NamespaceState {
+    pub(super) marks: Marks,
+    pub(super) constraints: Constraints,
+}
+
+/// Reads the current state. A watch could lag behind a namespace that is applied together with its pods.
+pub(super) async fn read_namespace(
+    client: &Client,
+    namespace: &Namespace,
+) -> Result<NamespaceState, ApiError> {
+    let (marks, limit_ranges, quotas) = tokio::try_join!(
+        read_marks(client, namespace),
+        list(client, namespace, "limitranges"),
+        list(client, namespace, "resourcequotas"),
+    )?;
+    Ok(NamespaceState { marks, constraints: Constraints { limit_ranges, quotas } })
+}
+
+async fn read_marks(client: &Client, namespace: &Namespace) -> Result<Marks, ApiError> {
+    // The agent may list namespaces, but not get them.
+    let only = ListParams::default().fields(&format!("metadata.name={namespace}")).limit(1);
+    let namespaces: Api<K8sNamespace> = Api::all(client.clone());
+    let found = namespaces.list_metadata(&only).await?.items.into_iter().next();
+    let metadata = found.ok_or_else(|| ApiError::NoNamespace(namespace.clone()))?.metadata;
+    let (labels, annotations) = (metadata.labels, metadata.annotations);
+    Ok(Marks { labels: labels.unwrap_or_default(), annotations: annotations.unwrap_or_default() })
+}
+
+/// Lists core objects without their metadata. A role from an earlier chart forbids this; the dry run still protects the pod.
+async fn list(client: &Client, namespace: &Namespace, plural: &str) -> Result<Vec<Value>, ApiError> {
+    static WARNING: Once = Once::new();
+    let resource = ApiResource { plural: plural.to_owned(), ..ApiResource::erase::<Pod>(&()) };
+    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace.as_str(), &resource);
+    match api.list(&ListParams::default()).await {
+        Ok(list) => Ok(list.items.into_iter().map(|object| object.data).collect()),
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            WARNING.call_once(|| {
+                tracing::warn!("sidecars do not adapt to namespace limits: let the agent list limitranges and resourcequotas");
+            });
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Why the pod would not run with these changes; `None` if it would.
+pub(super) async fn refusal(
+    client: &Client,
+    namespace: &Namespace,
+    pod: &Value,
+    changes: &[Value],
+) -> Result<Option<String>, ApiError> {
+    let pod = patch::apply(pod, changes).map_err(ApiError::Malformed)?;
+    let request = request_body(&pod).map_err(|error| ApiError::Malformed(error.to_string()))?;
+    match create(client, namespace.as_str(), &request).await {
+        Ok(admitted) => Ok(unsupported(&pod, &json!(admitted))),
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(None),
+        Err(kube::Error::Api(status)) if is_refusal(status.code, &status.message) => {
+            Ok(Some(without_pod_name(&status.message).to_owned()))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Creates a pod as a dry run, and returns it as admitted.
+pub(super) async fn create(
+    client: &Client,
+    namespace: &str,
+    pod: &DynamicObject,
+) -> kube::Result<DynamicObject> {
+    let resource = ApiResource::erase::<Pod>(&());
+    let pods: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    pods.create(&params, pod).await
+}
+
+/// The pod without the fields that the API server sets, or that the agent may not set.
+fn request_body(pod: &Value) -> serde_json::Result<DynamicObject> {
+    let body = json!({"apiVersion": "v1", "kind": "Pod", "metadata": pod["metadata"], "spec": pod["spec"]});
+    let mut body: DynamicObject = serde_json::from_value(body)?;
+    let metadata = &mut body.metadata;
+    (metadata.uid, metadata.resource_version, metadata.managed_fields) = (None, None, None);
+    if metadata.name.is_none() {
+        metadata.generate_name.get_or_insert_with(|| format!("{MANAGER}-"));
+    }
+    // With OwnerReferencesPermissionEnforcement, this field needs the right to update the owner's finalizers.
+    metadata.owner_references.iter_mut().flatten().for_each(|owner| owner.block_owner_deletion = None);
+    metadata.annotations.get_or_insert_default().insert(DRY_RUN.to_owned(), "true".to_owned());
+    Ok(body)
+}
+
+/// Whether admission or validation refused the pod. A rate limit or a missing right of the agent says nothing about it.
+fn is_refusal(code: u16, message: &str) -> bool {
+    [400, 403, 422].contains(&code) && !message.contains("cannot create resource \"pods\"")
+}
+
+/// Each dry run generates another name, so messages are comparable only without it.
+fn without_pod_name(message: &str) -> &str {
+    let rest = ["pods \"", "Pod \""].iter().find_map(|prefix| message.strip_prefix(prefix));
+    rest.and_then(|rest| rest.split_once(": ")).map_or(message, |(_, reason)| reason)
+}
+
+/// Why an admitted pod would never start.
+fn unsupported(sent: &Value, admitted: &Value) -> Option<String> {
+    // An API server without sidecar containers drops `restartPolicy`, and the pod waits for the proxy to exit.
+    let is_sidecar =
+        patch::init_container(admitted, PROXY).is_some_and(|proxy| proxy["restartPolicy"] == "Always");
+    if patch::is_done(sent) && !is_sidecar {
+        return Some(
+            "this cluster's Kubernetes has no sidecar containers (it is older than 1.29)".to_owned(),
+        );
+    }
+    (patch::init_container(sent, RULES).is_some() && is_fargate(admitted)).then(|| FARGATE.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_admitted_pod_that_cannot_start_counts_as_refused() {
+        let sent = json!({"spec": {"initContainers": [{"name": RULES}, {"name": PROXY, "restartPolicy": "Always"}]}});
+        assert_eq!(unsupported(&sent, &sent), None);
+        let dropped = json!({"spec": {"initContainers": [{"name": PROXY}]}});
+        assert!(unsupported(&sent, &dropped).unwrap().contains("older than 1.29"));
+        let mut scheduled = sent.clone();
+        scheduled["spec"]["schedulerName"] = json!("fargate-scheduler");
+        assert_eq!(unsupported(&sent, &scheduled).as_deref(), Some(FARGATE));
+        assert_eq!(unsupported(&json!({}), &json!({})), None);
+    }
+
+    #[test]
+    fn the_dry_run_keeps_the_pod_and_drops_what_the_agent_may_not_set() {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "1"});
+        let mut blocking = owner.clone();
+        blocking["blockOwnerDeletion"] = json!(true);
+        let pod = json!({"spec": {"containers": []}, "status": {}, "metadata": {"generateName": "web-", "uid": "2",
+            "resourceVersion": "3", "labels": {"team": "a"}, "ownerReferences": [blocking]}});
+        let expected = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": []}, "metadata": {
+            "generateName": "web-", "labels": {"team": "a"}, "ownerReferences": [owner], "annotations": {DRY_RUN: "true"}}});
+        assert_eq!(json!(request_body(&pod).unwrap()), expected);
+    }
+
+    #[test]
+    fn only_a_verdict_on_the_pod_is_a_refusal() {
+        let quota = "pods \"web-x7\" is forbidden: exceeded quota: all";
+        assert!(is_refusal(403, quota) && !is_refusal(429, quota));
+        assert_eq!(without_pod_name(quota), "exceeded quota: all");
+        assert!(!is_refusal(
+            403,
+            "pods is forbidden: User \"a\" cannot create resource \"pods\" in API group"
+        ));
+    }
+}

@@ -1,0 +1,277 @@
+//! Decides one admission review within the API server's timeout.
+//!
+//! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the cache
+//! answers. Without a cached answer the pod gets a status with the reason, or is refused if the `failurePolicy` is `Fail`.
+
+use super::dry_run::{self, ApiError, DRY_RUN, NamespaceState};
+use super::options::Wish;
+use super::plan::{self, Outcome, PodReview, Verdict};
+use super::{Settings, patch, reinvocation};
+use sealane_agent_model::index::policy::Mtls;
+use sealane_agent_model::index::{Index, PolicyKey};
+use sealane_core::name::{NameError, Namespace};
+use sealane_core::net::cidr::Cidr;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout};
+
+/// How long a review waits for its checks. The API server waits 3 s, and a loaded one needs the rest to read the answer.
+const REVIEW_TIMEOUT: Duration = Duration::from_millis(2_200);
+/// How long checks may go on after their review, to fill the cache.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Concurrent checks. Each has up to three requests in flight.
+const MAX_CHECKS: usize = 64;
+/// How long a cached result may replace a late check.
+const CACHE_TTL: Duration = Duration::from_secs(3_600);
+/// Entries of each cache. The oldest is evicted first.
+const MAX_CACHE_ENTRIES: usize = 1_024;
+
+/// Why a review has no verdict.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReviewError {
+    /// The pod's namespace has an invalid name.
+    #[error(transparent)]
+    Namespace(#[from] NameError),
+    /// A request to the API server failed.
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// Capture needs the Service ranges.
+    #[error("the addresses of the cluster's Services are not known yet")]
+    Ranges,
+    /// The checks are late, or too many are waiting already.
+    #[error("the API server did not answer a dry run in time")]
+    Timeout,
+    /// No variant of the pod passed, and `failurePolicy` forbids admitting it without a sidecar.
+    #[error("a dry run refused the pod even without a sidecar: {0}")]
+    PodRefused(String),
+}
+
+/// Pods that share a cached verdict: same namespace and ServiceAccount, and whether they ask for capture.
+type VerdictKey = (Namespace, String, bool);
+
+/// A bounded map whose entries expire.
+struct TtlCache<K, V>(BTreeMap<K, (Instant, V)>);
+
+impl<K: Ord + Clone, V: Clone> TtlCache<K, V> {
+    fn get(&self, key: &K) -> Option<V> {
+        self.0.get(key).filter(|(since, _)| since.elapsed() < CACHE_TTL).map(|(_, value)| value.clone())
+    }
+
+    fn insert(&mut self, key: K, value: V) {
+        self.0.insert(key, (Instant::now(), value));
+        if self.0.len() > MAX_CACHE_ENTRIES
+            && let Some(oldest) =
+                self.0.iter().min_by_key(|(_, (since, _))| *since).map(|(key, _)| key.clone())
+        {
+            self.0.remove(&oldest);
+        }
+    }
+}
+
+/// The results of earlier checks.
+struct CheckCache {
+    namespaces: TtlCache<Namespace, NamespaceState>,
+    /// With the namespace's labels at that time, which select admission rules.
+    verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, Verdict)>,
+}
+
+/// Decides admission reviews.
+pub(super) struct Injector {
+    client: kube::Client,
+    settings: Arc<Settings>,
+    index: Arc<RwLock<Index>>,
+    ranges: watch::Receiver<Vec<Cidr>>,
+    /// Whether the webhook's `failurePolicy` is `Ignore`.
+    fails_open: watch::Receiver<bool>,
+    checks: Arc<Semaphore>,
+    cache: Mutex<CheckCache>,
+}
+
+impl Injector {
+    pub(super) fn new(
+        client: kube::Client,
+        settings: Arc<Settings>,
+        index: Arc<RwLock<Index>>,
+        ranges: watch::Receiver<Vec<Cidr>>,
+        fails_open: watch::Receiver<bool>,
+    ) -> Arc<Self> {
+        let cache = CheckCache { namespaces: TtlCache(BTreeMap::new()), verdicts: TtlCache(BTreeMap::new()) };
+        let (checks, cache) = (Arc::new(Semaphore::new(MAX_CHECKS)), Mutex::new(cache));
+        Arc::new(Injector { client, settings, index, ranges, fails_open, checks, cache })
+    }
+
+    /// The changes to a new pod.
+    pub(super) async fn decide(
+        self: &Arc<Self>,
+        namespace: &str,
+        pod: Value,
+        is_dry_run: bool,
+    ) -> Result<Outcome, ReviewError> {
+        if is_dry_run && pod["metadata"]["annotations"][DRY_RUN].is_string() {
+            return Ok(Outcome::default());
+        }
+        let (namespace, ranges) = (Namespace::parse(namespace)?, self.ranges.borrow().clone());
+        let fingerprint = plan::fingerprint(&self.settings, &namespace, &ranges);
+        if patch::is_done(&pod) && !plan::has_foreign_sidecar(&pod, &fingerprint) {
+            let (changes, warning) = reinvocation::complete(&pod);
+            return Ok(Outcome { changes, warning });
+        }
+        let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());
+        let review = PodReview { namespace, pod, removal: Vec::new(), ranges, policy, settings };
+        let review = Arc::new(review.without_sidecar().map_err(ApiError::Malformed)?);
+        let error = match self.check_in_background(review.clone()).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(error) => error,
+        };
+        if let Some(outcome) = self.cached_outcome(&review) {
+            tracing::warn!(namespace = %review.namespace, %error, "the webhook uses the result of an earlier dry run");
+            return Ok(outcome);
+        }
+        if !*self.fails_open.borrow() {
+            return Err(error);
+        }
+        tracing::warn!(namespace = %review.namespace, %error, "a pod starts without a sidecar");
+        Ok(review.refused(&format!("{error}; replace the pod")))
+    }
+
+    async fn check_in_background(self: &Arc<Self>, review: Arc<PodReview>) -> Result<Outcome, ReviewError> {
+        let finished = timeout(REVIEW_TIMEOUT, async {
+            let (permit, injector) = (self.checks.clone().acquire_owned().await.ok()?, self.clone());
+            let task = tokio::spawn(async move {
+                let _permit = permit;
+                timeout(CHECK_TIMEOUT, injector.check(&review)).await.ok()
+            });
+            task.await.ok()?
+        });
+        finished.await.ok().flatten().unwrap_or(Err(ReviewError::Timeout))
+    }
+
+    async fn check(&self, review: &PodReview) -> Result<Outcome, ReviewError> {
+        let state = dry_run::read_namespace(&self.client, &review.namespace).await?;
+        self.cache().namespaces.insert(review.namespace.clone(), state.clone());
+        let wish = match review.wish(&state) {
+            Ok(wish) => wish,
+            Err(outcome) => return Ok(outcome),
+        };
+        let refusal = |verdict: Verdict| {
+            let changes = review.patch(&wish, &verdict).changes;
+            async move { dry_run::refusal(&self.client, &review.namespace, &review.pod, &changes).await }
+        };
+        let (verdict, is_admitted) = match refusal(Verdict::Requested).await? {
+            None => (Verdict::Requested, true),
+            Some(reason) => {
+                let (explicit, pod_uid, bare) = tokio::try_join!(
+                    refusal(Verdict::Explicit(String::new())),
+                    refusal(Verdict::PodUid(String::new())),
+                    refusal(Verdict::NoSidecar(String::new())),
+                )?;
+                let is_admitted = explicit.is_none() || pod_uid.is_none();
+                (Verdict::fallback(reason, [explicit, pod_uid, bare]), is_admitted)
+            }
+        };
+        if let Verdict::PodRefused(reason) = &verdict
+            && !*self.fails_open.borrow()
+        {
+            return Err(ReviewError::PodRefused(reason.clone()));
+        }
+        if is_admitted {
+            self.cache().verdicts.insert(verdict_key(review, &wish), (state.marks.labels, verdict.clone()));
+        }
+        outcome(review, &wish, &verdict).ok_or(ReviewError::Ranges)
+    }
+
+    fn cached_outcome(&self, review: &PodReview) -> Option<Outcome> {
+        let state = self.cache().namespaces.get(&review.namespace)?;
+        let wish = match review.wish(&state) {
+            Ok(wish) => wish,
+            // The API server sends only pods that ask for a sidecar. If this one does not seem to, the cached labels are stale.
+            Err(outcome) => return (!outcome.changes.is_empty()).then_some(outcome),
+        };
+        let (labels, verdict) = self.cache().verdicts.get(&verdict_key(review, &wish))?;
+        outcome(review, &wish, &verdict).filter(|_| labels == state.marks.labels)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, CheckCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The policy that refuses or reports plaintext callers of a pod. An agent is not ready before it has read the policies.
+    fn mtls_policy(&self, namespace: &Namespace, pod: &Value) -> Option<PolicyKey> {
+        let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let (policy, mtls) = index.mtls_by(namespace, &labels.unwrap_or_default().into())?;
+        (mtls != Mtls::Permissive).then(|| policy.clone())
+    }
+}
+
+fn verdict_key(review: &PodReview, wish: &Wish) -> VerdictKey {
+    let account = review.pod["spec"]["serviceAccountName"].as_str().unwrap_or("default");
+    (review.namespace.clone(), account.to_owned(), review.captures(wish))
+}
+
+/// `None` if the sidecar needs the Service ranges, and they are not known yet.
+fn outcome(review: &PodReview, wish: &Wish, verdict: &Verdict) -> Option<Outcome> {
+    let needs_ranges = *verdict == Verdict::Requested && review.captures(wish);
+    (!needs_ranges || !review.ranges.is_empty()).then(|| review.outcome(wish, verdict))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::tests::settings;
+    use http::{Method, Request, Response};
+    use kube::client::Body;
+    use sealane_core::labels::{LABEL, STATUS};
+    use serde_json::json;
+    use std::convert::Infallible;
+
+    /// An injector whose API server admits every pod, and takes five seconds for each request.
+    fn injector(fails_open: bool) -> Arc<Injector> {
+        let service = tower::service_fn(async |request: Request<Body>| {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            let body = if request.method() == Method::POST {
+                request.into_body().collect_bytes().await.unwrap().to_vec()
+            } else {
+                json!({"metadata": {}, "items": [{"metadata": {"name": "shop"}}]}).to_string().into_bytes()
+            };
+            Ok::<_, Infallible>(Response::new(Body::from(body)))
+        });
+        let ranges = watch::channel(vec!["10.96.0.0/12".parse().unwrap()]).1;
+        let client = kube::Client::new(service, "default");
+        Injector::new(client, settings("east"), Arc::default(), ranges, watch::channel(fails_open).1)
+    }
+
+    async fn status(injector: &Arc<Injector>, annotations: Value, is_dry_run: bool) -> Result<Value, String> {
+        let pod = json!({"metadata": {"labels": {LABEL: "enabled"}, "annotations": annotations},
+            "spec": {"containers": [{"name": "app"}]}});
+        let start = Instant::now();
+        let outcome =
+            injector.decide("shop", pod.clone(), is_dry_run).await.map_err(|error| error.to_string())?;
+        assert!(start.elapsed() < Duration::from_secs(3));
+        Ok(patch::apply(&pod, &outcome.changes)?["metadata"]["annotations"][STATUS].clone())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn with_a_slow_api_server_the_first_pod_gets_a_status_and_later_pods_get_sidecars() {
+        let late = "the API server did not answer a dry run in time";
+        let told = json!(format!("not injected: {late}; replace the pod"));
+        for (fails_open, first) in [(true, Ok(told)), (false, Err(late.to_owned()))] {
+            let injector = injector(fails_open);
+            assert_eq!(status(&injector, json!({}), false).await, first);
+            tokio::time::sleep(CHECK_TIMEOUT).await;
+            assert_eq!(status(&injector, json!({}), false).await, Ok(json!("injected")));
+            tokio::time::sleep(CACHE_TTL * 2).await;
+            assert_eq!(status(&injector, json!({}), false).await, first);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_dry_run_annotation_exempts_only_dry_runs() {
+        let (injector, marked) = (injector(false), json!({DRY_RUN: "true"}));
+        assert_eq!(status(&injector, marked.clone(), true).await, Ok(Value::Null));
+        assert!(status(&injector, marked, false).await.is_err());
+    }
+}

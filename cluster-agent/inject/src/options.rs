@@ -1,0 +1,259 @@
+//! What a pod asks for, by its labels and annotations and those of its namespace. The pod's own word counts first.
+
+use super::resources::{Amounts, Resources};
+use super::uid::ProxyUid;
+use super::{ADMIN, CAPTURE, INBOUND, patch};
+use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
+use sealane_core::labels::{LABEL, MIRROR, PROXY_UID};
+use sealane_core::name::{ServiceAccount, ServiceKey};
+use sealane_core::net::cidr::Cidr;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::num::NonZeroU16;
+
+const MODE: &str = "sealane.dev/capture";
+const OUTBOUND: &str = "sealane.dev/outbound";
+const PORTS: &str = "sealane.dev/exclude-ports";
+const RANGES: &str = "sealane.dev/exclude-cidrs";
+const REQUESTS: &str = "sealane.dev/proxy-requests";
+const LIMITS: &str = "sealane.dev/proxy-limits";
+
+/// The most that one annotation may list: each is an argument of the sidecar or a rule of the kernel.
+const LONGEST: usize = 64;
+
+/// The labels and annotations of a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Marks {
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) annotations: BTreeMap<String, String>,
+}
+
+/// How the pod's connections come to the sidecar.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The kernel redirects them.
+    #[default]
+    Redirect,
+    /// The application connects to the sidecar's own ports.
+    Explicit,
+}
+
+/// A port of the sidecar for one port of one import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Outbound {
+    service: ServiceKey,
+    port: NonZeroU16,
+    local: u16,
+}
+
+impl Display for Outbound {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}=127.0.0.1:{}", self.service, self.port, self.local)
+    }
+}
+
+/// The sidecar that a pod is to have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Wish {
+    pub(super) mode: Mode,
+    pub(super) outbound: Vec<Outbound>,
+    pub(super) excluded_ports: Vec<NonZeroU16>,
+    /// The application's ports that everybody reaches past the sidecar, whatever a policy says.
+    pub(super) open_ports: Vec<NonZeroU16>,
+    pub(super) excluded_ranges: Vec<Cidr>,
+    pub(super) resources: Resources,
+    pub(super) uid: ProxyUid,
+}
+
+impl Wish {
+    /// Reads it; `None` where the pod asks for nothing, or has its sidecar.
+    ///
+    /// # Errors
+    /// With the reason why this pod can have none.
+    pub(super) fn of(pod: &Value, namespace: &Marks, usual: &Resources) -> Result<Option<Self>, String> {
+        let own = pod["metadata"]["labels"][LABEL].as_str();
+        let asked = own.or(namespace.labels.get(LABEL).map(String::as_str)) == Some("enabled");
+        let is_mirror = !pod["metadata"]["annotations"][MIRROR].is_null();
+        if !asked || is_mirror || patch::is_done(pod) {
+            return Ok(None);
+        }
+        let say = |name: &str| {
+            let own = pod["metadata"]["annotations"][name].as_str();
+            own.or(namespace.annotations.get(name).map(String::as_str)).unwrap_or_default()
+        };
+        fits(pod)?;
+        let mode = match say(MODE) {
+            "" | "redirect" => Mode::Redirect,
+            "explicit" => Mode::Explicit,
+            other => return Err(format!("{MODE}: {other:?} is neither redirect nor explicit")),
+        };
+        let outbound = list(OUTBOUND, say(OUTBOUND), outbound)?;
+        has_room(pod, &outbound)?;
+        let amounts = |name: &str| say(name).parse::<Amounts>().map_err(|error| format!("{name}: {error}"));
+        let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
+        Ok(Some(Wish {
+            mode,
+            outbound,
+            excluded_ports: list(PORTS, say(PORTS), port)?,
+            open_ports: list(OPEN_PORTS, say(OPEN_PORTS), port)?,
+            excluded_ranges: list(RANGES, say(RANGES), str::parse::<Cidr>)?,
+            resources: usual.but(amounts(REQUESTS)?, amounts(LIMITS)?)?,
+            uid: ProxyUid::choose(pod, namespace, say(PROXY_UID))?,
+        }))
+    }
+}
+
+/// Refuses pods in which a sidecar does not work. They would wait for it for ever.
+fn fits(pod: &Value) -> Result<(), String> {
+    let spec = &pod["spec"];
+    if spec["hostNetwork"] == true {
+        return Err("the pod uses the network of its node (hostNetwork)".to_owned());
+    }
+    if spec["os"]["name"] == "windows" {
+        return Err("the pod runs on Windows".to_owned());
+    }
+    let account = spec["serviceAccountName"].as_str().filter(|name| !name.is_empty());
+    if let Err(error) = ServiceAccount::parse(account.unwrap_or("default")) {
+        return Err(format!("the pod can have no identity: {error}"));
+    }
+    if !knows_services(spec) {
+        return Err("the sidecar could not find the agent, because the pod does not ask the cluster's DNS: set dnsPolicy to \
+                    ClusterFirst, or add the cluster's DNS servers and search domains to dnsConfig"
+            .to_owned());
+    }
+    if !pod["metadata"]["annotations"][INBOUND_PORT].is_null() {
+        return Err(format!("the pod has a sidecar of its own (its annotation {INBOUND_PORT} says so)"));
+    }
+    Ok(())
+}
+
+/// Whether names of the cluster's Services can mean something to the pod. That of the agent is completed by a search domain.
+fn knows_services(spec: &Value) -> bool {
+    let searches = spec["dnsConfig"]["searches"].as_array();
+    !matches!(spec["dnsPolicy"].as_str(), Some("Default" | "None"))
+        || searches.is_some_and(|all| !all.is_empty())
+}
+
+/// Refuses pods whose containers have a port that the sidecar needs.
+fn has_room(pod: &Value, outbound: &[Outbound]) -> Result<(), String> {
+    let spec = &pod["spec"];
+    let containers = [&spec["containers"], &spec["initContainers"]].into_iter().filter_map(Value::as_array);
+    let ports = containers.flatten().filter_map(|container| container["ports"].as_array()).flatten();
+    let mut taken: BTreeSet<u64> = ports.filter_map(|port| port["containerPort"].as_u64()).collect();
+    let locals = outbound.iter().map(|outbound| outbound.local);
+    for port in [INBOUND, CAPTURE, ADMIN].into_iter().chain(locals) {
+        if !taken.insert(port.into()) {
+            return Err(format!("port {port}, which the sidecar needs, is taken"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads an annotation that lists something.
+fn list<T, E: Display>(
+    name: &str,
+    text: &str,
+    read: impl Fn(&str) -> Result<T, E>,
+) -> Result<Vec<T>, String> {
+    let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    if parts.len() > LONGEST {
+        return Err(format!("{name} lists {} things: {LONGEST} are the most", parts.len()));
+    }
+    parts.into_iter().map(|part| read(part).map_err(|error| format!("{name}: {error}"))).collect()
+}
+
+fn outbound(text: &str) -> Result<Outbound, String> {
+    let read = || {
+        let (import, local) = text.split_once('=')?;
+        let (service, port) = import.split_once(':')?;
+        let service = ServiceKey::parse(service).ok()?;
+        // The sidecar has no right to lower ones.
+        let local = local.parse::<u16>().ok().filter(|local| *local >= 1024)?;
+        Some(Outbound { service, port: port.parse().ok()?, local })
+    };
+    read().ok_or_else(|| {
+        format!("{text:?} is not NAMESPACE/NAME:PORT=LOCALPORT with a local port from 1024, as in shop/cart:80=18080")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn marks(labels: &[(&str, &str)], annotations: &[(&str, &str)]) -> Marks {
+        let map = |pairs: &[(&str, &str)]| {
+            pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+        };
+        Marks { labels: map(labels), annotations: map(annotations) }
+    }
+
+    fn read(pod: &Value, namespace: &Marks) -> Result<Option<Wish>, String> {
+        Wish::of(pod, namespace, &Resources::default())
+    }
+
+    #[test]
+    fn the_pod_says_whether_it_is_asked_for_and_else_its_namespace() {
+        let pod = |said: &str| json!({"metadata": {"labels": {LABEL: said}}});
+        let (on, off) = (marks(&[(LABEL, "enabled")], &[]), Marks::default());
+        let is_asked = |pod: &Value, namespace: &Marks| read(pod, namespace).unwrap().is_some();
+        assert!(is_asked(&json!({}), &on) && is_asked(&pod("enabled"), &off));
+        assert!(!is_asked(&json!({}), &off) && !is_asked(&pod("disabled"), &on));
+        let done = json!({"spec": {"initContainers": [{"name": "sealane-proxy"}]}});
+        assert!(!is_asked(&done, &on));
+    }
+
+    #[test]
+    fn annotations_of_the_pod_come_before_those_of_the_namespace() {
+        let namespace =
+            marks(&[(LABEL, "enabled")], &[(MODE, "explicit"), (PORTS, "3306"), (RANGES, "10.96.7.0/24")]);
+        let annotations = json!({PORTS: "5432, 6379", OPEN_PORTS: "9090", OUTBOUND: "shop/cart:80=18080"});
+        let pod = json!({"metadata": {"annotations": annotations}});
+        let outbound = Outbound {
+            service: ServiceKey::parse("shop/cart").unwrap(),
+            port: NonZeroU16::new(80).unwrap(),
+            local: 18_080,
+        };
+        assert_eq!(outbound.to_string(), "shop/cart:80=127.0.0.1:18080");
+        let expected = Wish {
+            mode: Mode::Explicit,
+            outbound: vec![outbound],
+            excluded_ports: [5432, 6379].map(|port| NonZeroU16::new(port).unwrap()).to_vec(),
+            open_ports: vec![NonZeroU16::new(9090).unwrap()],
+            excluded_ranges: vec!["10.96.7.0/24".parse().unwrap()],
+            resources: Resources::default(),
+            uid: ProxyUid::default(),
+        };
+        assert_eq!(read(&pod, &namespace), Ok(Some(expected)));
+    }
+
+    #[test]
+    fn a_pod_that_can_have_no_sidecar_is_told_why() {
+        let namespace = marks(&[(LABEL, "enabled")], &[]);
+        let annotated = |name: &str, said: &str| json!({"metadata": {"annotations": {name: said}}});
+        let table = [
+            (json!({"spec": {"hostNetwork": true}}), "hostNetwork"),
+            (json!({"spec": {"os": {"name": "windows"}}}), "Windows"),
+            (json!({"spec": {"serviceAccountName": "a".repeat(64)}}), "can have no identity"),
+            (json!({"spec": {"dnsPolicy": "Default"}}), "does not ask the cluster's DNS"),
+            (json!({"spec": {"dnsPolicy": "None", "dnsConfig": {"nameservers": ["10.0.0.1"]}}}), "dnsConfig"),
+            (annotated(INBOUND_PORT, "15008"), "a sidecar of its own"),
+            (annotated(MODE, "yes"), "neither redirect nor explicit"),
+            (annotated(OUTBOUND, "shop/cart=1"), "is not NAMESPACE/NAME:PORT=LOCALPORT"),
+            (annotated(OUTBOUND, "shop/cart:80=80"), "from 1024"),
+            (annotated(OUTBOUND, "shop/cart:80=15008"), "port 15008, which the sidecar needs, is taken"),
+            (annotated(PORTS, "http"), "\"http\" is not a port"),
+            (annotated(RANGES, "10.0.0.1"), "is not an address range"),
+            (annotated(REQUESTS, "cpu=x"), "is not an amount"),
+            (json!({"spec": {"containers": [{"ports": [{"containerPort": 15001}]}]}}), "port 15001"),
+        ];
+        for (pod, why) in table {
+            let said = read(&pod, &namespace).unwrap_err();
+            assert!(said.contains(why), "{said}");
+        }
+        let searches = json!({"searches": ["cluster.local"]});
+        let pod = json!({"spec": {"dnsPolicy": "None", "dnsConfig": searches, "serviceAccountName": "web"}});
+        assert!(read(&pod, &namespace).unwrap().is_some());
+    }
+}

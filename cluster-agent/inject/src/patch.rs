@@ -1,0 +1,236 @@
+//! The change to a pod, as a JSON patch. Pure; made twice it changes nothing more.
+//!
+//! The sidecar is an init container that goes on running: it is ready before the application starts, and ends after it. Before it, where
+//! the kernel is to redirect connections, one with CAP_NET_ADMIN writes the rules and ends.
+
+use super::inbound::Inbound;
+use super::options::Wish;
+use super::{ADMIN, CAPTURE, INBOUND, Settings, TEST};
+use sealane_agent_identity::roots_config_map;
+use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
+use sealane_core::labels::{INJECTED_UID, PROXY, RULES, STATUS, USER};
+use sealane_core::net::cidr::Cidr;
+use sealane_core::text::one_line;
+use serde_json::{Map, Value, json};
+
+/// What the sidecar gets its identity with, and where it mounts that.
+pub(super) const VOLUME: &str = "sealane-identity";
+const MOUNT: &str = "/var/run/sealane";
+/// Where it keeps its identity and its last configuration, so that it can restart while no agent answers.
+pub(super) const STATE: &str = "sealane-state";
+const STATE_MOUNT: &str = "/var/lib/sealane";
+/// The most that may be there, of the memory that the sidecar may take. While a configuration is written, the former one is there too.
+const STATE_SIZE: &str = "64Mi";
+
+/// How long a pod waits for its sidecar, which waits for its agent, before the sidecar is started anew, in seconds.
+const PATIENCE: u32 = 600;
+/// How long a ServiceAccount token is valid, in seconds; the kubelet renews it before.
+const TOKEN: u32 = 3600;
+
+/// What the kernel redirects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Capture<'a> {
+    /// What goes to these ranges, and, where a policy asks for it, what comes to the application's own ports.
+    Redirect(&'a [Cidr], Option<&'a Inbound>),
+    /// Nothing.
+    Explicit,
+}
+
+/// Whether a pod has its sidecar.
+pub(super) fn is_done(pod: &Value) -> bool {
+    init_container(pod, PROXY).is_some()
+}
+
+/// The init container with this name.
+pub(super) fn init_container<'a>(pod: &'a Value, name: &str) -> Option<&'a Value> {
+    pod["spec"]["initContainers"].as_array()?.iter().find(|container| container["name"] == name)
+}
+
+/// Applies a JSON patch, as the API server does.
+pub(super) fn apply(pod: &Value, changes: &[Value]) -> Result<Value, String> {
+    let changes: json_patch::Patch =
+        serde_json::from_value(json!(changes)).map_err(|error| error.to_string())?;
+    let mut pod = pod.clone();
+    json_patch::patch(&mut pod, &changes).map_err(|error| error.to_string())?;
+    Ok(pod)
+}
+
+/// The JSON pointer to an annotation.
+pub(super) fn annotation_path(name: &str) -> String {
+    format!("/metadata/annotations/{}", name.replace('~', "~0").replace('/', "~1"))
+}
+
+/// Adds the sidecar. `note` is what its owner should know.
+pub(super) fn inject(
+    pod: &Value,
+    wish: &Wish,
+    (capture, note): (Capture<'_>, Option<&str>),
+    settings: &Settings,
+) -> Vec<Value> {
+    let status = note.map_or_else(|| "injected".to_owned(), |note| format!("injected: {note}"));
+    let is_inbound = matches!(capture, Capture::Redirect(_, Some(_)));
+    let mut marks = vec![
+        (INBOUND_PORT, INBOUND.to_string()),
+        (INBOUND_CAPTURE, is_inbound.to_string()),
+        (STATUS, one_line(status)),
+    ];
+    if let (Capture::Redirect(..), Some(uid)) = (capture, wish.uid.0) {
+        marks.push((INJECTED_UID, uid.to_string()));
+    }
+    if is_inbound && !wish.open_ports.is_empty() {
+        // The namespace may have said it, and policies say of which pods it is so.
+        let ports: Vec<String> = wish.open_ports.iter().map(ToString::to_string).collect();
+        marks.push((OPEN_PORTS, ports.join(",")));
+    }
+    let mut changes = annotate(pod, &marks);
+    // The token volume needs an account. The ServiceAccount admission plugin sets this one, unless it is disabled.
+    if pod["spec"]["serviceAccountName"].is_null() {
+        changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
+    }
+    // First, while each container is where the pod has it.
+    if let Capture::Redirect(_, Some(inbound)) = capture {
+        changes.extend(inbound.changes());
+    }
+    changes.extend(put(pod, "initContainers", containers(wish, capture, settings)));
+    changes.extend(put(pod, "volumes", volumes(settings).into()));
+    changes
+}
+
+/// Says why a pod has none.
+pub(super) fn refuse(pod: &Value, reason: &str) -> Vec<Value> {
+    annotate(pod, &[(STATUS, one_line(format!("not injected: {reason}")))])
+}
+
+/// Has a pod say this.
+pub(super) fn annotate(pod: &Value, marks: &[(&str, String)]) -> Vec<Value> {
+    let add = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
+    if pod["metadata"]["annotations"].is_object() {
+        return marks.iter().map(|(name, said)| add(annotation_path(name), json!(said))).collect();
+    }
+    let all: Map<String, Value> =
+        marks.iter().map(|(name, said)| ((*name).to_owned(), json!(said))).collect();
+    vec![add("/metadata/annotations".to_owned(), Value::Object(all))]
+}
+
+/// Puts values before all others of a list in the pod's specification.
+fn put(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
+    let path = format!("/spec/{list}");
+    if !pod["spec"][list].is_array() {
+        return vec![json!({"op": "add", "path": path, "value": values})];
+    }
+    let first = format!("{path}/0");
+    values.into_iter().rev().map(|value| json!({"op": "add", "path": first, "value": value})).collect()
+}
+
+/// The containers, in the order in which they start.
+pub(super) fn containers(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Vec<Value> {
+    let rules = match capture {
+        Capture::Redirect(ranges, inbound) => Some(rules(wish, (ranges, inbound), settings)),
+        Capture::Explicit => None,
+    };
+    rules.into_iter().chain([proxy(wish, capture, settings)]).collect()
+}
+
+fn container(name: &str, args: &[String], wish: &Wish, settings: &Settings) -> Value {
+    let mut container = json!({
+        "name": name,
+        "image": settings.image,
+        "args": args,
+        "resources": wish.resources.json(),
+    });
+    if let Some(policy) = &settings.pull_policy {
+        container["imagePullPolicy"] = json!(policy);
+    }
+    container
+}
+
+fn rules(wish: &Wish, (ranges, inbound): (&[Cidr], Option<&Inbound>), settings: &Settings) -> Value {
+    let mut args = vec!["capture".to_owned()];
+    args.push(format!("--to-port={CAPTURE}"));
+    args.push(format!("--except-user={}", wish.uid.0.unwrap_or(USER)));
+    args.push(format!("--test-port={TEST}"));
+    args.push(format!("--peer-port={INBOUND}"));
+    args.extend(ranges.iter().map(|range| format!("--range={range}")));
+    args.extend(wish.excluded_ranges.iter().map(|range| format!("--exclude-range={range}")));
+    args.extend(wish.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
+    args.extend(inbound.into_iter().flat_map(Inbound::of_rules));
+    let mut container = container(RULES, &args, wish, settings);
+    // A capability is only root's, where the container's runtime gives no other user one. It is of the pod's own network.
+    container["securityContext"] = json!({
+        "runAsUser": 0,
+        "runAsGroup": 0,
+        "runAsNonRoot": false,
+        "allowPrivilegeEscalation": false,
+        "readOnlyRootFilesystem": true,
+        "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    container
+}
+
+fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
+    let mut args =
+        ["proxy", "--role=sidecar", "--pod=$(POD_NAMESPACE)/$(POD_NAME)"].map(str::to_owned).to_vec();
+    args.push(format!("--agent={}", settings.agent));
+    args.push(format!("--service-account-token-file={MOUNT}/token"));
+    args.push(format!("--agent-root-file={MOUNT}/{}", roots_config_map::KEY));
+    // One of its own in the volume, which others must not read.
+    args.push(format!("--dir={STATE_MOUNT}/proxy"));
+    args.push(format!("--inbound=[::]:{INBOUND}"));
+    args.push(format!("--admin=[::]:{ADMIN}"));
+    if let Capture::Redirect(_, inbound) = capture {
+        args.push(format!("--capture=[::]:{CAPTURE}"));
+        // Every container has these variables, and the kubelet puts them in.
+        args.push(format!("--test-capture={TEST}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"));
+        args.extend(inbound.into_iter().flat_map(Inbound::of_proxy));
+    }
+    args.extend(wish.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
+    let mut container = container(PROXY, &args, wish, settings);
+    let own =
+        |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});
+    let asked = |path: &str| json!({"path": path, "port": ADMIN});
+    let more = json!({
+        "restartPolicy": "Always",
+        "env": [own("POD_NAME", "metadata.name"), own("POD_NAMESPACE", "metadata.namespace")],
+        "ports": [
+            {"name": "sealane", "containerPort": INBOUND, "protocol": "TCP"},
+            {"name": "sealane-admin", "containerPort": ADMIN, "protocol": "TCP"},
+        ],
+        // The application starts once its connections are served.
+        "startupProbe": {"httpGet": asked("/readyz"), "periodSeconds": 1, "failureThreshold": PATIENCE},
+        "livenessProbe": {"httpGet": asked("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
+        "securityContext": {
+            "runAsNonRoot": true,
+            "allowPrivilegeEscalation": false,
+            "readOnlyRootFilesystem": true,
+            "capabilities": {"drop": ["ALL"]},
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+        "volumeMounts": [
+            {"name": VOLUME, "mountPath": MOUNT, "readOnly": true},
+            {"name": STATE, "mountPath": STATE_MOUNT},
+        ],
+    });
+    if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
+        container.extend(more);
+    }
+    if let Some(uid) = wish.uid.0 {
+        container["securityContext"]["runAsUser"] = json!(uid);
+        container["securityContext"]["runAsGroup"] = json!(uid);
+    }
+    container
+}
+
+/// What the sidecar gets its identity with and knows its agent by, and what it keeps. The latter is in memory, so no key comes to the
+/// node's disk, and ends with the pod.
+pub(super) fn volumes(settings: &Settings) -> [Value; 2] {
+    let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN});
+    let file = json!({"key": roots_config_map::KEY, "path": roots_config_map::KEY});
+    let roots = json!({"name": roots_config_map::NAME, "items": [file]});
+    let given = json!({"sources": [{"serviceAccountToken": token}, {"configMap": roots}]});
+    let kept = json!({"medium": "Memory", "sizeLimit": STATE_SIZE});
+    [json!({"name": VOLUME, "projected": given}), json!({"name": STATE, "emptyDir": kept})]
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,193 @@
+//! Decides which sidecar a pod gets, from the pod, its namespace and the results of dry runs. Pure.
+
+use super::dry_run::NamespaceState;
+use super::inbound::Inbound;
+use super::options::{Mode, Wish};
+use super::patch::{self, Capture};
+use super::uid::ProxyUid;
+use super::{INJECTED_BY, Settings, sizing, strip};
+use data_encoding::HEXLOWER;
+use sealane_agent_model::index::PolicyKey;
+use sealane_core::labels::STATUS;
+use sealane_core::name::Namespace;
+use sealane_core::net::cidr::Cidr;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+
+/// Fargate refuses `NET_ADMIN` in its scheduler, after admission. No dry run reports that.
+pub(super) const FARGATE: &str = "the pod runs on Fargate, which allows no container with NET_ADMIN";
+
+/// Whether EKS has assigned the pod to Fargate. Its webhook sets both the scheduler and the label.
+pub(super) fn is_fargate(pod: &Value) -> bool {
+    pod["spec"]["schedulerName"] == "fargate-scheduler"
+        || pod["metadata"]["labels"]["eks.amazonaws.com/fargate-profile"].is_string()
+}
+
+/// Which sidecar the cluster admits. The texts are the API server's reasons against a better one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The sidecar that the pod asks for.
+    Requested,
+    /// A sidecar without capture.
+    Explicit(String),
+    /// A sidecar without capture that runs with the pod's own UID.
+    PodUid(String),
+    /// No sidecar.
+    NoSidecar(String),
+    /// Not even the pod without a sidecar.
+    PodRefused(String),
+}
+
+impl Verdict {
+    /// The verdict after the requested sidecar was refused, from the refusals of the other variants.
+    pub(super) fn fallback(requested: String, [explicit, pod_uid, bare]: [Option<String>; 3]) -> Self {
+        match (explicit, pod_uid, bare) {
+            (None, _, _) => Verdict::Explicit(requested),
+            (_, None, _) => Verdict::PodUid(requested),
+            (Some(reason), _, None) => Verdict::NoSidecar(reason),
+            // The sidecar is not the cause. Keep it: the rule may apply only to the agent, or a quota may free up.
+            (_, _, Some(bare)) if is_same_cause(&requested, &bare) => Verdict::Requested,
+            (Some(explicit), _, Some(bare)) if is_same_cause(&explicit, &bare) => {
+                Verdict::Explicit(requested)
+            }
+            (_, _, Some(bare)) => Verdict::PodRefused(bare),
+        }
+    }
+}
+
+/// Compares refusals without the amounts that a quota lists, and without the list indexes, which the sidecar shifts.
+fn is_same_cause(one: &str, other: &str) -> bool {
+    let cause = |refusal: &str| {
+        let text = refusal.split(", requested: ").next().unwrap_or_default();
+        text.split('[').map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit())).collect::<String>()
+    };
+    cause(one) == cause(other)
+}
+
+/// The answer to the API server.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Outcome {
+    pub(super) changes: Vec<Value>,
+    /// Shown to the pod's creator.
+    pub(super) warning: Option<String>,
+}
+
+/// A pod under review, and the cluster's settings for it.
+#[derive(Debug)]
+pub(super) struct PodReview {
+    pub(super) namespace: Namespace,
+    /// The pod without a sidecar.
+    pub(super) pod: Value,
+    /// Removes the sidecar that a saved pod brings along.
+    pub(super) removal: Vec<Value>,
+    /// The cluster's Service ranges; empty while unknown.
+    pub(super) ranges: Vec<Cidr>,
+    /// The policy that refuses or reports plaintext callers of the pod.
+    pub(super) policy: Option<PolicyKey>,
+    pub(super) settings: Arc<Settings>,
+}
+
+/// Identifies the configuration that a sidecar was made for.
+pub(super) fn fingerprint(settings: &Settings, namespace: &Namespace, ranges: &[Cidr]) -> String {
+    let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+    let inputs = json!([settings.image, settings.agent, settings.audience, namespace.as_str(), ranges]);
+    HEXLOWER.encode(&Sha256::digest(inputs.to_string().as_bytes())[..8])
+}
+
+/// Whether the pod has a sidecar that was injected for another cluster, namespace or version.
+pub(super) fn has_foreign_sidecar(pod: &Value, fingerprint: &str) -> bool {
+    let annotations = &pod["metadata"]["annotations"];
+    let is_injected = annotations[STATUS].as_str().is_some_and(|status| status.starts_with("injected"));
+    patch::is_done(pod) && is_injected && annotations[INJECTED_BY] != fingerprint
+}
+
+impl PodReview {
+    /// Takes the pod's sidecar out, if it has one.
+    pub(super) fn without_sidecar(self) -> Result<Self, String> {
+        let removal = strip::sidecar(&self.pod);
+        Ok(PodReview { pod: patch::apply(&self.pod, &removal)?, removal, ..self })
+    }
+
+    /// The sidecar that fits the pod and its namespace, or the final answer if there is to be none.
+    pub(super) fn wish(&self, namespace: &NamespaceState) -> Result<Wish, Outcome> {
+        let wish = Wish::of(&self.pod, &namespace.marks, &self.settings.resources);
+        let wish = wish.map_err(|reason| self.refused(&reason))?.ok_or_else(Outcome::default)?;
+        let resources = sizing::fit(&wish.resources, &self.pod, &namespace.constraints);
+        Ok(Wish { resources: resources.map_err(|reason| self.refused(&reason))?, ..wish })
+    }
+
+    /// Whether the requested sidecar captures connections.
+    pub(super) fn captures(&self, wish: &Wish) -> bool {
+        wish.mode == Mode::Redirect && !is_fargate(&self.pod)
+    }
+
+    /// The answer for a verdict.
+    pub(super) fn outcome(&self, wish: &Wish, verdict: &Verdict) -> Outcome {
+        let Outcome { changes, warning } = self.patch(wish, verdict);
+        Outcome { changes: [self.removal.clone(), changes].concat(), warning }
+    }
+
+    /// Admits the pod without a sidecar, and records why.
+    pub(super) fn refused(&self, reason: &str) -> Outcome {
+        self.outcome(&Wish::default(), &Verdict::NoSidecar(reason.to_owned()))
+    }
+
+    /// The changes to [`PodReview::pod`] for a verdict.
+    pub(super) fn patch(&self, wish: &Wish, verdict: &Verdict) -> Outcome {
+        match verdict {
+            Verdict::Requested => self.inject(wish, is_fargate(&self.pod).then_some(FARGATE)),
+            Verdict::Explicit(reason) => self.inject(wish, Some(reason)),
+            Verdict::PodUid(reason) => {
+                self.inject(&Wish { uid: ProxyUid::of_pod(&self.pod), ..wish.clone() }, Some(reason))
+            }
+            Verdict::NoSidecar(reason) => Outcome {
+                changes: patch::refuse(&self.pod, reason),
+                warning: Some(format!("the pod gets no sidecar: {reason}")),
+            },
+            // The API server tells the creator itself. The status counts only if the pod is admitted after all.
+            Verdict::PodRefused(reason) => Outcome {
+                changes: patch::refuse(
+                    &self.pod,
+                    &format!("a dry run refused the pod even without a sidecar: {reason}"),
+                ),
+                warning: None,
+            },
+        }
+    }
+
+    /// Adds the sidecar. `no_capture` is the reason why capture is forbidden.
+    fn inject(&self, wish: &Wish, no_capture: Option<&str>) -> Outcome {
+        let is_captured = wish.mode == Mode::Redirect && no_capture.is_none();
+        let mut notes = Vec::new();
+        if let Some(reason) = no_capture.filter(|_| wish.mode == Mode::Redirect) {
+            notes.push(format!(
+                "its connections are not captured, only those to ports of sealane.dev/outbound: {reason}"
+            ));
+        }
+        let inbound = self.policy.as_ref().and_then(|policy| {
+            let inbound = match is_captured {
+                true => Inbound::of(&self.pod, &wish.open_ports),
+                false => Err("no connection of the pod is captured".to_owned()),
+            };
+            let note = |reason: String| {
+                notes.push(format!(
+                    "callers that do not encrypt reach it whatever the AccessPolicy {policy} says: {reason}"
+                ));
+            };
+            inbound.map_err(note).ok()
+        });
+        let capture = match is_captured {
+            true => Capture::Redirect(&self.ranges, inbound.as_ref()),
+            false => Capture::Explicit,
+        };
+        let note = (!notes.is_empty()).then(|| notes.join("; "));
+        let mut changes = patch::inject(&self.pod, wish, (capture, note.as_deref()), &self.settings);
+        let fingerprint = fingerprint(&self.settings, &self.namespace, &self.ranges);
+        changes.push(json!({"op": "add", "path": patch::annotation_path(INJECTED_BY), "value": fingerprint}));
+        Outcome { changes, warning: note }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,181 @@
+//! Answers the API server (`AdmissionReview` of `admission.k8s.io/v1`), over TLS with a certificate of our own.
+//!
+//! Everybody in the cluster may ask: an answer tells only what a pod would become, and why a dry run refused it. So requests are
+//! bounded in size, time and number.
+
+use super::injector::Injector;
+use super::plan::Outcome;
+use data_encoding::BASE64;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use sealane_agent_identity::ca::{Ca, CaError};
+use sealane_core::name::DnsName;
+use sealane_runtime::acceptor::revocation::Revocations;
+use sealane_runtime::acceptor::{Acceptor, Limits};
+use sealane_runtime::grpc::serve_http;
+use sealane_trust::clock;
+use sealane_trust::tls::{self, ClientAuth, Identity};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// The largest request: an API server takes objects of 3 MiB at most.
+const LARGEST: usize = 4 << 20;
+/// How long reading a request, or draining, may take: the API server waits for 3 s.
+const ANSWER: Duration = Duration::from_millis(2_700);
+/// Connections: API servers are few, and each has a few.
+const CONNECTIONS: usize = 64;
+/// How often it is looked whether the certificate is due.
+const LOOK: Duration = Duration::from_secs(5);
+/// The most characters of a warning that the API server passes on.
+const WARNING: usize = 250;
+
+/// What the API server asks.
+#[derive(Debug, Deserialize)]
+struct Review {
+    request: Asked,
+}
+
+#[derive(Debug, Deserialize)]
+struct Asked {
+    uid: String,
+    #[serde(default)]
+    namespace: String,
+    #[serde(default)]
+    object: Value,
+    #[serde(default, rename = "dryRun")]
+    dry_run: Option<bool>,
+}
+
+async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    if request.method() != Method::POST {
+        return text(StatusCode::METHOD_NOT_ALLOWED, "only the API server asks here, by POST\n".to_owned());
+    }
+    let read = async {
+        let body = Limited::new(request.into_body(), LARGEST).collect().await.map_err(|e| e.to_string())?;
+        serde_json::from_slice::<Review>(&body.to_bytes()).map_err(|e| e.to_string())
+    };
+    let asked = match timeout(ANSWER, read).await {
+        Ok(Ok(review)) => review.request,
+        Ok(Err(why)) => {
+            return text(StatusCode::BAD_REQUEST, format!("this is no AdmissionReview: {why}\n"));
+        }
+        Err(_) => {
+            return text(StatusCode::REQUEST_TIMEOUT, "the request did not end in time\n".to_owned());
+        }
+    };
+    match injector.decide(&asked.namespace, asked.object, asked.dry_run == Some(true)).await {
+        Ok(outcome) => {
+            let mut response = text(StatusCode::OK, review(&asked.uid, &outcome).to_string());
+            let kind = http::HeaderValue::from_static("application/json");
+            response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+            response
+        }
+        Err(error) => {
+            tracing::warn!(namespace = asked.namespace, %error, "cannot say whether a pod gets a sidecar");
+            text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+        }
+    }
+}
+
+/// The answer as the API server reads it. Every pod is admitted.
+fn review(uid: &str, outcome: &Outcome) -> Value {
+    let mut response = json!({"uid": uid, "allowed": true});
+    if !outcome.changes.is_empty() {
+        response["patchType"] = json!("JSONPatch");
+        response["patch"] = json!(BASE64.encode(json!(outcome.changes).to_string().as_bytes()));
+    }
+    if let Some(warning) = &outcome.warning {
+        let warning: String = format!("sealane: {warning}").chars().take(WARNING).collect();
+        response["warnings"] = json!([warning]);
+    }
+    json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})
+}
+
+fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response
+}
+
+/// Serves until stopped.
+pub(super) async fn serve(
+    listener: TcpListener,
+    identity: Identity,
+    injector: Arc<Injector>,
+    stop: CancellationToken,
+) {
+    let limits = Limits {
+        connections: CONNECTIONS,
+        anonymous: CONNECTIONS,
+        handshakes: CONNECTIONS,
+        drain: ANSWER,
+        ..Limits::default()
+    };
+    let acceptor = Acceptor {
+        listener,
+        // An API server shows no certificate, unless it is configured to.
+        tls: tls::server_config(&identity, ClientAuth::None, &[tls::ALPN_HTTP1]),
+        limits,
+        revocations: Revocations::none(),
+        shutdown: stop,
+    };
+    let service = tower::service_fn(move |request: Request<Incoming>| {
+        let injector = Arc::clone(&injector);
+        async move { Ok::<_, Infallible>(answer(&injector, request).await) }
+    });
+    serve_http(acceptor, service).await;
+}
+
+/// Renews the certificate at half of its life, and when the cluster has another root.
+pub(super) async fn renew(
+    ca: Arc<Ca>,
+    identity: Identity,
+    (name, life): (DnsName, Duration),
+    stop: CancellationToken,
+) {
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            _ = looks.tick() => {}
+        }
+        let is_of_root = identity.chain().last() == Some(ca.roots().certificate());
+        if is_of_root && clock::now() < identity.current().half_life() {
+            continue;
+        }
+        let renewed = ca.named(&name, life);
+        let renewed =
+            renewed.and_then(|(issued, key)| identity.replace(issued.chain, &key).map_err(CaError::from));
+        if let Err(error) = renewed {
+            tracing::error!(%error, "cannot renew the certificate of the webhook that adds sidecars");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_pod_is_admitted_and_the_answer_bears_its_changes() {
+        let outcome = Outcome {
+            changes: vec![json!({"op": "remove", "path": "/a"})],
+            warning: Some("the pod gets no sidecar: so".to_owned()),
+        };
+        let answer = review("7", &outcome);
+        let expected = json!({"uid": "7", "allowed": true, "patchType": "JSONPatch",
+            "patch": BASE64.encode(json!(outcome.changes).to_string().as_bytes()),
+            "warnings": ["sealane: the pod gets no sidecar: so"]});
+        assert_eq!(answer["response"], expected);
+        let untouched = review("8", &Outcome { changes: Vec::new(), warning: None });
+        assert_eq!(untouched["response"], json!({"uid": "8", "allowed": true}));
+    }
+}

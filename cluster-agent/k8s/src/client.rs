@@ -1,0 +1,251 @@
+//! The way to the cluster's API server.
+//!
+//! Every request has an end: connecting, writing and waiting for an answer are bounded here, for whoever uses the client.
+//! A watch is a request whose answer lasts [`WATCH`]; with it, an API server that went silent is noticed.
+
+use super::error_text::{self, why};
+use super::kubeconfig;
+use super::token_file::TokenFile;
+use http::Request;
+use hyper_timeout::TimeoutConnector;
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
+use k8s_openapi::api::core::v1::Namespace as K8sNamespace;
+use kube::api::{Api, ListParams};
+use kube::client::{Body, ConfigExt};
+use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::{Client, Config};
+use sealane_core::name::{ClusterUid, NameError, Namespace};
+use sealane_runtime::egress::{Connector, Egress, ProxyError};
+use sealane_trust::tls;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::timeout;
+use tower::ServiceBuilder;
+
+/// How long the API server may take to accept a connection.
+const CONNECT: Duration = Duration::from_secs(5);
+/// How long TLS may take after that.
+const HANDSHAKE: Duration = Duration::from_secs(2);
+/// How long one request, but for watches, may take: for whoever bounds a call.
+pub const REQUEST: Duration = Duration::from_secs(10);
+/// How long one watch lasts; the next one goes on where it ended.
+pub const WATCH: Duration = Duration::from_secs(50);
+/// How long a connection may be silent while an answer is due: a watch has its bookmark at its end at the latest.
+const SILENCE: Duration = WATCH.saturating_add(REQUEST);
+
+/// How the agent stands in a Kubernetes cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kubernetes {
+    /// The file that says how the API server is reached; `None` for a pod of the cluster.
+    pub kubeconfig: Option<PathBuf>,
+    /// The file's context, where it is not the current one.
+    pub context: Option<String>,
+    /// The namespace of the agent's own Lease and Secrets, and of the AccessPolicies that apply to the whole cluster.
+    pub namespace: Namespace,
+    /// What this replica calls itself.
+    pub replica: String,
+}
+
+/// There is no way to the API server.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The kubeconfig can not be used.
+    #[error("--kubeconfig {path}: {}", error_text::kubeconfig(.source), path = .path.display())]
+    Kubeconfig {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: KubeconfigError,
+    },
+    /// The kubeconfig's proxy can not be used.
+    #[error("--kubeconfig {path}: {source}", path = .path.display())]
+    Proxy {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with the address.
+        source: ProxyError,
+    },
+    /// No kubeconfig was given, and this is no pod, or one without access.
+    #[error("{}", error_text::in_cluster(.0))]
+    InCluster(#[from] InClusterError),
+    /// The configuration makes no client.
+    #[error("cannot make a client of the API server: {}", why(.0))]
+    Client(#[from] kube::Error),
+}
+
+/// Whether a write came too late: the object was changed, made or deleted meanwhile.
+pub fn is_overtaken(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 409 || status.is_not_found())
+}
+
+/// A client by a kubeconfig, else by what every pod is given. It dials nothing yet.
+///
+/// A forward proxy stands between where kubectl would use one: the kubeconfig's `proxy-url`, else that of the environment.
+///
+/// # Errors
+/// When the kubeconfig, or the pod's token and root, can not be read.
+pub async fn client(args: &Kubernetes) -> Result<Client, ClientError> {
+    let (mut config, egress) = match &args.kubeconfig {
+        Some(path) => {
+            let refused = |source| ClientError::Kubeconfig { path: path.clone(), source };
+            let options = KubeConfigOptions { context: args.context.clone(), ..KubeConfigOptions::default() };
+            let file = kubeconfig::read(path).map_err(refused)?.config;
+            let egress = match proxy_of(&file, args.context.as_deref()) {
+                Some(address) => Egress::always("proxy-url", address)
+                    .map_err(|source| ClientError::Proxy { path: path.clone(), source })?,
+                None => Egress::of_environment_like_kubectl(),
+            };
+            (Config::from_custom_kubeconfig(file, &options).await.map_err(refused)?, egress)
+        }
+        None => (Config::incluster()?, Egress::of_environment_like_kubectl()),
+    };
+    config.connect_timeout = Some(CONNECT);
+    config.write_timeout = Some(REQUEST);
+    config.read_timeout = Some(SILENCE);
+    // Time that a connection spent idle is not time that an answer took.
+    config.reset_reader_on_write = true;
+    // The client takes its cryptography from the process. Somebody may have given it already; there is only one kind.
+    let _ = rustls::crypto::CryptoProvider::clone(&tls::provider()).install_default();
+    Ok(by(&config, egress)?)
+}
+
+/// The proxy that a kubeconfig names for the cluster of a context.
+fn proxy_of<'a>(file: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
+    let context = context.or(file.current_context.as_deref())?;
+    let context = file.contexts.iter().find(|named| named.name == context)?.context.as_ref()?;
+    let cluster = file.clusters.iter().find(|named| named.name == context.cluster)?.cluster.as_ref()?;
+    cluster.proxy_url.as_deref().filter(|address| !address.is_empty())
+}
+
+/// The library's own client, but with connections of ours, with tokens as kubectl reads them from files, with errors that name the
+/// server and the proxy, and without its retries: each loop tries again by itself and in its own time, since a write that waited
+/// in here might begin too late.
+pub(super) fn by(config: &Config, egress: Egress) -> kube::Result<Client> {
+    let connector = config.rustls_https_connector_with_connector(Connector::new(egress, CONNECT))?;
+    let mut connector = TimeoutConnector::new(connector);
+    connector.set_connect_timeout(config.connect_timeout.map(|limit| limit + HANDSHAKE));
+    connector.set_read_timeout(config.read_timeout);
+    connector.set_write_timeout(config.write_timeout);
+    connector.set_reset_reader_on_write(config.reset_reader_on_write);
+    let http = legacy::Client::builder(TokioExecutor::new()).build::<_, Body>(connector);
+    let token = TokenFile::of(&config.auth_info)?;
+    let auth = if token.is_some() { None } else { config.auth_layer()? };
+    let authorize = move |request: Request<Body>| match &token {
+        Some(token) => token.authorize(request),
+        None => request,
+    };
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(auth)
+        .map_request(authorize)
+        .layer(config.extra_headers_layer()?)
+        .map_err(error_text::unanswered(config))
+        .service(http);
+    Ok(Client::new(service, config.default_namespace.clone()))
+}
+
+/// Which cluster this is could not be found out.
+#[derive(Debug, thiserror::Error)]
+pub enum UidError {
+    /// The API server refused, or could not be reached.
+    #[error("cannot list the namespace kube-system (the agent's role needs list): {}", why(.0))]
+    Call(#[from] kube::Error),
+    /// The API server did not answer.
+    #[error("the API server did not answer within {REQUEST:?} when asked for the namespace kube-system")]
+    Silent,
+    /// There is none yet: the API server makes it when it begins.
+    #[error("there is no namespace kube-system yet")]
+    Absent,
+    /// It is no UID.
+    #[error(transparent)]
+    Name(#[from] NameError),
+}
+
+/// Which cluster this is: the UID of its namespace kube-system, which lives as long as the cluster does.
+///
+/// # Errors
+/// When the API server does not tell now.
+pub async fn cluster_uid(client: &Client) -> Result<ClusterUid, UidError> {
+    // By a list, which the agent may do of all namespaces anyway.
+    let only = ListParams::default().fields("metadata.name=kube-system").limit(1);
+    let namespaces: Api<K8sNamespace> = Api::all(client.clone());
+    let found = timeout(REQUEST, namespaces.list_metadata(&only)).await.map_err(|_| UidError::Silent)??;
+    let uid = found.items.into_iter().next().and_then(|namespace| namespace.metadata.uid);
+    Ok(uid.ok_or(UidError::Absent)?.parse()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(kubeconfig: &std::path::Path, context: Option<&str>) -> Kubernetes {
+        Kubernetes {
+            kubeconfig: Some(kubeconfig.to_owned()),
+            context: context.map(str::to_owned),
+            namespace: "sealane-system".parse().unwrap(),
+            replica: "agent-0".to_owned(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_kubeconfig_is_used_or_named_in_the_refusal() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config");
+        let missing = client(&args(&path, None)).await.err().unwrap().to_string();
+        assert!(missing.starts_with(&format!("--kubeconfig {}", path.display())), "{missing}");
+        let config = "apiVersion: v1\nkind: Config\ncurrent-context: east\n\
+            contexts: [{name: east, context: {cluster: east, user: me, namespace: here}}]\n\
+            clusters: [{name: east, cluster: {server: 'https://127.0.0.1:1'}}]\n\
+            users: [{name: me, user: {token: secret}}]\n";
+        std::fs::write(&path, config).unwrap();
+        assert_eq!(client(&args(&path, None)).await.unwrap().default_namespace(), "here");
+        assert!(matches!(client(&args(&path, Some("west"))).await, Err(ClientError::Kubeconfig { .. })));
+    }
+
+    /// Answers each CONNECT with a refusal, and tells what was asked.
+    async fn refusing_proxy() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiver<String>) {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (sender, asked) = tokio::sync::mpsc::channel(8);
+        tokio::spawn(async move {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = vec![0; 1024];
+                let length = stream.read(&mut request).await.unwrap();
+                stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await.unwrap();
+                sender.send(String::from_utf8_lossy(&request[..length]).into_owned()).await.unwrap();
+            }
+        });
+        (address, asked)
+    }
+
+    #[tokio::test]
+    async fn the_proxy_of_a_kubeconfig_is_used_and_named_when_it_refuses() {
+        let (proxy, mut asked) = refusing_proxy().await;
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config");
+        let write = |proxy: &str| {
+            let config = format!(
+                "apiVersion: v1\nkind: Config\ncurrent-context: east\n\
+                contexts: [{{name: east, context: {{cluster: east, user: me}}}}]\n\
+                clusters: [{{name: east, cluster: {{server: 'https://127.0.0.1:1', proxy-url: '{proxy}'}}}}]\n\
+                users: [{{name: me, user: {{token: secret}}}}]\n"
+            );
+            std::fs::write(&path, config).unwrap();
+        };
+        write(&format!("http://me:secret@{proxy}"));
+        let refused = cluster_uid(&client(&args(&path, None)).await.unwrap()).await.unwrap_err();
+        let UidError::Call(error) = refused else { panic!("{refused}") };
+        let said = error.to_string();
+        let expected = format!("the HTTP proxy http://{proxy} refused CONNECT to 127.0.0.1:1: 403 Forbidden");
+        assert!(said.ends_with(&expected), "{said}");
+        let asked = asked.recv().await.unwrap();
+        assert!(asked.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{asked}");
+
+        write("socks4://me:secret@proxy.example");
+        let said = client(&args(&path, None)).await.err().unwrap().to_string();
+        assert!(said.contains("proxy-url names a proxy of the kind socks4://"), "{said}");
+    }
+}

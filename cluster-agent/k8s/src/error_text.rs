@@ -1,0 +1,119 @@
+//! Why a request to the API server failed, in words that name the server.
+
+use hyper_util::client::legacy;
+use kube::config::{InClusterError, KubeconfigError};
+use kube::runtime::watcher;
+use kube::{Config, Error};
+use sealane_runtime::error_text::{causes, system};
+use tower::BoxError;
+
+/// No answer came from an API server.
+#[derive(Debug, thiserror::Error)]
+#[error("{server}: {}", causes(&**source))]
+struct Unanswered {
+    /// Its URL.
+    server: String,
+    source: BoxError,
+}
+
+/// Names the server that gave no answer: a kubeconfig has many, and the library names none.
+pub(super) fn unanswered(config: &Config) -> impl Fn(legacy::Error) -> BoxError + Clone + use<> {
+    let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+    move |error| Unanswered { server: server.clone(), source: error.into() }.into()
+}
+
+/// What the API server answered, or why it did not.
+#[must_use]
+pub fn why(error: &Error) -> String {
+    let Error::Api(status) = error else { return causes(error) };
+    match status.code {
+        401 => "the API server does not accept these credentials: the token or certificate may have expired, or be of \
+                another cluster"
+            .to_owned(),
+        code if status.message.is_empty() => format!("the API server answered {code} {}", status.reason),
+        _ => status.message.clone(),
+    }
+}
+
+/// Why a kind of objects can not be watched.
+pub fn why_unwatched(error: &watcher::Error) -> String {
+    match error {
+        watcher::Error::InitialListFailed(error)
+        | watcher::Error::WatchStartFailed(error)
+        | watcher::Error::WatchFailed(error) => why(error),
+        watcher::Error::WatchError(status) => why(&Error::Api(status.clone())),
+        watcher::Error::NoResourceVersion => error.to_string(),
+    }
+}
+
+/// Why a kubeconfig can not be used.
+pub(super) fn kubeconfig(error: &KubeconfigError) -> String {
+    use KubeconfigError as K;
+    match error {
+        K::ReadConfig(error, _) => system(error),
+        K::Parse(error) => format!("it is not a kubeconfig: {}", error.without_snippet()),
+        K::CurrentContextNotSet => "it has no current context: choose one with --kube-context".to_owned(),
+        K::LoadContext(name) => format!("it has no context {name:?}: choose another one with --kube-context"),
+        K::LoadClusterOfContext(name) => {
+            format!("its context belongs to the cluster {name:?}, which it does not describe")
+        }
+        K::MissingClusterUrl => {
+            "it does not say where the API server is (`server` of the cluster)".to_owned()
+        }
+        other => causes(other),
+    }
+}
+
+/// Why a pod has no way to its API server, or that this is no pod.
+pub(super) fn in_cluster(error: &InClusterError) -> String {
+    match error {
+        InClusterError::ReadEnvironmentVariable(_) => {
+            "this is not a pod, so say with --kubeconfig where the API server is".to_owned()
+        }
+        InClusterError::ReadCertificateBundle(error) | InClusterError::ReadDefaultNamespace(error) => {
+            format!(
+                "this pod has no access to its API server, because its ServiceAccount is not mounted \
+                 (automountServiceAccountToken): {}",
+                system(error)
+            )
+        }
+        other => causes(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::core::Status;
+
+    fn refused(code: u16, message: &str, reason: &str) -> Error {
+        Error::Api(Box::new(Status { code, ..Status::failure(message, reason) }))
+    }
+
+    #[test]
+    fn an_answer_is_told_in_the_servers_words_alone() {
+        let forbidden = "secrets \"a\" is forbidden: User \"b\" cannot get resource \"secrets\"";
+        assert_eq!(why(&refused(403, forbidden, "Forbidden")), forbidden);
+        assert_eq!(why(&refused(503, "", "Unavailable")), "the API server answered 503 Unavailable");
+        assert!(why(&refused(401, "Unauthorized", "Unauthorized")).contains("may have expired"));
+    }
+
+    #[test]
+    fn a_pod_without_its_service_account_is_told_from_no_pod() {
+        let absent = std::env::VarError::NotPresent;
+        assert!(in_cluster(&InClusterError::ReadEnvironmentVariable(absent)).contains("is not a pod"));
+        let unmounted = InClusterError::ReadCertificateBundle(std::io::ErrorKind::NotFound.into());
+        assert!(in_cluster(&unmounted).contains("automountServiceAccountToken"));
+    }
+
+    #[tokio::test]
+    async fn a_server_that_does_not_answer_is_named() {
+        // Nobody listens on a port that was just given back.
+        let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let _ = rustls::crypto::CryptoProvider::clone(&sealane_trust::tls::provider()).install_default();
+        let config = Config::new(format!("http://{gone}").parse().unwrap());
+        let client = crate::client::by(&config, sealane_runtime::egress::Egress::default()).unwrap();
+        let error = client.apiserver_version().await.unwrap_err();
+        assert_eq!(why(&error), format!("http://{gone}: connection refused, because nothing listens there"));
+    }
+}

@@ -1,0 +1,284 @@
+//! Labels and annotations that may not cross clusters.
+
+use super::Told;
+use std::collections::BTreeMap;
+
+/// The longest name of a key, without its prefix, and the longest value of a label.
+const LONGEST: usize = 63;
+/// The longest prefix of a key.
+const LONGEST_PREFIX: usize = 253;
+
+/// How many bytes of labels and annotations the store takes of one export. A few are for annotations of our own.
+pub(super) const ROOM: usize = 64 * 1024;
+/// The most that those have.
+pub(super) const OURS: usize = 64;
+
+/// What a map of an export is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Field {
+    /// `spec.exportedLabels`.
+    Labels,
+    /// `spec.exportedAnnotations`.
+    Annotations,
+}
+
+/// What is left without the keys that stay at home, without what no API server takes, and without what is more than the store
+/// takes: one such label, and no importer could have the whole ServiceImport. What was dropped is told. `room` is for so many
+/// bytes.
+pub(super) fn keep(
+    field: Field,
+    given: &BTreeMap<String, String>,
+    room: &mut usize,
+    told: &mut Told,
+) -> BTreeMap<String, String> {
+    let name = match field {
+        Field::Labels => "exportedLabels",
+        Field::Annotations => "exportedAnnotations",
+    };
+    let mut kept = BTreeMap::new();
+    for (key, value) in given {
+        match flaw(field, key, value) {
+            None => match room.checked_sub(key.len() + value.len()) {
+                Some(rest) => {
+                    *room = rest;
+                    kept.insert(key.clone(), value.clone());
+                }
+                None => told.mistakes.push(format!(
+                    "spec.{name}: {key} is left out, because all exported labels and annotations together may have only \
+                     {} KiB",
+                    ROOM >> 10
+                )),
+            },
+            // Charts write these wherever labels may stand: that is no mistake.
+            Some(OWNED) => told.notes.push(format!("spec.{name}: {key} {OWNED}, so it is left out")),
+            Some(flaw) => told.mistakes.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
+        }
+    }
+    kept
+}
+
+/// Why the owner of a cluster may not give this label to an object of ours; `None` if they may.
+pub fn flaw_of_label(key: &str, value: &str) -> Option<&'static str> {
+    flaw(Field::Labels, key, value)
+}
+
+/// The same of an annotation.
+pub fn flaw_of_annotation(key: &str, value: &str) -> Option<&'static str> {
+    flaw(Field::Annotations, key, value)
+}
+
+fn flaw(field: Field, key: &str, value: &str) -> Option<&'static str> {
+    if is_owner(key) {
+        return Some(OWNED);
+    }
+    if is_reserved(key) {
+        return Some("is reserved");
+    }
+    let well_named = match field {
+        Field::Labels => is_key(key),
+        // Of annotations the API server takes upper-case prefixes, too.
+        Field::Annotations => is_key(&key.to_lowercase()),
+    };
+    match field {
+        _ if !well_named => Some("is not a valid key"),
+        Field::Labels if !value.is_empty() && !is_word(value) => {
+            Some("has a value that is not valid for a label")
+        }
+        Field::Labels | Field::Annotations => None,
+    }
+}
+
+/// Whether an API server takes a text as the application protocol of a port: it has the form of a label's key.
+pub(crate) fn is_protocol(text: &str) -> bool {
+    is_key(text)
+}
+
+/// Whether it is `NAME` or `PREFIX/NAME`, where the prefix is a DNS name.
+fn is_key(key: &str) -> bool {
+    match key.split_once('/') {
+        None => is_word(key),
+        Some((prefix, name)) => {
+            prefix.len() <= LONGEST_PREFIX && prefix.split('.').all(is_label) && is_word(name)
+        }
+    }
+}
+
+/// One part of a DNS name. A prefix as a whole has a bound, its parts have none.
+fn is_label(part: &str) -> bool {
+    is_framed(part, |byte| byte.is_ascii_lowercase() || byte.is_ascii_digit(), |byte| byte == b'-')
+}
+
+fn is_word(text: &str) -> bool {
+    text.len() <= LONGEST
+        && is_framed(text, |byte| byte.is_ascii_alphanumeric(), |byte| b"-_.".contains(&byte))
+}
+
+/// Whether it begins and ends with one of the `ends`, and has nothing but them and the `others` between.
+fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool) -> bool {
+    let bytes = text.as_bytes();
+    let framed = |end: Option<&u8>| end.is_some_and(|byte| ends(*byte));
+    framed(bytes.first()) && framed(bytes.last()) && bytes.iter().all(|byte| ends(*byte) || others(*byte))
+}
+
+/// What is said of a key by which a tool knows what it owns.
+const OWNED: &str = "marks what belongs to a tool of this cluster";
+
+/// Where the keys are by which tools know what they own. Kustomize's are below `kubernetes.io`.
+const TOOLS: [&str; 20] = [
+    // Argo CD, Flux, Helm, kapp
+    "argoproj.io",
+    "fluxcd.io",
+    "fluxcd.controlplane.io",
+    "helm.sh",
+    "k14s.io",
+    // Rancher Fleet and k3s, k0s
+    "cattle.io",
+    "k0sproject.io",
+    // Config Sync, kpt
+    "configsync.gke.io",
+    "configmanagement.gke.io",
+    "kpt.dev",
+    // Operator Lifecycle Manager
+    "operators.coreos.com",
+    "operatorframework.io",
+    // what deploys to many clusters
+    "kubefed.io",
+    "karmada.io",
+    "open-cluster-management.io",
+    "gardener.cloud",
+    "projectsveltos.io",
+    // others that delete by label
+    "kluctl.io",
+    "skaffold.dev",
+    "crossplane.io",
+];
+
+/// The keys of the Operator Lifecycle Manager that have no domain begin so.
+const OLM: &str = "olm.";
+
+/// The recommended labels of applications describe, and cross; by these two tools mark what they made, and delete what is not in
+/// their sources.
+const OWNERS: [&str; 2] = ["app.kubernetes.io/managed-by", "app.kubernetes.io/instance"];
+
+/// Whether a key may come from another cluster: controllers and tools of this one do not act on it. Agents of before let some
+/// cross that do not any more.
+#[must_use]
+pub fn crosses(key: &str) -> bool {
+    !is_owner(key) && !is_reserved(key)
+}
+
+fn is_owner(key: &str) -> bool {
+    let is_olm = key.starts_with(OLM) && !key.contains('/');
+    is_olm || OWNERS.contains(&key) || TOOLS.iter().any(|domain| is_within(key, domain))
+}
+
+/// Keys that controllers act on: an exporter must not steer an importer's controllers.
+fn is_reserved(key: &str) -> bool {
+    let describes = key.starts_with("app.kubernetes.io/");
+    !describes && ["sealane.dev", "kubernetes.io", "k8s.io"].iter().any(|domain| is_within(key, domain))
+}
+
+fn is_within(key: &str, domain: &str) -> bool {
+    let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
+    prefix == domain || prefix.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What is noted of a key and its value.
+    fn noted(field: Field, key: &str, value: &str) -> Option<String> {
+        let mut told = Told::default();
+        let given = BTreeMap::from([(key.to_owned(), value.to_owned())]);
+        let kept = keep(field, &given, &mut { ROOM }, &mut told);
+        let said = told.mistakes.pop().or(told.notes.pop());
+        assert_eq!(kept == given, said.is_none(), "{key}={value}");
+        said
+    }
+
+    #[test]
+    fn reserved_keys_are_dropped_and_named() {
+        let keys = [
+            ("team", true),
+            ("example.com/team", true),
+            ("app.kubernetes.io/name", true),
+            ("app.kubernetes.io/part-of", true),
+            ("app.kubernetes.io/managed-by", false),
+            ("app.kubernetes.io/instance", false),
+            ("argocd.argoproj.io/instance", false),
+            ("argocd.argoproj.io/tracking-id", false),
+            ("kustomize.toolkit.fluxcd.io/name", false),
+            ("helm.toolkit.fluxcd.io/namespace", false),
+            ("helm.sh/chart", false),
+            ("meta.helm.sh/release-name", false),
+            ("config.kubernetes.io/origin", false),
+            ("applyset.kubernetes.io/part-of", false),
+            ("kapp.k14s.io/app", false),
+            ("fleet.cattle.io/bundle-id", false),
+            ("objectset.rio.cattle.io/hash", false),
+            ("olm.owner", false),
+            ("olm.owner.kind", false),
+            ("olm.example.com/team", true),
+            ("operators.coreos.com/cart.shop", false),
+            ("kluctl.io/discriminator", false),
+            ("k0s.k0sproject.io/stack", false),
+            ("kubefed.io/managed", false),
+            ("myhelm.sh/chart", true),
+            ("kubernetes.io/service-name", false),
+            ("multicluster.kubernetes.io/service-name", false),
+            ("multicluster.x-k8s.io/x", true),
+            ("gateway.networking.k8s.io/x", false),
+            ("sealane.dev/importers", false),
+        ];
+        for (key, expected) in keys {
+            for field in [Field::Labels, Field::Annotations] {
+                assert_eq!(noted(field, key, "v").is_none(), expected, "{key}");
+                assert_eq!(crosses(key), expected, "{key}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_the_store_has_no_room_for_takes_nothing_else_with_it() {
+        let given: BTreeMap<String, String> =
+            [("a", 10), ("b", 90), ("c", 20)].map(|(key, size)| (key.to_owned(), "x".repeat(size))).into();
+        let (mut told, mut room) = (Told::default(), 40);
+        let kept = keep(Field::Annotations, &given, &mut room, &mut told);
+        assert!(kept.keys().eq(["a", "c"]) && room == 8, "{kept:?}");
+        let reason = "because all exported labels and annotations together may have only 64 KiB";
+        assert_eq!(told.mistakes, [format!("spec.exportedAnnotations: b is left out, {reason}")]);
+        assert_eq!(sealane_core::state::Limits::default().label_bytes as usize, ROOM);
+    }
+
+    #[test]
+    fn what_no_api_server_takes_is_dropped_and_named() {
+        let long = "a".repeat(64);
+        let labels = [
+            ("team", "", true),
+            ("Team_1.x-y", "A.b_c-1", true),
+            ("team", "a b", false),
+            ("team", "-a", false),
+            ("team", long.as_str(), false),
+            ("team", &long[..63], true),
+            (long.as_str(), "", false),
+            ("", "a", false),
+            ("a b", "a", false),
+            ("example.com/", "a", false),
+            ("/team", "a", false),
+            ("example.com/team/x", "a", false),
+            ("Example.com/team", "a", false),
+            ("ex_ample.com/team", "a", false),
+        ];
+        for (key, value, expected) in labels {
+            assert_eq!(noted(Field::Labels, key, value).is_none(), expected, "{key}={value}");
+        }
+        for (key, value, expected) in
+            [("Example.com/team", "a b", true), ("a b", "a", false), ("a", &long, true)]
+        {
+            assert_eq!(noted(Field::Annotations, key, value).is_none(), expected, "{key}={value}");
+        }
+        let told = "spec.exportedLabels: team has a value that is not valid for a label, so it is left out";
+        assert_eq!(noted(Field::Labels, "team", "a b").as_deref(), Some(told));
+    }
+}

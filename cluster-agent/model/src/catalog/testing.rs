@@ -1,0 +1,111 @@
+//! Test fixtures, shared with the crates that build on the model.
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use super::*;
+use crate::index::{Part, Pod, PodRef, Slice, SliceEndpoint, SliceKey, SlicePort};
+use sealane_core::model::service::{
+    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
+};
+use sealane_core::name::{PodKey, PortName, ServiceAccount, ServiceName, TopologyName};
+use sealane_core::time::Millis;
+
+pub fn own() -> Own {
+    Own {
+        cluster: "east".parse().unwrap(),
+        trust_domain: "east.fed".parse().unwrap(),
+        network: "east".parse().unwrap(),
+        locality: Locality { region: Some("r0".parse().unwrap()), zone: None },
+        gateways: vec![],
+        allowed: vec![],
+        on_kubernetes: false,
+        traffic: Traffic::Local,
+        selector: Selector::default(),
+        bundle: Bundle {
+            trust_domain: "east.fed".parse().unwrap(),
+            sequence: 1,
+            refresh_hint_s: 300,
+            roots: vec![vec![1]],
+        },
+    }
+}
+
+pub fn key() -> ServiceKey {
+    ServiceKey::parse("shop/web").unwrap()
+}
+
+pub fn facts(kind: ServiceKind) -> Part {
+    let port = |name: &str, port| Port {
+        name: PortName::parse(name).unwrap(),
+        protocol: Protocol::Tcp,
+        port,
+        app_protocol: None,
+    };
+    let facts = ServiceFacts {
+        kind,
+        ports: vec![port("http", 80), port("admin", 81)],
+        session_affinity: SessionAffinity::None,
+        session_affinity_timeout_s: None,
+        internal_traffic_policy: InternalTrafficPolicy::Cluster,
+        traffic_distribution: None,
+        ip_families: vec![],
+    };
+    Part::Service(key(), facts)
+}
+
+pub fn slice(endpoints: Vec<SliceEndpoint>) -> Part {
+    let port =
+        |name: &str, port| SlicePort { name: PortName::parse(name).unwrap(), protocol: Protocol::Tcp, port };
+    let slice = Slice {
+        service: ServiceName::parse("web").unwrap(),
+        family: IpFamily::V4,
+        ports: vec![port("http", 8080), port("strange", 9)],
+        endpoints,
+    };
+    Part::Slice(SliceKey { namespace: key().namespace, name: "web-1".to_owned() }, slice)
+}
+
+pub fn endpoint(address: &str, pod: Option<&str>) -> SliceEndpoint {
+    SliceEndpoint {
+        address: address.parse().unwrap(),
+        ready: true,
+        draining: false,
+        terminating: false,
+        hostname: None,
+        node: None,
+        zone: topology("z-slice"),
+        pod: pod.map(|name| PodRef { key: pod_key(name), uid: None }),
+    }
+}
+
+pub fn pod(uid: Option<&str>) -> Part {
+    let pod = Pod {
+        uid: uid.map(str::to_owned),
+        account: Some(ServiceAccount::parse("cart").unwrap()),
+        ips: vec!["10.1.0.1".parse().unwrap()],
+        on_host: false,
+        ready: true,
+        node: Some("n1".to_owned()),
+        inbound_port: Some(15008),
+        past_sidecar: Default::default(),
+        injection: Default::default(),
+        network: None,
+        labels: Default::default(),
+        started: Millis(0),
+        notes: vec![],
+    };
+    Part::Pod(PodKey { namespace: key().namespace, name: "web-0".to_owned() }, pod)
+}
+
+pub fn export() -> Part {
+    let labels =
+        BTreeMap::from([("team".to_owned(), "a".to_owned()), ("sealane.dev/x".to_owned(), "b".to_owned())]);
+    Part::Export(key(), ServiceExport { labels, created: Millis(7), ..ServiceExport::default() })
+}
+
+pub(super) fn topology(name: &str) -> Option<TopologyName> {
+    Some(name.parse().unwrap())
+}
+
+pub(super) fn pod_key(name: &str) -> PodKey {
+    PodKey { namespace: key().namespace, name: name.to_owned() }
+}

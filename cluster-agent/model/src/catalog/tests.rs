@@ -1,0 +1,435 @@
+use super::testing::*;
+use super::*;
+use crate::index::{Change, NamespacePart, Node, Part, Pod, PodRef, SliceEndpoint};
+use sealane_core::model::service::{
+    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
+};
+use sealane_core::name::{PodKey, PortName, ServiceAccount};
+use sealane_core::time::Millis;
+
+struct Cluster {
+    index: Index,
+    catalog: Catalog,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        Cluster { index: Index::default(), catalog: Catalog::default() }
+    }
+
+    fn put(&mut self, part: Part) -> bool {
+        let touched = self.index.apply(Change::Put(part));
+        self.catalog.update(&self.index, &own(), &touched)
+    }
+}
+
+#[test]
+fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
+    let mut cluster = Cluster::new();
+    assert!(!cluster.put(facts(ServiceKind::ClusterIp)), "a service alone exports nothing");
+    assert!(cluster.put(export()));
+    assert!(cluster.put(slice(vec![endpoint("10.1.0.1", Some("web-0")), endpoint("10.1.0.2", None)])));
+    assert!(cluster.put(pod(Some("6b1f"))));
+    let node = Node { region: topology("r1"), zone: topology("z1"), ..Node::default() };
+    assert!(cluster.put(Part::Node("n1".to_owned(), node.clone())));
+    assert!(!cluster.put(Part::Node("n1".to_owned(), node)));
+    let zone = Locality { region: topology("r1"), zone: topology("z1") };
+    assert_eq!(*cluster.catalog.zones, BTreeSet::from([zone]));
+
+    let shard = &cluster.catalog.shards[&key()];
+    let spec = shard.export.spec.as_ref().unwrap();
+    assert_eq!(spec.labels, BTreeMap::from([("team".to_owned(), "a".to_owned())]));
+    assert_eq!(spec.ip_families, [IpFamily::V4]);
+    assert_eq!(shard.notes, ["spec.exportedLabels: sealane.dev/x is reserved, so it is left out"]);
+    let http = BTreeMap::from([(PortName::parse("http").unwrap(), 8080)]);
+    let with_pod = Endpoint {
+        id: endpoint_id("6b1f"),
+        address: "10.1.0.1".parse().unwrap(),
+        ports: http.clone(),
+        ready: true,
+        draining: false,
+        locality: Locality { region: topology("r1"), zone: topology("z1") },
+        spiffe_id: Some("spiffe://east.fed/ns/shop/sa/cart".parse().unwrap()),
+        inbound_port: Some(15008),
+        hostname: None,
+        network: None,
+        stray: false,
+    };
+    let without = Endpoint {
+        id: endpoint_id("shop/web-1/10.1.0.2"),
+        address: "10.1.0.2".parse().unwrap(),
+        ports: http,
+        ready: true,
+        draining: false,
+        locality: Locality { region: topology("r0"), zone: topology("z-slice") },
+        spiffe_id: None,
+        inbound_port: None,
+        hostname: None,
+        network: None,
+        stray: true,
+    };
+    let mut expected = vec![with_pod, without];
+    expected.sort_by(|a, b| a.id.cmp(&b.id));
+    assert_eq!(shard.endpoints().cloned().collect::<Vec<_>>(), expected);
+}
+
+/// Other clusters could not make the Service at all.
+#[test]
+fn an_application_protocol_that_no_api_server_takes_is_left_out_and_told() {
+    let Part::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
+    for (port, protocol) in web.ports.iter_mut().zip(["kubernetes.io/h2c", "my protocol"]) {
+        port.app_protocol = Some(protocol.to_owned());
+    }
+    let mut cluster = Cluster::new();
+    cluster.put(Part::Service(key.clone(), web));
+    cluster.put(Part::Export(key.clone(), ServiceExport::default()));
+    let shard = &cluster.catalog.shards[&key];
+    let ports = &shard.export.spec.as_ref().unwrap().ports;
+    let said: Vec<_> = ports.iter().map(|port| port.app_protocol.as_deref()).collect();
+    assert_eq!(said, [Some("kubernetes.io/h2c"), None]);
+    let note = "spec.ports: the appProtocol \"my protocol\" of port 81 is not valid, so it is left out";
+    assert_eq!(shard.notes, [note]);
+}
+
+#[test]
+fn what_was_not_understood_of_an_export_is_noted_where_its_author_looks() {
+    let mut cluster = Cluster::new();
+    cluster.put(facts(ServiceKind::ClusterIp));
+    let (importers, notes) = (Some(BTreeSet::new()), vec!["it admits nobody".to_owned()]);
+    let export =
+        ServiceExport { importers: importers.clone(), notes: notes.clone(), ..ServiceExport::default() };
+    cluster.put(Part::Export(key(), export));
+    let shard = &cluster.catalog.shards[&key()];
+    assert_eq!((&shard.export.importers, &shard.notes), (&importers, &notes));
+}
+
+#[test]
+fn what_is_wrong_with_the_objects_of_a_service_is_told_with_its_export() {
+    let mut cluster = Cluster::new();
+    cluster.put(facts(ServiceKind::ClusterIp));
+    let marks = [("helm.sh/chart", "web-1"), ("sealane.dev/x", "b")];
+    let labels = marks.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    cluster.put(Part::Export(key(), ServiceExport { labels, ..ServiceExport::default() }));
+    let tell = |cluster: &mut Cluster, said: &[(ServiceKey, String)]| {
+        let touched = cluster.index.set_mistakes(said.iter().cloned().collect());
+        cluster.catalog.update(&cluster.index, &own(), &touched)
+    };
+    let bad = [(key(), "an address is none".to_owned())];
+    assert!(tell(&mut cluster, &bad) && !tell(&mut cluster, &bad));
+    let reserved = "spec.exportedLabels: sealane.dev/x is reserved, so it is left out";
+    let owned =
+        "spec.exportedLabels: helm.sh/chart marks what belongs to a tool of this cluster, so it is left out";
+    assert_eq!(cluster.catalog.shards[&key()].notes, ["an address is none", reserved, owned]);
+    assert_eq!(cluster.catalog.mistakes[&key()], format!("an address is none; {reserved}"));
+    assert!(tell(&mut cluster, &[]));
+    assert_eq!(cluster.catalog.mistakes[&key()], reserved);
+}
+
+#[test]
+fn an_invalid_export_says_why_and_has_no_endpoints() {
+    let mut cluster = Cluster::new();
+    cluster.put(export());
+    cluster.put(slice(vec![endpoint("10.1.0.1", None)]));
+    assert_eq!(validity(&cluster.catalog.shards[&key()]), Err(Invalid::NoService));
+    cluster.put(facts(ServiceKind::ExternalName));
+    let shard = cluster.catalog.shards[&key()].clone();
+    assert_eq!((validity(&shard), shard.backends.len()), (Err(Invalid::InvalidServiceType), 0));
+    cluster.put(facts(ServiceKind::Headless));
+    assert_eq!(cluster.catalog.shards[&key()].backends.len(), 1);
+    let touched = cluster.index.apply(Change::Remove(crate::index::PartKey::Export(key())));
+    assert!(cluster.catalog.update(&cluster.index, &own(), &touched));
+    assert!(cluster.catalog.shards.is_empty());
+}
+
+#[test]
+fn an_endpoint_keeps_its_id_for_the_life_of_its_pod() {
+    let id = |uid: Option<&str>, address: &str| {
+        let mut cluster = Cluster::new();
+        cluster.put(facts(ServiceKind::ClusterIp));
+        cluster.put(export());
+        cluster.put(pod(uid));
+        cluster.put(slice(vec![endpoint(address, Some("web-0"))]));
+        cluster.catalog.shards[&key()].backends.keys().next().unwrap().clone()
+    };
+    assert_eq!(id(Some("u1"), "10.1.0.1"), id(Some("u1"), "10.1.0.9"), "the same pod, another address");
+    assert_ne!(id(Some("u1"), "10.1.0.1"), id(Some("u2"), "10.1.0.1"), "another pod at the address");
+    assert_eq!(id(None, "10.1.0.1"), id(None, "10.1.0.9"), "by its name where it has no UID");
+}
+
+/// A pod of its own ServiceAccount at the address of the endpoint.
+fn named_pod(name: &str, change: impl Fn(&mut Pod)) -> Part {
+    let Part::Pod(mut at, mut facts) = pod(Some(name)) else { unreachable!() };
+    at.name = name.to_owned();
+    facts.account = Some(ServiceAccount::parse(name).unwrap());
+    change(&mut facts);
+    Part::Pod(at, facts)
+}
+
+#[test]
+fn an_endpoint_has_the_identity_of_the_pod_that_it_names_or_that_runs_at_its_address_now() {
+    let identity = |named: Option<&str>, pods: Vec<Part>, ended: &[&str]| {
+        let mut cluster = Cluster::new();
+        for part in [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint("10.1.0.1", named)])] {
+            cluster.put(part);
+        }
+        for pod in pods {
+            cluster.put(pod);
+        }
+        for name in ended {
+            let pod = PodKey { namespace: key().namespace, name: (*name).to_owned() };
+            let touched = cluster.index.apply(Change::Remove(crate::index::PartKey::Pod(pod)));
+            cluster.catalog.update(&cluster.index, &own(), &touched);
+        }
+        let shard = &cluster.catalog.shards[&key()];
+        let found = shard.endpoints().next().unwrap().spiffe_id.as_ref();
+        found.map(|id| id.to_string().rsplit('/').next().unwrap().to_owned())
+    };
+    let lives = |name| named_pod(name, |_| {});
+    let finishes = |name| named_pod(name, |pod| pod.ready = false);
+    let on_host = |name| named_pod(name, |pod| pod.on_host = true);
+    let is = |name: &str| Some(name.to_owned());
+    assert_eq!(identity(None, vec![lives("a")], &[]), is("a"));
+    assert_eq!(identity(None, vec![lives("a"), finishes("b")], &[]), is("a"), "whichever came last");
+    assert_eq!(identity(None, vec![finishes("b"), lives("a")], &[]), is("a"));
+    assert_eq!(identity(None, vec![lives("a"), finishes("b")], &["b"]), is("a"));
+    assert_eq!(identity(None, vec![lives("a")], &["a"]), None);
+    assert_eq!(identity(None, vec![on_host("a")], &[]), None, "it is the address of a node");
+    assert_eq!(identity(Some("a"), vec![on_host("a"), lives("b")], &[]), is("a"));
+    assert_eq!(identity(Some("a"), vec![lives("a"), lives("b")], &["a"]), None);
+}
+
+#[test]
+fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_it() {
+    let is_stray = |endpoint: SliceEndpoint, pod: Option<Part>, allowed: &[&str]| {
+        let allowed = allowed.iter().map(|range| range.parse().unwrap()).collect();
+        let own = Own { allowed, ..own() };
+        let (mut index, mut catalog) = (Index::default(), Catalog::default());
+        let parts = [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint])];
+        for part in parts.into_iter().chain(pod) {
+            let touched = index.apply(Change::Put(part));
+            catalog.update(&index, &own, &touched);
+        }
+        catalog.shards[&key()].endpoints().all(|endpoint| endpoint.stray)
+    };
+    let at = |address: &'static str, on_host| {
+        let change = move |pod: &mut Pod| (pod.ips, pod.on_host) = (vec![address.parse().unwrap()], on_host);
+        Some(named_pod("a", change))
+    };
+    assert!(!is_stray(endpoint("10.1.0.1", None), at("10.1.0.1", false), &[]));
+    assert!(!is_stray(endpoint("10.1.0.1", Some("a")), at("10.1.0.1", true), &[]));
+    assert!(is_stray(endpoint("10.1.0.9", Some("a")), at("10.1.0.1", false), &[]), "the pod is elsewhere");
+    assert!(is_stray(endpoint("10.1.0.1", None), at("10.1.0.1", true), &[]), "it is the address of a node");
+    assert!(is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16"]));
+    assert!(!is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16", "10.1.0.9/32"]));
+    // Only a pod can state that something serves on the gateway's own machine.
+    assert!(is_stray(endpoint("127.0.0.1", None), None, &["0.0.0.0/0"]));
+    assert!(!is_stray(endpoint("127.0.0.1", None), at("127.0.0.1", false), &[]));
+    let Some(Part::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };
+    let theirs = PodKey { namespace: Namespace::parse("kube-system").unwrap(), name: "a".to_owned() };
+    let naming = PodRef { key: theirs.clone(), uid: None };
+    let naming = SliceEndpoint { pod: Some(naming), ..endpoint("10.1.0.1", None) };
+    assert!(is_stray(naming, Some(Part::Pod(theirs, host)), &[]), "the node's other programs are there too");
+}
+
+#[test]
+fn a_kubernetes_cluster_exports_no_address_of_its_machines() {
+    let exported = |on_kubernetes: bool| {
+        let own = Own { on_kubernetes, ..own() };
+        let (mut index, mut catalog) = (Index::default(), Catalog::default());
+        let both = slice(vec![endpoint("127.0.0.1", None), endpoint("10.1.0.1", None)]);
+        for part in [facts(ServiceKind::ClusterIp), export(), both] {
+            let touched = index.apply(Change::Put(part));
+            catalog.update(&index, &own, &touched);
+        }
+        (catalog.shards[&key()].backends.len(), catalog.mistakes[&key()].contains("127.0.0.1 is left out"))
+    };
+    assert_eq!((exported(false), exported(true)), ((2, false), (1, true)));
+}
+
+/// The identities of the endpoints of a service with these pods, without their trust domain.
+fn identities(named: Vec<SliceEndpoint>, pods: Vec<Part>) -> Vec<Option<String>> {
+    let mut cluster = Cluster::new();
+    for part in [facts(ServiceKind::ClusterIp), export(), slice(named)].into_iter().chain(pods) {
+        cluster.put(part);
+    }
+    let endpoints = cluster.catalog.shards[&key()].endpoints();
+    endpoints.map(|endpoint| endpoint.spiffe_id.as_ref().map(|id| id.path().to_owned())).collect()
+}
+
+#[test]
+fn a_pod_of_another_namespace_has_its_own_identity_and_its_namesake_here_is_another_pod() {
+    let elsewhere = |name: &str| {
+        let Part::Pod(_, pod) = named_pod(name, |_| {}) else { unreachable!() };
+        Part::Pod(PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() }, pod)
+    };
+    let here = || named_pod("web-0", |pod| pod.ips = vec![]);
+    let at = PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() };
+    let naming = SliceEndpoint { pod: Some(PodRef { key: at, uid: None }), ..endpoint("10.1.0.1", None) };
+    let theirs = [Some("ns/store/sa/theirs".to_owned())];
+    assert_eq!(identities(vec![naming.clone()], vec![here(), elsewhere("theirs")]), theirs);
+    assert_eq!(identities(vec![naming], vec![here()]), [None]);
+    assert_eq!(identities(vec![endpoint("10.1.0.1", None)], vec![here(), elsewhere("theirs")]), theirs);
+}
+
+#[test]
+fn of_pods_that_had_an_address_one_after_the_other_the_last_has_it() {
+    let since = |name, started| named_pod(name, |pod| pod.started = Millis(started));
+    let unnamed = || vec![endpoint("10.1.0.1", None)];
+    for pods in [vec![since("a", 2), since("b", 1)], vec![since("b", 1), since("a", 2)]] {
+        assert_eq!(identities(unnamed(), pods), [Some("ns/shop/sa/a".to_owned())]);
+    }
+    // A later pod of the same name is not the one that is meant.
+    let named = |uid: &str| {
+        let pod = PodRef { key: pod_key("a"), uid: Some(uid.to_owned()) };
+        vec![SliceEndpoint { pod: Some(pod), ..endpoint("10.1.0.1", None) }]
+    };
+    assert_eq!(identities(named("a"), vec![since("a", 1)]), [Some("ns/shop/sa/a".to_owned())]);
+    assert_eq!(identities(named("former"), vec![since("a", 1)]), [None]);
+}
+
+#[test]
+fn what_was_not_understood_of_a_pod_is_told_with_its_services() {
+    let mut cluster = Cluster::new();
+    let both = vec![endpoint("10.1.0.1", Some("a")), endpoint("10.1.0.2", Some("a"))];
+    let bad = named_pod("a", |pod| pod.notes = vec!["its port is none".to_owned()]);
+    for part in [facts(ServiceKind::ClusterIp), export(), slice(both), bad] {
+        cluster.put(part);
+    }
+    assert!(cluster.catalog.mistakes[&key()].ends_with("; Pod a: its port is none"));
+    assert_eq!(cluster.catalog.mistakes[&key()].matches("Pod a").count(), 1);
+}
+
+#[test]
+fn a_port_that_a_slice_calls_otherwise_than_its_service_is_told_by_both_names() {
+    let told = |name: &str, kind| {
+        let Part::Slice(at, mut slice) = slice(vec![endpoint("10.1.0.1", None)]) else { unreachable!() };
+        slice.ports.truncate(1);
+        slice.ports[0].name = PortName::parse(name).unwrap();
+        let mut cluster = Cluster::new();
+        for part in [facts(kind), export(), Part::Slice(at, slice)] {
+            cluster.put(part);
+        }
+        let notes = cluster.catalog.shards[&key()].notes.clone();
+        notes.into_iter().find(|note| note.starts_with("EndpointSlice "))
+    };
+    let expected = "EndpointSlice web-1: its port is TCP \"htttp\", and the Service has TCP \"http\", TCP \"admin\": both must \
+                    have the same name and protocol";
+    assert_eq!(told("htttp", ServiceKind::ClusterIp).as_deref(), Some(expected));
+    assert_eq!(told("http", ServiceKind::ClusterIp), None);
+    assert_eq!(told("htttp", ServiceKind::Headless), None);
+}
+
+#[test]
+fn of_more_than_the_store_takes_what_it_takes_is_exported() {
+    let mut cluster = Cluster::new();
+    let Part::Service(_, mut many) = facts(ServiceKind::ClusterIp) else { unreachable!() };
+    let port =
+        |number| Port { name: format!("p{number}").parse().unwrap(), port: number, ..many.ports[0].clone() };
+    many.ports = (1..=102).map(port).collect();
+    let address = |n: u32| std::net::Ipv4Addr::from_bits((10 << 24) + n).to_string();
+    let unready = |n| SliceEndpoint { ready: n > 5, ..endpoint(&address(n), None) };
+    for part in [Part::Service(key(), many), export(), slice((1..=1003).map(unready).collect())] {
+        cluster.put(part);
+    }
+    let shard = &cluster.catalog.shards[&key()];
+    let unready = shard.endpoints().filter(|endpoint| !endpoint.ready).count();
+    assert_eq!(
+        (shard.export.spec.as_ref().unwrap().ports.len(), shard.backends.len(), unready),
+        (100, 1_000, 2)
+    );
+    let told = ["only 100 of its 102 ports are exported: no service may have more"]
+        .into_iter()
+        .chain(["only 1000 of its 1003 endpoints are exported: no service may have more"]);
+    assert!(told.into_iter().all(|said| shard.notes.iter().any(|note| note == said)), "{:?}", shard.notes);
+}
+
+#[test]
+fn the_interest_is_the_namespaces_that_exist() {
+    let mut cluster = Cluster::new();
+    let namespace = |n: &str| Part::Namespace(Namespace::parse(n).unwrap(), NamespacePart::default());
+    assert!(cluster.put(namespace("shop")));
+    assert!(!cluster.put(namespace("shop")));
+    assert_eq!(*cluster.catalog.interest, BTreeSet::from([Namespace::parse("shop").unwrap()]));
+}
+
+/// The endpoint of pod `web-0`, which is on node `n1`.
+fn placed(cluster: &Cluster) -> Endpoint {
+    cluster.catalog.shards[&key()].backends[&endpoint_id("6b1f")].endpoint.clone()
+}
+
+#[test]
+fn a_pods_network_is_its_annotations_else_its_nodes_else_its_clusters() {
+    let mut cluster = Cluster::new();
+    for part in [facts(ServiceKind::ClusterIp), export(), slice(vec![endpoint("10.1.0.1", Some("web-0"))])] {
+        cluster.put(part);
+    }
+    cluster.put(pod(Some("6b1f")));
+    assert_eq!(placed(&cluster).network, None);
+    let lan: Option<NetworkName> = Some("lan".parse().unwrap());
+    cluster.put(Part::Node("n1".to_owned(), Node { network: lan.clone(), ..Node::default() }));
+    assert_eq!(placed(&cluster).network, lan);
+    let Part::Pod(at, facts) = pod(Some("6b1f")) else { unreachable!() };
+    let vpn: Option<NetworkName> = Some("vpn".parse().unwrap());
+    cluster.put(Part::Pod(at, Pod { network: vpn.clone(), ..facts }));
+    assert_eq!(placed(&cluster).network, vpn);
+}
+
+#[test]
+fn a_zone_is_never_joined_with_the_region_of_something_else() {
+    // The node's region and zone, the slice's zone, the cluster's own; and what comes of it.
+    let table = [
+        (("r1", "z1"), "zs", ("r0", "z0"), ("r1", "z1")),
+        (("r1", ""), "zs", ("r0", "z0"), ("r1", "")),
+        (("", "z1"), "zs", ("r0", "z0"), ("", "z1")),
+        (("", "z0"), "zs", ("r0", "z0"), ("r0", "z0")),
+        (("", ""), "zs", ("r0", "z0"), ("", "zs")),
+        (("", ""), "zs", ("r0", ""), ("r0", "zs")),
+        (("", ""), "", ("r0", "z0"), ("r0", "z0")),
+    ];
+    let name = |text: &str| (!text.is_empty()).then(|| text.parse().unwrap());
+    let locality = |(region, zone): (&str, &str)| Locality { region: name(region), zone: name(zone) };
+    for (node, zone, own_place, expected) in table {
+        let mut index = Index::default();
+        let given = SliceEndpoint { zone: name(zone), ..endpoint("10.1.0.1", Some("web-0")) };
+        let node = Node { region: name(node.0), zone: name(node.1), ..Node::default() };
+        let own = Own { locality: locality(own_place), ..own() };
+        let parts = [
+            facts(ServiceKind::ClusterIp),
+            export(),
+            slice(vec![given]),
+            pod(Some("6b1f")),
+            Part::Node("n1".to_owned(), node.clone()),
+        ];
+        let mut catalog = Catalog::default();
+        for part in parts {
+            let touched = index.apply(Change::Put(part));
+            catalog.update(&index, &own, &touched);
+        }
+        let found = placed(&Cluster { index, catalog }).locality;
+        assert_eq!(found, locality(expected), "{node:?} {zone} {own_place:?}");
+    }
+}
+
+#[test]
+fn an_endpoint_has_the_policies_of_its_pod_as_they_are() {
+    let mut cluster = Cluster::new();
+    for part in [facts(ServiceKind::ClusterIp), export(), pod(None)] {
+        cluster.put(part);
+    }
+    assert!(cluster.put(slice(vec![endpoint("10.1.0.1", Some("web-0"))])));
+    let policy = |spec: serde_json::Value| {
+        let object = serde_json::json!({ "metadata": { "name": "all", "namespace": "shop" }, "spec": spec });
+        let (key, policy) = Policy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+        Part::Policy(key, policy)
+    };
+    let clusters = |cluster: &Cluster| -> Vec<Vec<String>> {
+        let backends = cluster.catalog.shards[&key()].backends.values();
+        backends.flat_map(|b| &b.access).map(|access| access.rules[0].clusters.clone()).collect()
+    };
+    for name in ["west", "north"] {
+        assert!(cluster.put(policy(serde_json::json!({ "rules": [{ "clusters": [name] }] }))));
+        assert_eq!(clusters(&cluster), [[name]]);
+    }
+    assert!(cluster.put(policy(serde_json::json!({}))), "without rules it keeps nobody out");
+    assert_eq!(clusters(&cluster), Vec::<Vec<String>>::new());
+}

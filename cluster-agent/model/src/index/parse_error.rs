@@ -1,0 +1,81 @@
+//! What a parser says of a value, for whoever wrote it: what must stand there, in the words of YAML and not of Rust.
+
+use std::fmt::Display;
+
+/// What serde says of a value that is not of its type.
+pub fn mistake(error: &impl Display) -> String {
+    let text = error.to_string();
+    let unexpected = text.strip_prefix("invalid type: ").or_else(|| text.strip_prefix("invalid value: "));
+    if let Some((found, expected)) = unexpected.and_then(|rest| rest.rsplit_once(", expected ")) {
+        return other_type(found, expected);
+    }
+    match text.strip_prefix("missing field ") {
+        Some(name) => format!("lacks the field {name}"),
+        None => text,
+    }
+}
+
+/// That a value must be another one.
+pub fn other_type(found: &str, expected: &str) -> String {
+    format!("must be {}, and is {}", wanted(expected), given(found))
+}
+
+/// A type by the names that parsers give it.
+pub fn wanted(expected: &str) -> String {
+    let bare = expected.strip_prefix("struct ").unwrap_or(expected);
+    let bare = ["a ", "an "].iter().find_map(|article| bare.strip_prefix(article)).unwrap_or(bare);
+    match bare {
+        "i8" | "i16" | "i32" | "i64" | "u8" | "u16" | "u32" | "u64" | "usize" | "isize" | "integer" => {
+            "a whole number".to_owned()
+        }
+        "f32" | "f64" | "float" | "floating point" => "a number".to_owned(),
+        "bool" | "boolean" => "true or false".to_owned(),
+        "str" | "string" | "string scalar" | "borrowed string" => "text".to_owned(),
+        "seq" | "sequence" | "sequence start" | "array" => "a list".to_owned(),
+        "map" | "mapping" | "mapping start" => "an object with fields".to_owned(),
+        "IntOrString" => "a whole number or text".to_owned(),
+        "Time" | "MicroTime" => "a time such as 2026-12-20T18:00:00Z".to_owned(),
+        // The types of Kubernetes are called as its reference calls them.
+        name if name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(' ') => {
+            format!("an object with fields ({name})")
+        }
+        _ => expected.to_owned(),
+    }
+}
+
+/// A value as serde calls it.
+fn given(found: &str) -> String {
+    let value = |kind: &str| found.strip_prefix(kind).map(|value| value.trim_matches([' ', '`']).to_owned());
+    if let Some(text) = value("string ") {
+        return format!("the text {text}");
+    }
+    if let Some(number) = value("integer ").or_else(|| value("floating point ")) {
+        return format!("the number {number}");
+    }
+    match found {
+        "map" => "an object".to_owned(),
+        "sequence" => "a list".to_owned(),
+        "null" | "unit value" | "Option value" => "empty".to_owned(),
+        _ => value("boolean ").unwrap_or_else(|| found.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::ServicePort;
+    use serde_json::json;
+
+    #[test]
+    fn a_value_of_another_type_is_told_without_the_names_of_rust() {
+        let table = [
+            (json!({"port": "lots"}), "must be a whole number, and is the text \"lots\""),
+            (json!({"port": 80, "name": 7}), "must be text, and is the number 7"),
+            (json!({"port": [80]}), "must be a whole number, and is a list"),
+            (json!("80"), "must be an object with fields (ServicePort), and is the text \"80\""),
+        ];
+        for (port, said) in table {
+            assert_eq!(mistake(&serde_json::from_value::<ServicePort>(port).unwrap_err()), said);
+        }
+    }
+}

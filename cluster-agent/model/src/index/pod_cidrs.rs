@@ -1,0 +1,60 @@
+//! Where the pods of a cluster have their addresses: as few ranges as possible, which other clusters' can be compared with.
+//!
+//! Nodes state ranges, but not every network plugin gives pods addresses from there. So only a range counts in which a pod is.
+
+use super::{Index, Node};
+use sealane_core::name::NetworkName;
+use sealane_core::net::cidr::{self, Cidr};
+
+impl Index {
+    /// The ranges of the pods in the cluster's own network; none where the nodes state none, or pods have other addresses.
+    #[must_use]
+    pub fn pod_ranges(&self, own: &NetworkName) -> Vec<Cidr> {
+        let is_own = |node: &&Node| node.network.as_ref().is_none_or(|network| network == own);
+        let stated = self.nodes.values().filter(is_own).flat_map(|node| &node.pods);
+        let mut ranges = cidr::merge(stated.copied());
+        ranges.retain(|range| self.has_pod_in(range));
+        ranges
+    }
+
+    /// A merged range begins with its lowest address.
+    fn has_pod_in(&self, range: &Cidr) -> bool {
+        self.pods_at.range(range.network()..).next().is_some_and(|(address, _)| range.contains(*address))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::tests::pod;
+    use crate::index::{Change, Flaws, NodeObject, Part};
+    use serde_json::json;
+
+    #[test]
+    fn ranges_of_nodes_count_where_pods_of_the_own_network_are() {
+        let own = NetworkName::parse("flat").unwrap();
+        let mut index = Index::default();
+        let mut node = |name: &str, network: Option<&str>, ranges: &[&str]| {
+            let annotations = network.map(|network| json!({ "sealane.dev/network": network }));
+            let node = json!({ "metadata": { "name": name, "annotations": annotations }, "spec": { "podCIDRs": ranges } });
+            let mut flaws = Flaws::new();
+            let (name, node) =
+                Node::reduce(serde_json::from_value::<NodeObject>(node).unwrap(), &mut flaws).unwrap();
+            index.apply(Change::Put(Part::Node(name, node)));
+            flaws.into_iter().map(|flaw| flaw.field).collect::<Vec<_>>()
+        };
+        assert!(node("n1", None, &["10.244.0.0/24", "fd00:1::/64"]).is_empty());
+        assert!(node("n2", Some("flat"), &["10.244.1.0/24"]).is_empty());
+        assert!(node("n3", Some("other"), &["10.244.2.0/24"]).is_empty());
+        assert!(node("n4", None, &["10.244.9.0/24"]).is_empty());
+        assert_eq!(node("n5", None, &["", "10.244.3.0"]), ["spec.podCIDRs[1]"]);
+        assert!(index.pod_ranges(&own).is_empty(), "no pod has such an address");
+
+        for (name, ip, node) in
+            [("a", "10.244.1.7", "n2"), ("b", "10.244.2.7", "n3"), ("c", "192.0.2.1", "n4")]
+        {
+            index.apply(Change::Put(pod(name, ip, node)));
+        }
+        assert_eq!(index.pod_ranges(&own), ["10.244.0.0/23".parse::<Cidr>().unwrap()]);
+    }
+}

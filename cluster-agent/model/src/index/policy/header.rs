@@ -1,0 +1,70 @@
+//! Mistakes of an AccessPolicy outside its spec. Each may be a misspelled or misplaced line that was meant to restrict access.
+
+use super::raw::NO_VALUE;
+use crate::index::{FieldError, Flaws};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Map, Value};
+
+const TOP_LEVEL_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
+
+/// The fields of `ObjectMeta`, with those that only older versions of Kubernetes write.
+const METADATA_FIELDS: [&str; 16] = [
+    "annotations",
+    "clusterName",
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "finalizers",
+    "generateName",
+    "generation",
+    "labels",
+    "managedFields",
+    "name",
+    "namespace",
+    "ownerReferences",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+
+const UNKNOWN_FIELD: &str = "is not a field of an AccessPolicy; check its spelling and indentation";
+
+/// The mistakes among the top-level fields of a policy and in its metadata.
+#[must_use]
+pub fn header_flaws(object: &Map<String, Value>) -> Flaws {
+    let unknown = object.keys().filter(|name| !TOP_LEVEL_FIELDS.contains(&name.as_str()));
+    let mut flaws: Flaws = unknown.map(|name| FieldError::new(name, UNKNOWN_FIELD)).collect();
+    for (name, value) in object.get("metadata").and_then(Value::as_object).into_iter().flatten() {
+        let field = format!("metadata.{name}");
+        match name.as_str() {
+            name if !METADATA_FIELDS.contains(&name) => flaws.push(FieldError::new(field, UNKNOWN_FIELD)),
+            "namespace" if value.is_null() || value == "" => flaws.push(FieldError::new(field, NO_VALUE)),
+            "labels" | "annotations" => {
+                let entries = value.as_object().into_iter().flatten();
+                let nested = entries.filter(|(_, value)| value.is_object() || value.is_array());
+                flaws.extend(nested.map(|(key, _)| {
+                    FieldError::new(format!("{field}[{key}]"), "must be text; check its indentation")
+                }));
+            }
+            _ => {}
+        }
+    }
+    flaws
+}
+
+/// Labels and annotations that look like a field which the policy lacks.
+pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> Flaws {
+    let mut flaws = Flaws::new();
+    for (map, entries) in [("labels", &meta.labels), ("annotations", &meta.annotations)] {
+        for (key, value) in entries.iter().flatten() {
+            let field = match (key.as_str(), value.as_str()) {
+                ("namespace", _) if meta.namespace.is_none() => "metadata.namespace",
+                ("mtls", "Strict") if !has_mtls => "spec.mtls",
+                _ => continue,
+            };
+            let reason = format!("looks like a misplaced {field}; set that field");
+            flaws.push(FieldError::new(format!("metadata.{map}[{key}]"), reason));
+        }
+    }
+    flaws
+}

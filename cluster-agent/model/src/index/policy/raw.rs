@@ -1,0 +1,265 @@
+//! An AccessPolicy as people write it. An API server refuses most of what is wrong here; files may hold anything.
+
+use super::header::misplaced_labels;
+use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
+use crate::index::last_applied::spec_with_nulls;
+use crate::index::{FieldError, Flaws, mistake, name_of, namespace_of};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::name::{ClusterName, Namespace};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+use std::sync::Arc;
+
+/// The most rules of a policy, and items of a list: every proxy holds them, and looks through them for each connection. The
+/// CRD has the same number.
+const MOST: usize = 64;
+
+/// An identity that no caller has: their paths begin with `ns/` or `sealane/gateway/`.
+const NOBODY: &str = "spiffe://nobody/nobody";
+
+/// Why `null` is invalid. A template that loops over an empty list writes it, and it must not mean "any".
+pub(super) const NO_VALUE: &str = "has no value; give it one, or remove the field";
+
+/// An AccessPolicy; its status is ours and is not read.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct AccessPolicyObject {
+    /// Its metadata.
+    #[serde(default)]
+    pub metadata: ObjectMeta,
+    /// Its spec, not typed yet: a slip in it refuses callers, and not the object.
+    #[serde(default)]
+    pub spec: Option<Value>,
+    /// The mistakes outside the spec, which only the source sees: see [`header_flaws`](super::header_flaws).
+    #[serde(skip)]
+    pub header_flaws: Flaws,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenRule {
+    identities: Option<Vec<String>>,
+    clusters: Option<Vec<String>>,
+    namespaces: Option<Vec<String>>,
+    ports: Option<Vec<u16>>,
+}
+
+impl Policy {
+    /// The end of the reason of each mistake that makes a policy invalid.
+    pub const INVALID: &str = "; until this is corrected the policy admits nobody";
+
+    /// Reduces a policy. What of it is not understood is told, and then it admits nobody.
+    ///
+    /// # Errors
+    /// When it has no name, or a namespace that none can have.
+    pub fn reduce(object: AccessPolicyObject, flaws: &mut Flaws) -> Result<(PolicyKey, Self), FieldError> {
+        let meta = object.metadata;
+        let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
+        let mut spec = Spec::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
+        // The default mode is the strictest one, so an empty value is safe here.
+        spec.fields.retain(|name, value| name != "mode" || !value.is_null());
+        let selector = spec.selector(&meta);
+        let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
+        let mode = spec.choice("mode", [("Enforce", Mode::Enforce), ("Audit", Mode::Audit)], Mode::Enforce);
+        let ways = [("Permissive", Mtls::Permissive), ("Audit", Mtls::Audit), ("Strict", Mtls::Strict)];
+        let mut mtls = spec.choice("mtls", ways, Mtls::Strict);
+        let mut rules = spec.rules();
+        let found = [object.header_flaws, misplaced, spec.end()].concat();
+        if !found.is_empty() {
+            rules = vec![Rule { identities: vec![NOBODY.to_owned()], ..Rule::default() }];
+            mtls = Some(Mtls::Strict);
+        }
+        let access = Access { name: key.to_string(), mode: mode.unwrap_or(Mode::Enforce), rules };
+        let policy = Policy {
+            selector,
+            access: Arc::new(access),
+            mtls,
+            flaws: found.iter().map(ToString::to_string).collect(),
+            generation: meta.generation,
+        };
+        flaws.extend(found.into_iter().map(|FieldError { field, reason }| {
+            FieldError::new(field, format!("{reason}{}", Policy::INVALID))
+        }));
+        Ok((key, policy))
+    }
+}
+
+/// The fields that are not read yet, and what was wrong with the others.
+struct Spec {
+    fields: Map<String, Value>,
+    flaws: Flaws,
+}
+
+impl Spec {
+    fn of(spec: Option<Value>) -> Self {
+        match spec {
+            None | Some(Value::Null) => Spec { fields: Map::new(), flaws: Flaws::new() },
+            Some(Value::Object(fields)) => Spec { fields, flaws: Flaws::new() },
+            Some(_) => {
+                let flaw = FieldError::new("spec", "must be an object with fields");
+                Spec { fields: Map::new(), flaws: vec![flaw] }
+            }
+        }
+    }
+
+    /// The selector; that of all pods if it is invalid. Call it before the other fields are taken.
+    fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
+        let is_empty =
+            |v: &Value| v.as_object().is_some_and(Map::is_empty) || v.as_array().is_some_and(Vec::is_empty);
+        let written = self.fields.get("podSelector").and_then(Value::as_object);
+        let has_empty_field =
+            written.is_some_and(|fields| fields.is_empty() || fields.values().any(is_empty));
+        let mut selector: PodSelector = self.take_object("podSelector");
+        selector.has_empty_field = has_empty_field;
+        // A line that slipped into matchLabels is valid YAML, and selects no pod.
+        let is_misplaced = |key: &&str| match (*key, selector.label(key)) {
+            ("namespace", Some(_)) => meta.namespace.is_none(),
+            (_, Some("Enforce" | "Audit" | "Strict" | "Permissive")) => !self.fields.contains_key(*key),
+            _ => false,
+        };
+        let misplaced = ["mode", "mtls", "namespace"].into_iter().find(is_misplaced);
+        let misplaced = misplaced
+            .map(|key| format!("the label {key} looks like a misplaced field; move it out of matchLabels"));
+        self.checked("podSelector", selector, |selector| misplaced.clone().or_else(|| selector.flaw()))
+    }
+
+    /// A field; its default where it is missing, or not of its type.
+    fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
+        match self.fields.remove(name) {
+            None => T::default(),
+            Some(Value::Null) => {
+                self.flaws.push(FieldError::new(format!("spec.{name}"), NO_VALUE));
+                T::default()
+            }
+            Some(value) => serde_json::from_value(value).unwrap_or_else(|error| {
+                self.flaws.push(FieldError::new(format!("spec.{name}"), mistake(&error)));
+                T::default()
+            }),
+        }
+    }
+
+    /// The same for a struct, which serde would also read from a list.
+    fn take_object<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
+        if self.fields.get(name).is_some_and(Value::is_array) {
+            self.fields.remove(name);
+            self.flaws.push(FieldError::new(
+                format!("spec.{name}"),
+                "must be an object with fields, and is a list",
+            ));
+        }
+        self.take(name)
+    }
+
+    /// The same value, or its default where something is wrong with it.
+    fn checked<T: Default>(&mut self, name: &str, value: T, flaw: impl Fn(&T) -> Option<String>) -> T {
+        match flaw(&value) {
+            None => value,
+            Some(reason) => {
+                self.flaws.push(FieldError::new(format!("spec.{name}"), reason));
+                T::default()
+            }
+        }
+    }
+
+    /// One of several words, where it is given; another word means the strictest of them.
+    fn choice<T: Copy, const N: usize>(
+        &mut self,
+        name: &str,
+        words: [(&str, T); N],
+        strictest: T,
+    ) -> Option<T> {
+        let said = self.take::<Option<Value>>(name)?;
+        let known = words.iter().find(|(word, _)| said.as_str() == Some(*word));
+        if known.is_none() {
+            let shown: String = said.to_string().chars().take(80).collect();
+            let reason = format!("{shown} is none of {}", words.map(|(word, _)| word).join(", "));
+            self.flaws.push(FieldError::new(format!("spec.{name}"), reason));
+        }
+        Some(known.map_or(strictest, |(_, value)| *value))
+    }
+
+    fn rules(&mut self) -> Vec<Rule> {
+        let Some(written) = self.take::<Option<Vec<Value>>>("rules") else { return Vec::new() };
+        if written.is_empty() || written.len() > MOST {
+            let reason = format!("has {} rules; it must have 1 to {MOST}", written.len());
+            self.flaws.push(FieldError::new("spec.rules", reason));
+            return Vec::new();
+        }
+        let mut rules = Vec::new();
+        for (at, value) in written.into_iter().enumerate() {
+            match rule(&format!("spec.rules[{at}]"), value) {
+                Ok(rule) => rules.push(rule),
+                Err(flaw) => self.flaws.push(flaw),
+            }
+        }
+        rules
+    }
+
+    /// What was wrong, with the fields that no policy has: they may have said who must stay out.
+    fn end(mut self) -> Flaws {
+        let unknown = self.fields.keys().map(|name| {
+            FieldError::new(format!("spec.{name}"), "is not a field that this version of Sealane knows")
+        });
+        self.flaws.extend(unknown);
+        self.flaws
+    }
+}
+
+fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
+    let mut fields = value.as_object().into_iter().flatten();
+    if let Some((name, _)) = fields.find(|(_, value)| value.is_null()) {
+        return Err(FieldError::new(format!("{place}.{name}"), NO_VALUE));
+    }
+    // Serde would read a list as the fields in their order.
+    if !value.is_object() {
+        return Err(FieldError::new(place, "must be an object with fields"));
+    }
+    let written = serde_json::from_value::<WrittenRule>(value);
+    let WrittenRule { identities, clusters, namespaces, ports } =
+        written.map_err(|error| FieldError::new(place, mistake(&error)))?;
+    if identities.is_none() && clusters.is_none() && namespaces.is_none() && ports.is_none() {
+        let reason = "names nobody; a rule for every caller is `identities: [\"*\"]`";
+        return Err(FieldError::new(place, reason));
+    }
+    let field = |name: &str| format!("{place}.{name}");
+    let cluster = |name: &String| ClusterName::parse(name).err().map(|error| error.to_string());
+    let namespace = |name: &String| Namespace::parse(name).err().map(|error| error.to_string());
+    let port = |port: &u16| (*port == 0).then(|| "0 is not a port (1 to 65535)".to_owned());
+    Ok(Rule {
+        identities: items(identities, &field("identities"), |text| flaw_of_identity(text))?,
+        clusters: items(clusters, &field("clusters"), cluster)?,
+        namespaces: items(namespaces, &field("namespaces"), namespace)?,
+        ports: items(ports, &field("ports"), port)?,
+    })
+}
+
+/// The items of a list. An empty one looks as if it fitted nobody, and would fit all.
+fn items<T>(
+    given: Option<Vec<T>>,
+    field: &str,
+    flaw: impl Fn(&T) -> Option<String>,
+) -> Result<Vec<T>, FieldError> {
+    let Some(items) = given else { return Ok(Vec::new()) };
+    if items.is_empty() || items.len() > MOST {
+        let reason = format!("has {} items; it must have 1 to {MOST}, or be left out", items.len());
+        return Err(FieldError::new(field, reason));
+    }
+    match items.iter().enumerate().find_map(|(at, item)| Some((at, flaw(item)?))) {
+        Some((at, reason)) => Err(FieldError::new(format!("{field}[{at}]"), reason)),
+        None => Ok(items),
+    }
+}
+
+/// What keeps a text from being a SPIFFE ID, or a pattern for some.
+fn flaw_of_identity(text: &str) -> Option<String> {
+    let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');
+    let is_one = rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits)) && text.len() <= 2048;
+    let shown: String = text.chars().take(80).collect();
+    (!is_one).then(|| {
+        format!(
+            "{shown:?} is no SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * may stand for any run of \
+             characters"
+        )
+    })
+}

@@ -1,0 +1,143 @@
+//! Which workload calls from which address, as gateways are told it.
+
+use crate::index::{Owners, Workload};
+use crate::shared_map;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use std::net::IpAddr;
+
+/// How many bytes of names and addresses one delta carries at most. A proxy takes messages of 4 MiB, and its imports are in the
+/// first one, too. Clusters of more than 20 000 pods or so need several.
+const ROOM: usize = 1 << 20;
+/// What an address takes beside its names.
+const FRAME: usize = 32;
+
+/// Which workload calls from which address. A clone is cheap.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Origins {
+    /// Whether the agent sees which pods there are.
+    pub watched: bool,
+    /// Whom the addresses belong to.
+    pub owners: Owners,
+    /// The agent's own pods, which call nobody: they only ask whether a gateway listens.
+    pub agent: Option<Workload>,
+}
+
+/// What one gateway was told of them.
+#[derive(Debug, Clone, Default)]
+pub struct Traced {
+    /// `None` until it was told anything.
+    told: Option<Origins>,
+    is_behind: bool,
+}
+
+impl Traced {
+    /// Whether there is more to tell than fitted into the last message.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    /// Tells a gateway the latest; `None` when nothing differs.
+    pub fn tell(&mut self, now: &Origins) -> Option<wire::Origins> {
+        let is_first = self.told.is_none();
+        let told = self.told.get_or_insert_default();
+        let mut delta = wire::Origins::default();
+        let mut room = ROOM;
+        let mut reached = told.owners.clone();
+        self.is_behind = false;
+        for address in shared_map::changed(&told.owners, &now.owners) {
+            if room == 0 {
+                self.is_behind = true;
+                break;
+            }
+            room = room.saturating_sub(FRAME);
+            match now.owners.get(address) {
+                Some(owner) => {
+                    room = room.saturating_sub(owner.namespace.as_str().len() + owner.account.as_str().len());
+                    delta
+                        .upserts
+                        .push(origin(*address, (now.agent.as_ref() != Some(owner)).then_some(owner)));
+                    reached.insert(*address, owner.clone());
+                }
+                None => {
+                    delta.deletes.push(field::address_bytes(*address));
+                    reached.remove(address);
+                }
+            }
+        }
+        // By this word a gateway forgets whom it was told of by an earlier agent and not again: all have to be named by then.
+        delta.watched = now.watched && !self.is_behind;
+        let is_news = is_first || told.watched != delta.watched;
+        let owners = if self.is_behind { reached } else { now.owners.clone() };
+        *told = Origins { watched: delta.watched, owners, agent: now.agent.clone() };
+        (is_news || !delta.upserts.is_empty() || !delta.deletes.is_empty()).then_some(delta)
+    }
+}
+
+fn origin(address: IpAddr, workload: Option<&Workload>) -> wire::Origin {
+    let workload = workload.map(|workload| wire::Workload {
+        namespace: workload.namespace.to_string(),
+        service_account: workload.account.to_string(),
+    });
+    wire::Origin { address: field::address_bytes(address), workload }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+    use std::net::Ipv4Addr;
+
+    fn workload(account: &str) -> Workload {
+        Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() }
+    }
+
+    fn origins(watched: bool, owners: &[([u8; 4], &str)]) -> Origins {
+        let owners = owners.iter().map(|(address, account)| (IpAddr::from(*address), workload(account)));
+        Origins { watched, owners: owners.collect(), agent: Some(workload("agent")) }
+    }
+
+    #[test]
+    fn a_gateway_is_told_what_changed_and_the_agents_own_pods_have_no_workload() {
+        let mut traced = Traced::default();
+        let (cart, agent, web) = ([10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 0, 3]);
+        let first = traced.tell(&origins(true, &[(cart, "cart"), (agent, "agent")]));
+        let upserts = vec![
+            origin(IpAddr::from(cart), Some(&workload("cart"))),
+            wire::Origin { address: agent.to_vec(), workload: None },
+        ];
+        assert_eq!(first, Some(wire::Origins { watched: true, upserts, deletes: vec![] }));
+        assert_eq!(traced.tell(&origins(true, &[(cart, "cart"), (agent, "agent")])), None);
+
+        let second = traced.tell(&origins(true, &[(agent, "agent"), (web, "web")]));
+        let upserts = vec![origin(IpAddr::from(web), Some(&workload("web")))];
+        assert_eq!(second, Some(wire::Origins { watched: true, upserts, deletes: vec![cart.to_vec()] }));
+        let blind = traced.tell(&origins(false, &[(agent, "agent"), (web, "web")]));
+        assert_eq!(blind, Some(wire::Origins::default()));
+    }
+
+    #[test]
+    fn a_gateway_is_told_even_that_there_is_no_pod() {
+        let mut traced = Traced::default();
+        assert_eq!(traced.tell(&Origins::default()), Some(wire::Origins::default()));
+        assert_eq!(traced.tell(&Origins::default()), None);
+    }
+
+    #[test]
+    fn what_is_too_much_for_one_message_comes_in_several() {
+        let owner = workload("cart");
+        let addresses = || (0..100_000u32).map(|n| IpAddr::from(Ipv4Addr::from(0x0a00_0000 + n)));
+        let owners = addresses().map(|address| (address, owner.clone())).collect();
+        let all = Origins { watched: true, owners, agent: None };
+        let (mut traced, mut told, mut messages) = (Traced::default(), BTreeSet::new(), 0);
+        while let Some(delta) = traced.tell(&all) {
+            messages += 1;
+            assert_eq!(delta.watched, !traced.is_behind(), "pods that are yet to be named are not gone");
+            told.extend(delta.upserts.into_iter().map(|origin| origin.address));
+            assert_eq!(traced.is_behind(), told.len() < 100_000);
+        }
+        assert_eq!(told, addresses().map(field::address_bytes).collect());
+        assert_eq!(messages, 4);
+    }
+}

@@ -1,0 +1,257 @@
+//! The parts of objects that are ours as a whole. Pure.
+//!
+//! A server-side apply leaves alone what it does not name: of a derived Service whose port somebody changed it makes one with
+//! two ports of one name, which the API server refuses. So what is there beside ours is compared too. Before it is written
+//! over, it is claimed by our entry in the `managedFields`; the apply that does not name it then removes it.
+
+use super::object::{Kind, Part, part_of};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry};
+use sealane_agent_k8s::ownership::is_applied;
+use serde_json::{Map, Value, json};
+
+/// What says where the connections to a Service go. The other fields follow from these, or do nothing here.
+const OF_SERVICE: [&str; 12] = [
+    "type",
+    "ports",
+    "selector",
+    "externalName",
+    "externalIPs",
+    "ipFamilies",
+    "ipFamilyPolicy",
+    "sessionAffinity",
+    "sessionAffinityConfig",
+    "internalTrafficPolicy",
+    "trafficDistribution",
+    "publishNotReadyAddresses",
+];
+
+/// The fields below one field of an object that are ours as a whole.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Whole {
+    /// The field above them.
+    pub(crate) parent: &'static str,
+    /// Their names.
+    pub(crate) fields: &'static [&'static str],
+}
+
+/// What is ours as a whole of one part of an object.
+pub(crate) fn whole(kind: Kind, part: Part) -> Option<Whole> {
+    match (kind, part) {
+        (Kind::Service, Part::Main) => Some(Whole { parent: "spec", fields: &OF_SERVICE }),
+        (Kind::Import, Part::Status) => Some(Whole { parent: "status", fields: &["clusters"] }),
+        _ => None,
+    }
+}
+
+/// By what the items of a list are told apart, and what we say of them.
+fn items(field: &str) -> Option<(&'static [&'static str], &'static [&'static str])> {
+    match field {
+        "ports" => Some((&["port", "protocol"], &["name", "port", "protocol", "appProtocol"])),
+        "clusters" => Some((&["cluster"], &["cluster"])),
+        _ => None,
+    }
+}
+
+fn pick(item: &Value, names: &[&str]) -> Value {
+    let picked = names.iter().filter_map(|name| Some(((*name).to_owned(), item.get(name)?.clone())));
+    Value::Object(picked.collect())
+}
+
+impl Whole {
+    /// The fields that an object has, whoever wrote them.
+    pub(crate) fn of<'a>(&self, object: &'a Value) -> impl Iterator<Item = (&'static str, &'a Value)> {
+        let parent = object.get(self.parent);
+        self.fields.iter().filter_map(move |field| Some((*field, parent?.get(field)?)))
+    }
+
+    /// Puts them, as the object has them, where `owned` says what is ours of it.
+    pub(crate) fn take(&self, object: &Value, owned: &mut Value) {
+        for field in self.fields {
+            if let Some(Value::Object(parent)) = owned.get_mut(self.parent) {
+                parent.remove(*field);
+            }
+        }
+        for (field, value) in self.of(object) {
+            owned[self.parent][field] = match (items(field), value) {
+                (Some((_, said)), Value::Array(all)) => all.iter().map(|item| pick(item, said)).collect(),
+                _ => value.clone(),
+            };
+        }
+    }
+
+    /// Whether an apply could leave some of it as it is: others own it as well, or we do not.
+    pub(crate) fn is_shared(&self, object: &Value, entries: &[ManagedFieldsEntry], part: Part) -> bool {
+        let ours = |entry: &&ManagedFieldsEntry| is_applied(entry) && part_of(entry) == part;
+        let theirs = entries.iter().filter(|entry| !ours(entry));
+        if theirs
+            .filter_map(|entry| self.below(entry))
+            .any(|f| self.fields.iter().any(|n| f.contains_key(&named(n))))
+        {
+            return true;
+        }
+        let Some(entry) = entries.iter().find(ours) else { return false };
+        let own = self.below(entry);
+        self.of(object).any(|(field, value)| match own.and_then(|own| own.get(&named(field))) {
+            None => true,
+            Some(Value::Object(known)) if !known.is_empty() => {
+                let lacks = |(key, fields): (&String, &Value)| {
+                    let mut fields = fields.as_object().into_iter().flat_map(Map::keys);
+                    fields.any(|field| known.get(key).is_none_or(|item| item[field].is_null()))
+                };
+                item_fields(field, value).iter().any(lacks)
+            }
+            Some(_) => false,
+        })
+    }
+
+    fn below<'a>(&self, entry: &'a ManagedFieldsEntry) -> Option<&'a Map<String, Value>> {
+        entry.fields_v1.as_ref()?.0.get(named(self.parent))?.as_object()
+    }
+
+    /// The `managedFields` by which all of it is ours alone; `None` where we did not apply that part.
+    pub(crate) fn claim(
+        &self,
+        object: &Value,
+        entries: &[ManagedFieldsEntry],
+        part: Part,
+    ) -> Option<Vec<ManagedFieldsEntry>> {
+        let at = entries.iter().position(|entry| is_applied(entry) && part_of(entry) == part)?;
+        let mut claimed = entries.to_vec();
+        for (number, entry) in claimed.iter_mut().enumerate() {
+            let Some(FieldsV1(fields)) = &mut entry.fields_v1 else { continue };
+            if number == at {
+                self.of(object).for_each(|(field, value)| own(&mut fields[named(self.parent)], field, value));
+            } else {
+                self.disown(fields);
+            }
+        }
+        // An entry that owns nothing is none.
+        claimed.retain(|entry| {
+            entry.fields_v1.as_ref().is_none_or(|f| f.0.as_object().is_some_and(|f| !f.is_empty()))
+        });
+        Some(claimed)
+    }
+
+    fn disown(&self, fields: &mut Value) {
+        let parent = named(self.parent);
+        let Some(Value::Object(below)) = fields.get_mut(&parent) else { return };
+        let before = below.len();
+        below.retain(|name, _| !self.fields.iter().any(|field| named(field) == *name));
+        // A parent without anything below it would mean the whole of it.
+        let emptied = below.len() < before && below.keys().all(|name| name == ".");
+        if let Some(fields) = fields.as_object_mut().filter(|_| emptied) {
+            fields.remove(&parent);
+        }
+    }
+}
+
+/// The name of a field, as `fieldsV1` has it.
+fn named(field: &str) -> String {
+    format!("f:{field}")
+}
+
+/// The items of a list with what we say of them, as `fieldsV1` has them; none where it is no such list.
+fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
+    let (Some((keys, said)), Value::Array(all)) = (items(field), value) else { return Map::new() };
+    let fields = |item: &Value| {
+        let there = said.iter().filter(|name| !item[**name].is_null()).map(|name| named(name));
+        let fields: Map<String, Value> =
+            there.chain([".".to_owned()]).map(|name| (name, json!({}))).collect();
+        (format!("k:{}", pick(item, keys)), Value::Object(fields))
+    };
+    all.iter().map(fields).collect()
+}
+
+/// Adds a field, with all items that it has now.
+fn own(owned: &mut Value, field: &str, value: &Value) {
+    let (name, items) = (named(field), item_fields(field, value));
+    match owned.get_mut(&name) {
+        // A list that is owned as one has no items of its own.
+        Some(Value::Object(known)) if known.is_empty() => {}
+        Some(known) => {
+            for (key, fields) in items {
+                for name in fields.as_object().into_iter().flat_map(Map::keys) {
+                    known[&key][name] = json!({});
+                }
+            }
+        }
+        None => owned[&name] = Value::Object(items),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_core::labels::MANAGER;
+
+    fn entry(manager: &str, operation: &str, fields: Value) -> ManagedFieldsEntry {
+        ManagedFieldsEntry {
+            manager: Some(manager.to_owned()),
+            operation: Some(operation.to_owned()),
+            fields_v1: Some(FieldsV1(fields)),
+            ..ManagedFieldsEntry::default()
+        }
+    }
+
+    fn port(number: u16) -> Value {
+        json!({ "name": "http", "port": number, "protocol": "TCP", "targetPort": number })
+    }
+
+    fn key(number: u16) -> String {
+        format!(r#"k:{{"port":{number},"protocol":"TCP"}}"#)
+    }
+
+    fn service() -> Whole {
+        whole(Kind::Service, Part::Main).unwrap()
+    }
+
+    #[test]
+    fn a_port_that_somebody_changed_becomes_ours_and_nothing_else_is_taken() {
+        let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
+        let ours = entry(MANAGER, "Apply", json!({ "f:spec": { "f:type": {} } }));
+        let labels = json!({ "f:labels": { "f:mine": {} } });
+        let theirs = entry(
+            "kubectl",
+            "Update",
+            json!({ "f:metadata": labels, "f:spec": { "f:ports": { key(81): item } } }),
+        );
+        let object = json!({ "spec": { "type": "ClusterIP", "ports": [port(81)] } });
+        let entries = [theirs, ours];
+        assert!(service().is_shared(&object, &entries, Part::Main));
+        let claimed = service().claim(&object, &entries, Part::Main).unwrap();
+        let expected = [
+            entry("kubectl", "Update", json!({ "f:metadata": labels })),
+            entry(MANAGER, "Apply", json!({ "f:spec": { "f:type": {}, "f:ports": { key(81): item } } })),
+        ];
+        assert_eq!(claimed, expected);
+        assert!(!service().is_shared(&object, &claimed, Part::Main));
+    }
+
+    #[test]
+    fn an_entry_that_owned_nothing_else_goes_and_what_nobody_owns_is_claimed() {
+        let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
+        let ours = entry(MANAGER, "Apply", json!({ "f:spec": { "f:ports": { key(80): item } } }));
+        let theirs = entry("kubectl", "Update", json!({ "f:spec": { "f:externalIPs": {} } }));
+        // A webhook added the selector, and is in no entry.
+        let object = json!({ "spec": { "ports": [port(80), port(90)], "selector": { "app": "x" }, "externalIPs": ["192.0.2.1"] } });
+        let claimed = service().claim(&object, &[ours, theirs], Part::Main).unwrap();
+        let ports = json!({ key(80): item, key(90): item });
+        let fields = json!({ "f:spec": { "f:ports": ports, "f:selector": {}, "f:externalIPs": {} } });
+        assert_eq!(claimed, [entry(MANAGER, "Apply", fields)]);
+    }
+
+    #[test]
+    fn what_is_ours_alone_is_not_claimed_and_defaults_of_ports_are_nobody_s() {
+        let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
+        let fields = json!({ "f:spec": { "f:type": {}, "f:ports": { key(80): item } } });
+        let ours = entry(MANAGER, "Apply", fields);
+        let object =
+            json!({ "spec": { "type": "ClusterIP", "ports": [port(80)], "clusterIP": "10.96.0.1" } });
+        assert!(!service().is_shared(&object, &[ours], Part::Main));
+        let mut owned = json!({ "spec": { "externalName": "gone" } });
+        service().take(&object, &mut owned);
+        let said = json!({ "name": "http", "port": 80, "protocol": "TCP" });
+        assert_eq!(owned, json!({ "spec": { "type": "ClusterIP", "ports": [said] } }));
+        assert_eq!(service().claim(&object, &[], Part::Main), None);
+    }
+}

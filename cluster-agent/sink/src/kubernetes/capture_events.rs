@@ -1,0 +1,136 @@
+//! Events at pods whose sidecars do not get the connections that they should, as the sidecars report it.
+//!
+//! Laws: each replica of the agent speaks of the sidecars that are connected to it, whoever holds the Lease; nobody is told the
+//! same again before the API server has forgotten it. The agent's `/status` always has all of them.
+
+use super::api::ask;
+use kube::Client;
+use sealane_agent_k8s;
+use sealane_agent_model::index::Index;
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_core::name::{Namespace, PodKey};
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// How long after a round the next one begins.
+const REST: Duration = Duration::from_secs(30);
+/// How often the same is said of a pod. An API server keeps Events for an hour.
+const AGAIN: Duration = Duration::from_secs(3600);
+/// The most Events of a round: one policy may be about thousands of pods, and the first ones already say what to do.
+const ROUND: usize = 20;
+
+/// What the Events are made of.
+#[derive(Debug)]
+pub struct Inputs {
+    /// The objects of the cluster.
+    pub index: Arc<RwLock<Index>>,
+    /// What proxies report.
+    pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    /// This replica, as Events name it.
+    pub replica: String,
+}
+
+/// What was said of which pod, and when.
+type Told = BTreeMap<(PodKey, String), Instant>;
+
+/// Writes the Events until stopped.
+pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
+    let mut told = Told::new();
+    loop {
+        let now = Instant::now();
+        told.retain(|_, at| now - *at < AGAIN);
+        let due = due(inputs.proxies.borrow_and_update().values(), &told);
+        for (pod, reason) in due {
+            if stop.is_cancelled() {
+                return;
+            }
+            inputs.tell(&client, &pod, &reason).await;
+            told.insert((pod, reason), now);
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = sleep(REST) => {}
+        }
+    }
+}
+
+/// What is to be said next.
+fn due<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, told: &Told) -> Vec<(PodKey, String)> {
+    let gaps = proxies.flat_map(|proxy| {
+        let reasons = [&proxy.uncaptured, &proxy.bypassed].into_iter().flatten();
+        reasons.filter_map(move |reason| Some((pod(proxy)?, reason.clone())))
+    });
+    gaps.filter(|gap| !told.contains_key(gap)).take(ROUND).collect()
+}
+
+fn pod(proxy: &ProxyStatus) -> Option<PodKey> {
+    let (namespace, name) = proxy.pod.as_deref()?.split_once('/')?;
+    Some(PodKey { namespace: Namespace::parse(namespace).ok()?, name: name.to_owned() })
+}
+
+impl Inputs {
+    /// Writes one Event. One that can not be written is lost: the status says the same.
+    async fn tell(&self, client: &Client, pod: &PodKey, message: &str) {
+        let uid = {
+            let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+            index.pods.get(pod).and_then(|facts| facts.uid.clone())
+        };
+        let (regarding, reason, message) =
+            (sealane_agent_k8s::about_pod(pod, uid), "NotCaptured", message.to_owned());
+        let said =
+            sealane_agent_k8s::Said { regarding, is_warning: true, reason, message, replica: &self.replica };
+        if let Err(error) = ask(sealane_agent_k8s::tell(client, said)).await {
+            tracing::warn!(%pod, %error, "cannot write an event about a pod");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(pod: Option<&str>, uncaptured: Option<&str>) -> ProxyStatus {
+        ProxyStatus {
+            role: "sidecar",
+            spiffe_id: "spiffe://east.fed/ns/shop/sa/cart".to_owned(),
+            pod: pod.map(str::to_owned),
+            inbound_address: "10.1.0.1:15008".to_owned(),
+            draining: false,
+            sent_version: 1,
+            applied_version: 1,
+            applied_revision: "0.1".to_owned(),
+            error: String::new(),
+            unreached: None,
+            uncaptured: uncaptured.map(str::to_owned),
+            bypassed: None,
+            judged: vec![],
+        }
+    }
+
+    #[test]
+    fn a_pod_is_told_once_why_its_connections_are_not_captured() {
+        let both = proxy(Some("shop/cart-0"), Some("replace the pod"));
+        let proxies = [
+            ProxyStatus { bypassed: Some("look at the network".to_owned()), ..both },
+            proxy(Some("shop/cart-1"), None),
+            proxy(None, Some("replace the pod")),
+        ];
+        let pod = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "cart-0".to_owned() };
+        let expected = ["replace the pod", "look at the network"].map(|said| (pod.clone(), said.to_owned()));
+        assert_eq!(due(proxies.iter(), &Told::new()), expected);
+        let told = expected.map(|said| (said, Instant::now()));
+        assert!(due(proxies.iter(), &Told::from(told)).is_empty());
+    }
+
+    #[test]
+    fn a_round_has_an_end_however_many_pods_there_are() {
+        let name = |n: usize| format!("shop/cart-{n}");
+        let proxies: Vec<ProxyStatus> =
+            (0..=ROUND).map(|n| proxy(Some(&name(n)), Some("replace the pod"))).collect();
+        assert_eq!(due(proxies.iter(), &Told::new()).len(), ROUND);
+    }
+}

@@ -1,0 +1,509 @@
+//! What to do about one service: what should be, held against what was seen. Pure.
+//!
+//! Steps come in the order in which they may be taken, and only those that can be taken now: a derived Service waits for
+//! the UID of its ServiceImport, its slices for its own. What follows from a step is planned when its answer was seen.
+//! Nothing that others made is touched, and nothing that was written at a higher revision.
+
+mod feedback;
+mod headless;
+mod readiness;
+
+pub use feedback::Learnt;
+pub(super) use feedback::refused;
+pub use readiness::UNSUPPORTED;
+
+use super::api::Versions;
+use super::cache::by_service::Scene;
+use super::cache::object::{Digest, FEDERATION, Kind, ObjectKey, Owner, Part, REVISION, Seen};
+use super::effect::{Apply, Effect, Note};
+use super::gateways::Gateways;
+use super::objects::backends::places;
+use super::objects::derived::{self, Marks};
+use super::objects::remote_networks;
+use super::objects::slices::{Slice, slices};
+use super::schema::Missing;
+use super::status_owner::Claim;
+use readiness::Standing;
+use sealane_agent_model::desired::{
+    Condition, Draft, ImportSpec, ImportStatus, Sources, conditions, crossing, family_of, shorten, validities,
+};
+use sealane_agent_model::gateway_ports::Listening;
+use sealane_agent_model::proxy_config::Outbound;
+use sealane_core::identity::FederationId;
+use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_core::model::service::{IpFamily, ServiceType};
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::time::{Millis, Revision};
+use sealane_core::view::Import;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// What a new import says until the API server gave it an address.
+const WAITING: &str = "waiting for an address of this cluster";
+
+/// What is the same for all services.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Setting {
+    /// This cluster.
+    pub cluster: ClusterName,
+    /// The families of the cluster's Services, its first one first.
+    pub families: Vec<IpFamily>,
+    /// The served versions of imports and exports.
+    pub versions: Versions,
+    /// What the API server does not declare.
+    pub missing: Missing,
+    /// The federation.
+    pub federation: FederationId,
+    /// The revision of the view.
+    pub revision: Revision,
+    /// The revision at which it last changed: what objects are marked with. Replicas that hold the same view write the same.
+    pub changed: Revision,
+    /// The time of conditions that change now.
+    pub now: Millis,
+    /// What derived Services bear beside what they need.
+    pub marks: Marks,
+    /// This cluster's gateways.
+    pub gateways: Gateways,
+    /// How many endpoints of headless imports may have an address of this cluster.
+    pub addressed: usize,
+}
+
+/// One service to plan for.
+struct Planner<'a> {
+    sources: &'a Sources,
+    setting: &'a Setting,
+    service: &'a ServiceKey,
+    scene: &'a Scene,
+    learnt: &'a Learnt,
+    effects: Vec<Effect>,
+    /// The objects that should be there.
+    kept: BTreeSet<ObjectKey>,
+    /// The endpoints that slices should hold.
+    wanted: BTreeSet<IpAddr>,
+    /// What the import should be.
+    import: Option<Digest>,
+    /// What stands in the way of the import, where something does.
+    in_the_way: Option<String>,
+    /// The gateways that listen at doors of the import, with those.
+    heard: Listening,
+}
+
+/// The steps for one service.
+#[must_use]
+pub fn plan(
+    sources: &Sources,
+    setting: &Setting,
+    service: &ServiceKey,
+    scene: &Scene,
+    learnt: &Learnt,
+) -> Vec<Effect> {
+    let (effects, kept, wanted) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (import, in_the_way) = (None, None);
+    let heard = setting.gateways.heard(&learnt.doors, scene);
+    let mut planner = Planner {
+        sources,
+        setting,
+        service,
+        scene,
+        learnt,
+        effects,
+        kept,
+        wanted,
+        import,
+        in_the_way,
+        heard,
+    };
+    let unmade = match sources.import(service) {
+        Some(outbound) => planner.import(outbound),
+        None => None,
+    };
+    planner.export(unmade);
+    planner.removals();
+    planner.effects
+}
+
+impl Planner<'_> {
+    fn key(&self, kind: Kind, name: &str) -> ObjectKey {
+        ObjectKey { kind, namespace: self.service.namespace.clone(), name: name.to_owned() }
+    }
+
+    /// Keeps the import and what belongs to it. Gives why there is none, where somebody else's or the API server is in the way.
+    fn import(&mut self, outbound: &Outbound) -> Option<String> {
+        let key = self.key(Kind::Import, self.service.name.as_str());
+        let scene = self.scene;
+        let seen = scene.import();
+        if let Some(message) = self.stranger(&key) {
+            if let Some(seen) = seen {
+                self.tell(&key, seen, true, "ForeignObject", message.clone());
+            }
+            return Some(message);
+        }
+        let derived = self.key(Kind::Service, &derived::name(self.service));
+        let standing = self.standing(outbound, &derived);
+        let body = self.import_body(outbound, &standing, &derived.name);
+        self.main(&key, seen, body);
+        let Some(seen) = seen else {
+            // Whoever removed it may have left what belongs to it, and its address is to stay.
+            self.kept.extend(scene.objects.keys().cloned());
+            return self.learnt.unmade(self.service);
+        };
+        let service = self.derived_service(outbound, seen, &derived, &standing);
+        // kube-proxy finds the endpoints of a port by the port's name: where that changes, slices that have the new name come
+        // first, then the Service, and those with the former name go last.
+        let over =
+            |effect: &mut Effect| matches!(effect, Effect::Apply(a) if a.key == derived && a.over.is_some());
+        let renamed = self.effects.pop_if(over);
+        self.slices(outbound, seen, service, &standing);
+        self.effects.extend(renamed);
+        let ready = match self.in_the_way.take() {
+            Some(message) => Draft::new("Ready", "False", "Pending", message),
+            None => self.unhindered(standing.draft),
+        };
+        self.import_status(outbound, &key, seen, ready);
+        None
+    }
+
+    /// What to say of an object that is in the place of ours, if it is somebody else's: whatever it bears. One that no watch
+    /// tells of is to be looked at now and then.
+    fn stranger(&mut self, key: &ObjectKey) -> Option<String> {
+        if let Some(Owner::Foreign(writers)) = self.scene.objects.get(key).map(|seen| &seen.owner) {
+            return Some(foreign(key, writers));
+        }
+        let writers = self.learnt.foreign.get(key)?;
+        self.effects.push(Effect::Look(key.clone()));
+        Some(foreign(key, writers))
+    }
+
+    /// The derived Service, if it is ours.
+    fn derived(&self, key: &ObjectKey) -> Option<&'_ Seen> {
+        self.scene.objects.get(key).filter(|seen| !matches!(seen.owner, Owner::Foreign(_)))
+    }
+
+    /// What the API server refuses or stores otherwise, or somebody keeps changing, is why an import is not ready, where nothing
+    /// else is.
+    fn unhindered(&self, ready: Draft) -> Draft {
+        if ready.status != "True" && ready.message != WAITING {
+            return ready;
+        }
+        match (self.learnt.hindrance(), self.learnt.slight()) {
+            (Some(why), _) => Draft::new("Ready", "False", "Failed", shorten(why)),
+            (None, Some(what)) if ready.status == "True" => {
+                Draft { message: shorten(format!("{}; {what}", ready.message)), ..ready }
+            }
+            (None, _) => ready,
+        }
+    }
+
+    fn import_body(&self, outbound: &Outbound, standing: &Standing, derived: &str) -> Value {
+        let import = &outbound.import;
+        let mut labels = crossing(&import.labels);
+        labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
+        let mut annotations = crossing(&import.annotations);
+        if import.service_type == ServiceType::ClusterSetIp {
+            annotations.insert(derived::ANNOTATION.to_owned(), derived.to_owned());
+        }
+        json!({
+            "apiVersion": self.setting.versions.of(Kind::Import),
+            "kind": Kind::Import.as_str(),
+            "metadata": { "labels": labels, "annotations": annotations },
+            "spec": ImportSpec::of(import, &standing.addresses, &standing.families),
+        })
+    }
+
+    /// Keeps the derived Service. Gives its UID once it is there.
+    fn derived_service(
+        &mut self,
+        outbound: &Outbound,
+        import: &Seen,
+        key: &ObjectKey,
+        standing: &Standing,
+    ) -> Option<String> {
+        let headless = outbound.import.service_type == ServiceType::Headless;
+        if headless || standing.families.is_empty() {
+            return None;
+        }
+        self.in_the_way = self.stranger(key);
+        if self.in_the_way.is_some() {
+            return None;
+        }
+        let scene = self.scene;
+        let seen = scene.objects.get(key);
+        if let Some(seen) = seen
+            && !seen.addresses.is_empty()
+            && derived::fitting(&seen.addresses, &standing.families).is_empty()
+        {
+            // The first family of a Service can not change: it is made anew.
+            let (uid, version) = (seen.uid.clone(), seen.resource_version.clone());
+            self.effects.push(Effect::Delete { key: key.clone(), uid, version, moves: false });
+            self.kept.insert(key.clone());
+            return None;
+        }
+        let mut pinned = standing.addresses.clone();
+        if seen.is_none() && self.learnt.taken.as_ref() == Some(&pinned) {
+            // It was said before a new one comes, where an import can say anything.
+            let said = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
+            if !said && !self.setting.missing.mute() {
+                return None;
+            }
+            pinned.clear();
+        }
+        let owner = self.reference(Kind::Import, self.service.name.as_str(), &import.uid);
+        let body = derived::body(outbound, &standing.families, &pinned, owner, &self.setting.marks);
+        self.main(key, seen, body);
+        seen.map(|seen| seen.uid.clone())
+    }
+
+    fn reference(&self, kind: Kind, name: &str, uid: &str) -> Value {
+        json!({ "apiVersion": self.setting.versions.of(kind), "kind": kind.as_str(), "name": name, "uid": uid })
+    }
+
+    /// Keeps the slices, once what owns them is there.
+    fn slices(&mut self, outbound: &Outbound, import: &Seen, service: Option<String>, standing: &Standing) {
+        let derived = derived::name(self.service);
+        let headless = outbound.import.service_type == ServiceType::Headless;
+        let owner = match (headless, service) {
+            (true, _) => self.reference(Kind::Import, self.service.name.as_str(), &import.uid),
+            (false, Some(uid)) => self.reference(Kind::Service, &derived, &uid),
+            (false, None) => {
+                // Nothing is withdrawn while the Service is made anew.
+                let slices = self.scene.of(Kind::Slice).map(|(key, _)| key.clone());
+                self.kept.extend(slices);
+                return;
+            }
+        };
+        let mut places = places(self.sources, outbound, &self.setting.cluster);
+        places.retain(|place| serves(&outbound.import, &standing.families, place.address));
+        let far = match standing.families.first() {
+            Some(first) if !headless => {
+                remote_networks::clusters(&outbound.import, &self.learnt.doors, *first)
+            }
+            _ => Vec::new(),
+        };
+        places.extend(far.iter().flat_map(|far| far.places(&self.heard, &standing.families)));
+        if headless {
+            places.extend(self.instances(outbound, import));
+        }
+        self.wanted.extend(places.iter().map(|place| place.address));
+        for slice in slices(outbound, &places, &far, &derived, self.scene, &self.setting.missing) {
+            self.slice(slice, &owner);
+        }
+    }
+
+    /// Keeps a slice.
+    fn slice(&mut self, slice: Slice, owner: &Value) {
+        let (scene, key) = (self.scene, self.key(Kind::Slice, &slice.name));
+        if let Some(message) = self.stranger(&key) {
+            self.in_the_way.get_or_insert(message);
+            return;
+        }
+        let seen = scene.objects.get(&key);
+        // Who has a newer view decides which slices there are, too.
+        if seen.is_none() && scene.of(Kind::Slice).any(|(_, seen)| self.ahead(seen)) {
+            return;
+        }
+        let body = json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": Kind::Slice.as_str(),
+            "metadata": {
+                "labels": slice.labels,
+                "annotations": slice.annotations,
+                "ownerReferences": [owner],
+            },
+            "addressType": slice.family.as_str(),
+            "endpoints": slice.endpoints,
+            "ports": slice.ports,
+        });
+        self.main(&key, seen, body);
+    }
+
+    fn import_status(&mut self, outbound: &Outbound, key: &ObjectKey, seen: &Seen, ready: Draft) {
+        let condition = ready.stamp(&seen.conditions, seen.generation, self.setting.now);
+        let bad = condition.status != "True" && condition.message != WAITING;
+        let same = |c: &Condition| (&c.status, &c.message) == (&condition.status, &condition.message);
+        let news = bad && !seen.conditions.iter().any(same);
+        let (reason, message) = (condition.reason.clone(), condition.message.clone());
+        let status = json!(ImportStatus::of(&outbound.import.clusters, vec![condition]));
+        let mut body = json!({ "status": status });
+        body["status"]["endpointSliceObjects"] = json!("Present");
+        let said = self.status(key, seen, body);
+        // An import that can say nothing has only Events, which are told again now and then.
+        let unsaid = bad && self.setting.missing.mute();
+        if unsaid || (said && news) {
+            self.tell(key, seen, true, &reason, message);
+        }
+    }
+
+    /// Keeps the conditions of this cluster's own export. `unmade` is why it has no import here, where it should.
+    fn export(&mut self, unmade: Option<String>) {
+        let (scene, sources) = (self.scene, self.sources);
+        let key = self.key(Kind::Export, self.service.name.as_str());
+        let (Some(seen), Some(shard)) = (scene.export(), sources.common.catalog.shards.get(self.service))
+        else {
+            return;
+        };
+        if let Claim::Theirs(message) = Claim::of(&key, seen, &validities(self.service)) {
+            return self.tell(&key, seen, true, "ForeignStatus", message);
+        }
+        let mut drafts = conditions(sources, self.service, shard, &seen.conditions);
+        if let Some(message) = unmade
+            && let Some((ready, _)) = drafts.iter_mut().find(|(d, _)| d.kind == "Ready" && d.status == "True")
+        {
+            *ready = Draft::new("Ready", "False", "Failed", message);
+        }
+        let now = self.setting.now;
+        let stamped = drafts.into_iter().map(|(d, generation)| d.stamp(&seen.conditions, generation, now));
+        let conditions: Vec<Condition> = stamped.collect();
+        let news: Vec<Condition> = conditions.iter().filter(|c| differs(seen, c)).cloned().collect();
+        if !self.status(&key, seen, json!({ "status": { "conditions": conditions } })) {
+            return;
+        }
+        for condition in news {
+            let warning = match condition.kind.as_str() {
+                "Conflict" => condition.status == "True",
+                _ => condition.status == "False",
+            };
+            let good = condition.kind == "Ready" && condition.status == "True";
+            let over = condition.kind == "Conflict"
+                && seen.conditions.iter().any(|c| c.kind == "Conflict" && c.status == "True");
+            if warning || good || over {
+                self.tell(&key, seen, warning, &condition.reason, condition.message);
+            }
+        }
+    }
+
+    /// Removes what should not be there. What we did not make, or is not labelled as ours, stays.
+    fn removals(&mut self) {
+        let scene = self.scene;
+        let moves = |key: &ObjectKey, seen: &Seen| {
+            key.kind == Kind::Slice && seen.addresses.iter().any(|address| self.wanted.contains(address))
+        };
+        let ours = |seen: &Seen| seen.owner == Owner::Ours && !self.ahead(seen);
+        let unwanted = |key: &ObjectKey| key.kind != Kind::Export && !self.kept.contains(key);
+        let gone = scene.objects.iter().filter(|(key, seen)| unwanted(key) && ours(seen));
+        let steps = gone.map(|(key, seen)| {
+            let (uid, version) = (seen.uid.clone(), seen.resource_version.clone());
+            Effect::Delete { key: key.clone(), uid, version, moves: moves(key, seen) }
+        });
+        let steps: Vec<Effect> = steps.collect();
+        self.effects.extend(steps);
+    }
+
+    /// Whether who wrote an object has a newer view.
+    fn ahead(&self, seen: &Seen) -> bool {
+        seen.is_ahead_of(self.setting.federation, self.setting.revision)
+    }
+
+    /// Makes the main part of an object what it should be.
+    fn main(&mut self, key: &ObjectKey, seen: Option<&Seen>, mut body: Value) {
+        self.kept.insert(key.clone());
+        if key.kind == Kind::Import {
+            self.setting.missing.prune(&mut body);
+        }
+        // Unlike the revision it counts: what a former agent wrote without it is written anew once.
+        body["metadata"]["annotations"][FEDERATION] = json!(self.setting.federation.to_string());
+        let digest = Digest::of(key.kind, Part::Main, &body);
+        if key.kind == Kind::Import {
+            self.import = Some(digest);
+        }
+        if seen.is_some_and(|s| s.is(Part::Main, digest) || self.ahead(s)) {
+            return;
+        }
+        body["metadata"]["annotations"][REVISION] = json!(self.setting.changed.to_string());
+        self.apply(key, seen, (Part::Main, digest), body, digest);
+    }
+
+    /// Makes the status of an object what it should be, once the rest of it is. Says whether that is a step.
+    fn status(&mut self, key: &ObjectKey, seen: &Seen, mut body: Value) -> bool {
+        if key.kind == Kind::Import {
+            self.setting.missing.prune(&mut body);
+        }
+        let digest = Digest::of(key.kind, Part::Status, &body);
+        let first = |effect: &Effect| matches!(effect, Effect::Apply(apply) if apply.key == *key);
+        let unwritable = self.learnt.keeps_back(key);
+        let later = (self.effects.iter().any(first) && !unwritable) || self.ahead(seen);
+        if later || seen.is(Part::Status, digest) {
+            return false;
+        }
+        let content = self.said(key, body.clone());
+        body["apiVersion"] = json!(self.setting.versions.of(key.kind));
+        body["kind"] = json!(key.kind.as_str());
+        self.apply(key, Some(seen), (Part::Status, digest), body, content);
+        true
+    }
+
+    /// What a status says, whenever that became so. Whoever changes an import raises its generation, which is no news of
+    /// ours: what the import should be stands for it.
+    fn said(&self, key: &ObjectKey, mut body: Value) -> Digest {
+        for condition in body["status"]["conditions"].as_array_mut().into_iter().flatten() {
+            condition["lastTransitionTime"] = Value::Null;
+            if key.kind == Kind::Import {
+                condition["observedGeneration"] = Value::Null;
+            }
+        }
+        body["import"] =
+            json!(self.import.map(|digest| format!("{digest:x}")).filter(|_| key.kind == Kind::Import));
+        Digest::of(key.kind, Part::Status, &body)
+    }
+
+    fn apply(
+        &mut self,
+        key: &ObjectKey,
+        seen: Option<&Seen>,
+        (part, digest): (Part, Digest),
+        mut body: Value,
+        content: Digest,
+    ) {
+        body["metadata"]["name"] = json!(key.name);
+        body["metadata"]["namespace"] = json!(key.namespace.as_str());
+        let over = seen.map(|s| s.resource_version.clone());
+        let force = seen.is_some_and(|seen| match key.kind {
+            Kind::Export => Claim::of(key, seen, &validities(self.service)) == Claim::Ours,
+            Kind::Import | Kind::Service | Kind::Slice => true,
+        });
+        self.effects.push(Effect::Apply(Apply {
+            key: key.clone(),
+            part,
+            body,
+            digest,
+            content,
+            over,
+            force,
+            claims: seen.is_some_and(|seen| seen.shared[part as usize]),
+        }));
+    }
+
+    fn tell(&mut self, about: &ObjectKey, seen: &Seen, warning: bool, reason: &str, message: String) {
+        let (about, uid, reason) = (about.clone(), seen.uid.clone(), reason.to_owned());
+        self.effects.push(Effect::Tell(Note { about, uid, warning, reason, message }));
+    }
+}
+
+/// Whether a condition says something that the object's does not.
+fn differs(seen: &Seen, condition: &Condition) -> bool {
+    let same = |c: &Condition| {
+        (&c.kind, &c.status, &c.reason) == (&condition.kind, &condition.status, &condition.reason)
+    };
+    !seen.conditions.iter().any(same)
+}
+
+pub(super) fn foreign(key: &ObjectKey, writers: &[String]) -> String {
+    let writers = if writers.is_empty() { "others".to_owned() } else { writers.join(", ") };
+    format!("{key} was made by {writers}; it is not taken over: remove or rename it")
+}
+
+fn taken_message(taken: &[IpAddr]) -> String {
+    let taken: Vec<String> = taken.iter().map(ToString::to_string).collect();
+    format!("another Service took the address {}; clients get a new one", taken.join(", "))
+}
+
+/// Whether an endpoint is behind an import. An address leads to endpoints of its own family alone, and where the import has
+/// no address of a family nobody is promised its endpoints; a headless import has no address.
+fn serves(import: &Import, families: &[IpFamily], address: IpAddr) -> bool {
+    let family = family_of(address);
+    let headless = import.service_type == ServiceType::Headless;
+    headless || import.ip_families.contains(&family) || families.contains(&family)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,194 @@
+//! What each AccessPolicy should say of itself. Pure.
+
+use sealane_agent_model::desired::{Draft, shorten};
+use sealane_agent_model::index::policy::{Mode, Mtls};
+use sealane_agent_model::index::{Index, OPEN_PORTS, PastSidecar, Policy, PolicyKey};
+use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
+use sealane_agent_model::truncated_list::Few;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What that condition is called.
+const REFUSED: &str = "CallersRefused";
+
+/// The conditions of one policy, before it is known since when they are so.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wanted {
+    /// The generation that they are about.
+    pub(super) generation: Option<i64>,
+    pub(super) drafts: Vec<Draft>,
+}
+
+/// Callers that a policy refused, or would refuse.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Callers {
+    pub(super) refused: BTreeSet<String>,
+    pub(super) passed: BTreeSet<String>,
+}
+
+/// Whom the connected proxies report, by the policy's `namespace/name`.
+pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeMap<String, Callers> {
+    let mut all: BTreeMap<String, Callers> = BTreeMap::new();
+    for Judged { policy, caller, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
+        let callers = all.entry(policy.clone()).or_default();
+        let callers = if *passed { &mut callers.passed } else { &mut callers.refused };
+        callers.insert(caller.clone());
+    }
+    all
+}
+
+/// How the pods of a policy can be called past it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Gaps {
+    /// Whether there is a pod at all.
+    selects: bool,
+    /// Those without a sidecar. Whoever reaches their addresses calls them past every proxy and gateway: in a flat network
+    /// the pods of other clusters too, and everywhere those of their own.
+    bare: Few,
+    /// Those whose sidecars do not stand before the application's own port.
+    open: Few,
+    /// Those whose sidecars should, and do not: by their own report, or by what the webhook wrote.
+    uncaptured: Few,
+    /// Those whose sidecars do, but for some ports.
+    excluded: Few,
+}
+
+/// The pods, as `namespace/name`, whose connected sidecars report that callers reach them past the sidecar.
+pub(super) fn uncaptured<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeSet<String> {
+    proxies.filter(|proxy| proxy.uncaptured.is_some()).filter_map(|proxy| proxy.pod.clone()).collect()
+}
+
+/// What all policies should say.
+pub(super) fn all(
+    index: &Index,
+    callers: &BTreeMap<String, Callers>,
+    uncaptured: &BTreeSet<String>,
+) -> BTreeMap<PolicyKey, Wanted> {
+    let gaps = gaps(index, uncaptured);
+    let nobody = Callers::default();
+    let wanted = index.policies.iter().map(|(key, policy)| {
+        let gaps = gaps.get(key).cloned().unwrap_or_default();
+        let callers = callers.get(&policy.access.name).unwrap_or(&nobody);
+        let drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
+        (key.clone(), Wanted { generation: policy.generation, drafts })
+    });
+    wanted.collect()
+}
+
+/// One look at all pods, however many policies there are.
+fn gaps<'a>(index: &'a Index, uncaptured: &BTreeSet<String>) -> BTreeMap<&'a PolicyKey, Gaps> {
+    let mut all: BTreeMap<&PolicyKey, Gaps> = BTreeMap::new();
+    if index.policies.is_empty() {
+        return all;
+    }
+    for (key, pod) in &index.pods {
+        let is_uncaptured = !uncaptured.is_empty() && uncaptured.contains(&key.to_string());
+        let is_strict = index.mtls_of(&key.namespace, pod).is_some_and(|(_, mtls)| mtls == Mtls::Strict);
+        for (policy, _) in index.policies_of(&key.namespace, Some(pod)) {
+            let gaps = all.entry(policy).or_default();
+            gaps.selects = true;
+            if pod.inbound_port.is_none() {
+                gaps.bare.add(key);
+            } else if !is_strict {
+                gaps.open.add(key);
+            } else if is_uncaptured || pod.past_sidecar == PastSidecar::Everything {
+                gaps.uncaptured.add(key);
+            } else if pod.past_sidecar == PastSidecar::SomePorts {
+                gaps.excluded.add(key);
+            }
+        }
+    }
+    all
+}
+
+fn accepted(policy: &Policy) -> Draft {
+    if policy.flaws.is_empty() {
+        return Draft::new("Accepted", "True", "Accepted", "the policy is understood".to_owned());
+    }
+    let flaws = policy.flaws.join("; ");
+    let message = format!("until this is corrected the policy admits nobody: {flaws}");
+    Draft::new("Accepted", "False", "Invalid", shorten(message))
+}
+
+/// Whether the policy holds for everybody who calls its pods.
+fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
+    let mut why = Vec::new();
+    if policy.access.rules.is_empty() && policy.mtls.is_none() {
+        why.push(("NoRules", "it has neither rules nor mtls, and so keeps nobody out".to_owned()));
+    } else if !gaps.selects {
+        why.push(("NoPods", "it selects no pod that is there now".to_owned()));
+    }
+    if policy.access.mode == Mode::Audit && !policy.access.rules.is_empty() {
+        let message = "spec.mode is Audit: callers that no rule names are let through, and reported";
+        why.push(("Audit", message.to_owned()));
+    }
+    if !gaps.bare.is_empty() {
+        let message = format!(
+            "these pods have no sidecar, so whoever reaches their addresses calls them past every proxy and gateway: {}. \
+             Give them one, or keep callers out by a NetworkPolicy",
+            gaps.bare
+        );
+        why.push(("PodsWithoutProxy", message));
+    }
+    if !gaps.open.is_empty() {
+        let message = format!(
+            "callers that do not encrypt reach these pods past their sidecars: {}. Set spec.mtls to Strict",
+            gaps.open
+        );
+        why.push(("Unencrypted", message));
+    }
+    if !gaps.uncaptured.is_empty() {
+        let message = format!(
+            "callers that do not encrypt still reach these pods past their sidecars: {}. The pods' Events say why; replace \
+             pods that started before the policy",
+            gaps.uncaptured
+        );
+        why.push(("NotCaptured", message));
+    }
+    if !gaps.excluded.is_empty() {
+        let message = format!(
+            "callers that do not encrypt reach some ports of these pods past their sidecars, because the annotation {OPEN_PORTS} \
+             names them: {}",
+            gaps.excluded
+        );
+        why.push(("ExcludedPorts", message));
+    }
+    if why.is_empty() {
+        return Draft::new(
+            "Enforced",
+            "True",
+            "Enforced",
+            "it holds for every caller of its pods".to_owned(),
+        );
+    }
+    let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
+    Draft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+}
+
+/// The condition that names the callers whom a policy keeps out.
+pub(super) fn refused(callers: &Callers) -> Draft {
+    let Callers { refused, passed } = callers;
+    let tried = "let through, because the policy is only tried";
+    let told = [("Refused", "refused", refused), ("WouldRefuse", tried, passed)];
+    let told: Vec<_> = told.into_iter().filter(|(.., callers)| !callers.is_empty()).collect();
+    if told.is_empty() {
+        let message = "no connected proxy reports a caller that the policy keeps out";
+        return Draft::new(REFUSED, "False", "NoCallers", message.to_owned());
+    }
+    let reasons: Vec<&str> = told.iter().map(|(reason, ..)| *reason).collect();
+    let mut said: Vec<String> = told
+        .iter()
+        .map(|(_, what, callers)| format!("{what}: {}", callers.iter().collect::<Few>()))
+        .collect();
+    let is_known = |caller: &String| caller.starts_with("spiffe://");
+    let all = || refused.iter().chain(passed);
+    if all().any(is_known) {
+        said.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
+    }
+    if !all().all(is_known) {
+        said.push("an address is a caller that does not encrypt: give its pod a sidecar".to_owned());
+    }
+    Draft::new(REFUSED, "True", &reasons.join(","), shorten(said.join("; ")))
+}
+
+#[cfg(test)]
+pub(super) mod tests;

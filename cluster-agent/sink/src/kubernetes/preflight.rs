@@ -1,0 +1,340 @@
+//! What must be known and so before the sink writes: versions and families of the cluster, that no other controller
+//! federates it, and that its ClusterProperties say who it is.
+
+use super::api::{MCS, MCS_VERSIONS, RequestError, UNMADE, Versions, ask};
+use super::cache::by_service::Observed;
+use super::cache::object::{Kind, ObjectKey, Owner, Seen};
+use super::objects::derived::Marks;
+use super::schema::Missing;
+use super::writer::is_refusal;
+use http::Request;
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Client;
+use kube::api::{
+    Api, ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
+    PostParams, Preconditions,
+};
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_k8s::ownership::is_ours;
+use sealane_core::labels::{MANAGED_BY, MANAGER};
+use sealane_core::model::service::IpFamily;
+use serde_json::{Value, json};
+
+/// The group of ClusterProperties.
+const ABOUT: &str = "about.k8s.io";
+/// Its versions, the best first.
+const ABOUT_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
+/// How many Services are read at once.
+const PAGE: u32 = 500;
+/// The property that names this cluster.
+const CLUSTER: &str = "cluster.clusterset.k8s.io";
+/// The property that names the federation.
+const CLUSTERSET: &str = "clusterset.k8s.io";
+
+/// Why the sink does not write.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GroundError {
+    /// A request failed.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// The CRDs are missing.
+    #[error("the API server does not serve {MCS}: install the chart sealane-crds")]
+    NoCrds,
+    /// The API server does not describe what it serves: it may be about to.
+    #[error("the API server does not describe its {0} yet (/openapi/v3)")]
+    Undescribed(String),
+    /// This agent is not the one that may write.
+    #[error("this replica may not write any more: another one may")]
+    Lost,
+    /// Another controller federates the cluster.
+    #[error(
+        "another controller of the Multi-Cluster Services API works in this cluster ({0}), and until it is gone Sealane writes \
+         nothing: uninstall that controller and delete its ServiceImports, or uninstall Sealane"
+    )]
+    Controller(String),
+    /// A ClusterProperty says otherwise.
+    #[error("ClusterProperty {name} says {found:?}, and Sealane would say {wanted:?}: {ways}")]
+    Property {
+        /// Which.
+        name: &'static str,
+        /// What it says.
+        found: String,
+        /// What it would say.
+        wanted: String,
+        /// The two ways out.
+        ways: &'static str,
+    },
+}
+
+impl GroundError {
+    /// Whether it is that somebody else federates the cluster, and not that it could not be seen.
+    pub(crate) fn is_somebody_else(&self) -> bool {
+        matches!(self, GroundError::Controller(_) | GroundError::Property { .. })
+    }
+}
+
+/// The best served version of a group that has this resource.
+async fn served(
+    client: &Client,
+    group: &str,
+    versions: [&'static str; 2],
+    plural: &str,
+) -> Result<Option<&'static str>, RequestError> {
+    for version in versions {
+        match ask(client.list_api_group_resources(&format!("{group}/{version}"))).await {
+            Ok(list) if list.resources.iter().any(|r| r.name == plural) => return Ok(Some(version)),
+            Ok(_) => {}
+            Err(error) if error.is_absence() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
+/// The best served versions of imports and exports.
+pub(super) async fn versions(client: &Client) -> Result<Versions, GroundError> {
+    let best = async |plural| served(client, MCS, MCS_VERSIONS, plural).await?.ok_or(GroundError::NoCrds);
+    Ok(Versions { imports: best("serviceimports").await?, exports: best("serviceexports").await? })
+}
+
+/// How the API server describes what it serves of a group's version.
+async fn description(client: &Client, api: &str) -> Result<Value, GroundError> {
+    let undescribed = || GroundError::Undescribed(api.to_owned());
+    let request =
+        Request::get(format!("/openapi/v3/apis/{api}")).body(Vec::new()).map_err(|_| undescribed())?;
+    match ask(client.request::<Value>(request)).await {
+        Err(error) if error.is_absence() => Err(undescribed()),
+        answered => Ok(answered?),
+    }
+}
+
+/// What the API server does not declare: of imports, whose group and version `api` is, and of slices.
+pub(super) async fn missing(client: &Client, api: &str) -> Result<Missing, GroundError> {
+    let document = description(client, api).await?;
+    let missing = Missing::of(&document).ok_or_else(|| GroundError::Undescribed(api.to_owned()))?;
+    Ok(missing.of_slices(&description(client, "discovery.k8s.io/v1").await?))
+}
+
+/// The families of the cluster's Services, asked for by a Service that is not made, in the agent's own namespace. It bears what
+/// derived Services do: a policy may demand that.
+pub(super) async fn families(
+    client: &Client,
+    namespace: &str,
+    marks: &Marks,
+) -> Result<Vec<IpFamily>, RequestError> {
+    let port = ServicePort { port: 1, ..ServicePort::default() };
+    let probe = Service {
+        metadata: ObjectMeta {
+            generate_name: Some(format!("{MANAGER}-families-")),
+            labels: Some(marks.labels.clone()),
+            annotations: Some(marks.annotations.clone()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(ServiceSpec {
+            ports: Some(vec![port]),
+            ip_family_policy: Some("PreferDualStack".to_owned()),
+            ..ServiceSpec::default()
+        }),
+        ..Service::default()
+    };
+    let services: Api<Service> = Api::namespaced(client.clone(), namespace);
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    match ask(services.create(&params, &probe)).await {
+        Ok(made) => Ok(families_of(&made).collect()),
+        Err(error) if error.status().is_some_and(is_refusal) => {
+            // Imports are to say why they are refused, which they can not before they are written.
+            let known = known_families(client).await?;
+            if known.is_empty() { Err(error) } else { Ok(known) }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn families_of(service: &Service) -> impl Iterator<Item = IpFamily> {
+    let families = service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten());
+    families.filter_map(|name| match name.as_str() {
+        "IPv4" => Some(IpFamily::V4),
+        "IPv6" => Some(IpFamily::V6),
+        _ => None,
+    })
+}
+
+/// The families that Services are known to have, by those that are there: the API server's own, which has the cluster's first
+/// family, and ours, whose addresses are to stay.
+async fn known_families(client: &Client) -> Result<Vec<IpFamily>, RequestError> {
+    let own: Api<Service> = Api::namespaced(client.clone(), "default");
+    let mut known: Vec<IpFamily> =
+        ask(own.get_opt("kubernetes")).await?.iter().flat_map(families_of).collect();
+    let services: Api<Service> = Api::all(client.clone());
+    let mut page = ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER}")).limit(PAGE);
+    while known.len() < 2 {
+        let found = ask(services.list(&page)).await?;
+        for family in found.items.iter().flat_map(families_of) {
+            if !known.contains(&family) {
+                known.push(family);
+            }
+        }
+        match found.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => page = page.continue_token(&token),
+            None => break,
+        }
+    }
+    Ok(known)
+}
+
+/// Another controller, seen by the ServiceImports that it made and keeps the status of. What ServiceExports tell is no
+/// reason: whoever may export may write into them what they like.
+pub(super) fn other_controller(observed: &Observed) -> Result<(), GroundError> {
+    let theirs = |(key, seen): &(&ObjectKey, &Seen)| {
+        key.kind == Kind::Import && matches!(seen.owner, Owner::Foreign(_))
+    };
+    for (key, seen) in observed.objects().filter(theirs) {
+        if let Some(writer) = seen.controllers().next() {
+            return Err(GroundError::Controller(format!("{writer} writes the status of {key}")));
+        }
+    }
+    Ok(())
+}
+
+/// What the property says beside what it would say; `None` where it is to be made.
+fn judge(name: &'static str, wanted: &str, found: Option<&str>) -> Result<Option<()>, GroundError> {
+    let ways = if name == CLUSTER {
+        "delete the property if nothing needs it, or let this cluster join under that name (a member leaves first)"
+    } else {
+        "leave that ClusterSet and delete the property, or uninstall Sealane here"
+    };
+    match found {
+        None => Ok(None),
+        Some(found) if found == wanted => Ok(Some(())),
+        Some(found) => {
+            Err(GroundError::Property { name, found: found.to_owned(), wanted: wanted.to_owned(), ways })
+        }
+    }
+}
+
+/// Of what the properties would say, that of those that are missing.
+async fn unsaid<'a>(
+    properties: &Api<DynamicObject>,
+    wanted: &[(&'static str, &'a str)],
+) -> Result<Vec<(&'static str, &'a str)>, GroundError> {
+    let mut missing = Vec::new();
+    for (name, value) in wanted {
+        let found = ask(properties.get_opt(name)).await?;
+        let found = found.as_ref().map(|p| p.data["spec"]["value"].as_str().unwrap_or_default());
+        if judge(name, value, found)?.is_none() {
+            missing.push((*name, *value));
+        }
+    }
+    Ok(missing)
+}
+
+/// Refuses a cluster that another ClusterSet has by what its ClusterProperties say, or that has another name than it would
+/// join under, where that is known.
+///
+/// # Errors
+/// When the cluster is claimed, or its ClusterProperties cannot be read.
+pub async fn unclaimed(client: &Client, cluster: Option<&str>, federation: &str) -> Result<(), GroundError> {
+    let Some((properties, _)) = properties_of(client).await? else { return Ok(()) };
+    let mut wanted = vec![(CLUSTERSET, federation)];
+    wanted.extend(cluster.map(|cluster| (CLUSTER, cluster)));
+    unsaid(&properties, &wanted).await.map(drop)
+}
+
+/// Makes the ClusterProperties where they are missing, and refuses where they say otherwise. Without their CRD there is
+/// nothing to say.
+pub(super) async fn properties(
+    client: &Client,
+    leadership: &Leadership,
+    [cluster, federation]: [&str; 2],
+) -> Result<(), GroundError> {
+    let Some((api, version)) = properties_of(client).await? else {
+        tracing::debug!(
+            "the API server has no ClusterProperties: this cluster's name is told by Sealane alone"
+        );
+        return Ok(());
+    };
+    // Both are looked at before one is made.
+    for (name, value) in unsaid(&api, &[(CLUSTER, cluster), (CLUSTERSET, federation)]).await? {
+        if !leadership.may_write() {
+            return Err(GroundError::Lost);
+        }
+        let body = json!({
+            "apiVersion": format!("{ABOUT}/{version}"),
+            "kind": "ClusterProperty",
+            "metadata": { "name": name, "resourceVersion": UNMADE, "labels": { MANAGED_BY: MANAGER } },
+            "spec": { "value": value },
+        });
+        ask(api.patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(&body))).await?;
+    }
+    Ok(())
+}
+
+/// The ClusterProperties, in their served version.
+async fn properties_of(client: &Client) -> Result<Option<(Api<DynamicObject>, &'static str)>, RequestError> {
+    let Some(version) = served(client, ABOUT, ABOUT_VERSIONS, "clusterproperties").await? else {
+        return Ok(None);
+    };
+    let kind = GroupVersionKind::gvk(ABOUT, version, "ClusterProperty");
+    let resource = ApiResource::from_gvk_with_plural(&kind, "clusterproperties");
+    Ok(Some((Api::all_with(client.clone(), &resource), version)))
+}
+
+/// Removes the ClusterProperties that we made: the cluster belongs to nobody any more.
+pub(super) async fn disown(client: &Client, leadership: &Leadership) -> Result<(), GroundError> {
+    let Some((api, _)) = properties_of(client).await? else { return Ok(()) };
+    for name in [CLUSTER, CLUSTERSET] {
+        let Some(found) = ask(api.get_opt(name)).await? else { continue };
+        if !is_ours(&found.metadata, MANAGED_BY) {
+            continue;
+        }
+        if !leadership.may_write() {
+            return Err(GroundError::Lost);
+        }
+        let this =
+            Preconditions { uid: found.metadata.uid, resource_version: found.metadata.resource_version };
+        let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
+        ask(api.delete(name, &params)).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::Response;
+    use kube::client::Body;
+    use std::convert::Infallible;
+
+    #[tokio::test]
+    async fn without_a_crd_there_is_nothing_to_say_or_the_way_out_is_named() {
+        // As an API server answers where a group is not served.
+        let absent = tower::service_fn(|_: Request<Body>| async {
+            let answer = Response::builder().status(404).body(Body::from(b"404 page not found\n".to_vec()));
+            Ok::<_, Infallible>(answer.unwrap())
+        });
+        let client = Client::new(absent, "default");
+        unclaimed(&client, Some("east"), "f").await.unwrap();
+        let refusal = versions(&client).await.err().unwrap().to_string();
+        assert_eq!(
+            refusal,
+            "the API server does not serve multicluster.x-k8s.io: install the chart sealane-crds"
+        );
+    }
+
+    #[test]
+    fn a_property_of_another_value_is_refused_with_both_ways_out() {
+        assert_eq!(judge(CLUSTER, "east", None).unwrap(), None);
+        assert_eq!(judge(CLUSTER, "east", Some("east")).unwrap(), Some(()));
+        let refusal = judge(CLUSTER, "east", Some("west")).unwrap_err().to_string();
+        assert_eq!(
+            refusal,
+            "ClusterProperty cluster.clusterset.k8s.io says \"west\", and Sealane would say \"east\": delete the \
+             property if nothing needs it, or let this cluster join under that name (a member leaves first)"
+        );
+        let refusal = judge(CLUSTERSET, "f", Some("g")).unwrap_err().to_string();
+        assert!(
+            refusal.ends_with("leave that ClusterSet and delete the property, or uninstall Sealane here")
+        );
+    }
+}

@@ -1,0 +1,86 @@
+//! Whose the status of a ServiceExport is. Pure.
+//!
+//! Law: what another controller says there stays. But whoever may edit an export can write any name into its
+//! `managedFields`, or take all of them out: that tells of this export alone, and of nothing else in the cluster.
+
+use super::cache::object::{ObjectKey, Seen, UNNAMED};
+use sealane_agent_model::desired::Draft;
+
+/// Whose it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Claim {
+    /// Ours: it says what we say, and what somebody changed of that is taken back.
+    Ours,
+    /// Nobody's yet.
+    Free,
+    /// Another controller's: this is what to tell.
+    Theirs(String),
+}
+
+impl Claim {
+    /// Finds out by who writes it, and by what it says where nobody is named any more. `said` is what we say there.
+    pub(super) fn of(key: &ObjectKey, seen: &Seen, said: &[Draft]) -> Self {
+        let same = |draft: &Draft| {
+            let condition = seen.conditions.iter().find(|condition| condition.kind == draft.kind);
+            condition.is_some_and(|condition| condition.message == draft.message)
+        };
+        let ours = said.iter().any(same);
+        match seen.controllers().find(|who| *who != UNNAMED || !ours) {
+            Some(who) => Claim::Theirs(theirs(key, who)),
+            None if ours => Claim::Ours,
+            None => Claim::Free,
+        }
+    }
+}
+
+fn theirs(key: &ObjectKey, who: &str) -> String {
+    let (namespace, name) = (&key.namespace, &key.name);
+    format!(
+        "{who} writes the status of {key}, and Sealane says nothing there; once nobody else does, clear it: kubectl patch \
+         serviceexport {name} --namespace {namespace} --subresource=status --type=merge --patch '{{\"status\": null}}'"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubernetes::cache::object::Kind;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+    use sealane_agent_model::desired::validities;
+    use serde_json::{Value, json};
+
+    /// Whose a status is that says this under `Valid`, and that these write.
+    fn whose(message: &str, writers: &[&str]) -> Claim {
+        let fields = json!({ "f:status": { "f:conditions": {} } });
+        let entry = |writer: &&str| json!({ "manager": writer, "operation": "Update", "subresource": "status", "fieldsV1": fields });
+        let entries: Vec<Value> = writers.iter().map(entry).collect();
+        let meta: ObjectMeta =
+            serde_json::from_value(json!({ "name": "web", "managedFields": entries })).unwrap();
+        let condition = json!({ "type": "Valid", "status": "True", "reason": "Valid", "message": message,
+            "lastTransitionTime": "2026-01-02T03:04:05Z" });
+        let conditions: Vec<Value> = (!message.is_empty()).then_some(condition).into_iter().collect();
+        let seen = Seen::of(Kind::Export, &meta, &json!({ "status": { "conditions": conditions } }));
+        let key =
+            ObjectKey { kind: Kind::Export, namespace: "shop".parse().unwrap(), name: "web".to_owned() };
+        Claim::of(&key, &seen, &validities(&"shop/web".parse().unwrap()))
+    }
+
+    #[test]
+    fn a_status_is_whose_name_it_bears_and_ours_by_what_it_says_where_it_bears_none() {
+        let ours = "Service shop/web can be exported";
+        let theirs = |who: &str| {
+            let key =
+                ObjectKey { kind: Kind::Export, namespace: "shop".parse().unwrap(), name: "web".to_owned() };
+            Claim::Theirs(theirs(&key, who))
+        };
+        assert_eq!(whose("", &[]), Claim::Free);
+        assert_eq!(whose(ours, &["sealane-agent"]), Claim::Ours);
+        assert_eq!(whose(ours, &["kubectl-edit"]), Claim::Ours, "a person is no controller");
+        assert_eq!(whose("by hand", &["kubectl-edit"]), Claim::Free);
+        assert_eq!(whose(ours, &[]), Claim::Ours, "somebody took the names out");
+        assert_eq!(whose(ours, &["before-first-apply"]), Claim::Ours);
+        assert_eq!(whose("exported", &[]), theirs("somebody unnamed"));
+        assert_eq!(whose("exported", &["lighthouse"]), theirs("lighthouse"));
+        assert_eq!(whose(ours, &["before-first-apply", "lighthouse"]), theirs("lighthouse"));
+    }
+}

@@ -1,0 +1,10 @@
+//! Where the agent writes what follows from its view: a directory of files, or the cluster's API server.
+//!
+//! Both sinks take what [`sealane_agent_model::desired`] says and differ in how it is shaped and written.
+
+pub mod files;
+pub mod kubernetes;
+mod outcome;
+pub mod service_cidrs;
+
+pub use outcome::{Outcome, OutputReport};

@@ -1,0 +1,156 @@
+//! The ranges of addresses that the cluster's Services have, as the API server tells them, and how much of them endpoints of
+//! other networks may take: [`share`], which is pure.
+//!
+//! The API server has objects for that since Kubernetes 1.33. An older one names the range when it refuses a Service with an
+//! address outside it.
+
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use kube::Client;
+use kube::api::{Api, ListParams, PostParams};
+use sealane_agent_k8s::{REQUEST, why};
+use sealane_agent_model::gateway_ports::DOORS;
+use sealane_core::labels::MANAGER;
+use sealane_core::net::cidr::Cidr;
+use sealane_runtime::backoff::Backoff;
+use sealane_runtime::watch_ext;
+use serde_json::json;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// How often it is asked again: ranges are added by hand, and rarely.
+const AGAIN: Duration = Duration::from_secs(300);
+
+/// The share of ranges that nobody knows: that of 256 addresses.
+const UNKNOWN: usize = 32;
+
+/// Addresses that are reserved for documentation, so that no cluster has them for its Services.
+const OUTSIDE: [(&str, &str); 2] = [("IPv4", "192.0.2.1"), ("IPv6", "2001:db8::1")];
+
+/// How many endpoints of other networks may have a Service address of this cluster each: an eighth of the addresses, of the
+/// family that has fewer, and never more than there are doors, of which each needs one. Other clusters say how many endpoints
+/// there are, and must not use up the addresses of this one.
+#[must_use]
+pub(crate) fn share(ranges: &[Cidr]) -> usize {
+    // Ranges may overlap, and then one holds the other.
+    let is_counted = |(place, range): &(usize, &Cidr)| {
+        let holds = |(other_place, other): (usize, &Cidr)| {
+            (other.bits(), other_place) < (range.bits(), *place) && other.contains(range.network())
+        };
+        !ranges.iter().enumerate().any(holds)
+    };
+    let (mut v4, mut v6): (Option<u128>, Option<u128>) = (None, None);
+    for (_, range) in ranges.iter().enumerate().filter(is_counted) {
+        let (sum, width) = if range.network().is_ipv4() { (&mut v4, 32) } else { (&mut v6, 128) };
+        let size = 1_u128.checked_shl(width - u32::from(range.bits())).unwrap_or(u128::MAX);
+        *sum = Some(sum.unwrap_or_default().saturating_add(size));
+    }
+    let Some(addresses) = [v4, v6].into_iter().flatten().min() else { return UNKNOWN };
+    usize::try_from(addresses / 8).unwrap_or(usize::MAX).min(DOORS.len())
+}
+
+/// Tells the ranges until stopped; nothing is asked where they are given.
+pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: CancellationToken) {
+    if !ranges.borrow().is_empty() {
+        return stop.cancelled().await;
+    }
+    let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+    let mut said = String::new();
+    loop {
+        let found = find(&client).await;
+        let pause = if matches!(&found, Ok(found) if !found.is_empty()) { AGAIN } else { backoff.pause() };
+        let trouble = match found {
+            Ok(found) if found.is_empty() => "the API server does not tell them".to_owned(),
+            Ok(found) => {
+                watch_ext::tell(&ranges, found);
+                String::new()
+            }
+            Err(error) => error,
+        };
+        if !trouble.is_empty() && trouble != said {
+            tracing::warn!(
+                reason = trouble,
+                "cannot find out the addresses of the cluster's Services. While the agent does not know them, it adds no sidecar \
+                 that captures connections, and gives few endpoints of other networks an address. An agent that adds \
+                 sidecars can be told them by --service-range"
+            );
+        }
+        said = trouble;
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+async fn find(client: &Client) -> Result<Vec<Cidr>, String> {
+    let silent = |_| format!("the API server did not answer within {REQUEST:?}");
+    let objects: Api<ServiceCIDR> = Api::all(client.clone());
+    match timeout(REQUEST, objects.list(&ListParams::default())).await.map_err(silent)? {
+        Ok(list) => {
+            let texts = list.items.into_iter().filter_map(|object| object.spec?.cidrs).flatten();
+            let found: Vec<Cidr> = texts.filter_map(|text| text.parse().ok()).collect();
+            if !found.is_empty() {
+                return Ok(found);
+            }
+        }
+        Err(kube::Error::Api(status)) if status.code == 404 => {}
+        Err(error) => return Err(why(&error)),
+    }
+    let services: Api<Service> = Api::namespaced(client.clone(), "default");
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    let mut found = Vec::new();
+    for (family, address) in OUTSIDE {
+        let service = json!({"metadata": {"generateName": format!("{MANAGER}-range-")},
+            "spec": {"clusterIP": address, "ipFamilies": [family], "ports": [{"port": 1}]}});
+        let service: Service = serde_json::from_value(service).map_err(|error| error.to_string())?;
+        if let Err(error) = timeout(REQUEST, services.create(&params, &service)).await.map_err(silent)? {
+            found.extend(named(&why(&error)));
+        }
+    }
+    Ok(found)
+}
+
+/// The range that a refusal names.
+fn named(refusal: &str) -> Option<Cidr> {
+    let (_, rest) = refusal.split_once("The range of valid IPs is ")?;
+    rest.split(|c: char| c.is_whitespace() || c == ',' || c == ')').next()?.trim_end_matches('.').parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_range_is_read_from_a_refusal() {
+        let refusal = "Service \"x\" is invalid: spec.clusterIPs: Invalid value: [\"192.0.2.1\"]: failed to allocate IP \
+                       192.0.2.1: the provided IP (192.0.2.1) is not in the valid range. The range of valid IPs is 10.96.0.0/12";
+        assert_eq!(named(refusal), Some("10.96.0.0/12".parse().unwrap()));
+        assert_eq!(named("services is forbidden"), None);
+    }
+
+    #[test]
+    fn endpoints_of_other_networks_get_an_eighth_of_the_addresses() {
+        let table: [(&[&str], usize); 11] = [
+            (&[], UNKNOWN),
+            (&["10.96.0.0/20"], 512),
+            (&["10.96.0.0/24"], 32),
+            (&["10.96.0.0/30"], 0),
+            (&["10.96.0.0/12"], DOORS.len()),
+            (&["fd00::/112"], 8_192),
+            (&["::/0"], DOORS.len()),
+            // Those of the family that has fewer, whichever is first.
+            (&["fd00::/108", "10.96.0.0/22"], 128),
+            // Added ranges count, and addresses that are in several count once.
+            (&["10.96.0.0/22", "10.97.0.0/22"], 256),
+            (&["10.96.1.0/24", "10.96.0.0/22"], 128),
+            (&["10.96.0.0/22", "10.96.0.0/22"], 128),
+        ];
+        for (ranges, expected) in table {
+            let parsed: Vec<Cidr> = ranges.iter().map(|range| range.parse().unwrap()).collect();
+            assert_eq!(share(&parsed), expected, "{ranges:?}");
+        }
+    }
+}

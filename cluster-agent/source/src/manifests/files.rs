@@ -1,0 +1,568 @@
+//! The files of the directory: what each said last, and what changed since.
+//!
+//! One object belongs to one file: where several name it, the first by file name counts and the others are reported.
+
+mod deleted;
+
+use super::documents::{About, Document, Meant, Placed, in_force, parse};
+use super::encoding::decode;
+use super::last_good::{Due, Kept};
+use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
+use super::scan::{Listing, list, manifest_name};
+use super::{MAX_DOCUMENTS, MAX_FILE, MAX_FILES, MAX_FOLDERS};
+use crate::{Outcome, Problem, SourceEvent};
+use sealane_agent_model::index::{Change, FieldError, Part, PartKey};
+use sealane_runtime::error_text::system;
+use sealane_runtime::file;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// What tells two states of a file apart without reading it.
+type Stamp = (u64, u64, i64, i64);
+
+#[derive(Debug, Default)]
+struct File {
+    /// What it was like when it was read; of a link, what that leads to. `None` where there is nothing.
+    stamp: Option<Stamp>,
+    /// Whether it is a link: no notification tells when what it leads to changes.
+    is_link: bool,
+    /// Since when there is no such file, or nothing in it. What it said counts until it is clear that nobody writes it anew.
+    missing: Option<Instant>,
+    parts: BTreeMap<PartKey, Part>,
+    /// Which of its documents describes each of them, from 1.
+    documents: BTreeMap<PartKey, usize>,
+    problems: Vec<Problem>,
+    /// Its last text without mistakes, if it has an AccessPolicy: to detect truncation.
+    policy_text: Option<String>,
+    /// Whether the file as a whole could not be used.
+    is_refused: bool,
+}
+
+/// The directory as it was last read.
+#[derive(Debug)]
+pub struct Files {
+    directory: PathBuf,
+    /// Whether folders in the directory are read too.
+    with_subfolders: bool,
+    /// Those that are read.
+    folders: BTreeSet<PathBuf>,
+    /// What can not be read or named there, and why.
+    unlisted: BTreeMap<String, String>,
+    files: BTreeMap<String, File>,
+    /// Those of them that were deleted, and whose AccessPolicies may still count.
+    deleted_with_policies: BTreeSet<String>,
+    /// Links that lead to something else than was read, as that was when it was last looked at.
+    exchanged: BTreeMap<String, Option<Stamp>>,
+    /// For how long a file must be missing to count as deleted: not at all, unless somebody looks again later.
+    pub(super) patience: Duration,
+    /// The files that describe an object: of several the first counts.
+    owners: BTreeMap<PartKey, BTreeSet<String>>,
+    sent: BTreeMap<PartKey, Part>,
+    sent_problems: Option<Vec<Problem>>,
+    /// Whether the problems may be others than those that were sent.
+    problems_changed: bool,
+    /// How many files are read.
+    pub(super) most: usize,
+    /// The first that is not read, because the directory holds more.
+    unread: Option<String>,
+    changed: BTreeSet<PartKey>,
+    kept: Option<Kept>,
+    /// The files that a former process copied there and that this one has not read yet.
+    former: BTreeSet<String>,
+    /// What is to be copied there.
+    due: Due,
+    /// What is being copied there, for as long as that takes.
+    writing: Weak<Due>,
+}
+
+impl Files {
+    /// A directory of which nothing was read yet.
+    #[must_use]
+    pub fn new(directory: PathBuf) -> Self {
+        Files {
+            // As notifications name it.
+            directory: std::path::absolute(&directory).unwrap_or(directory),
+            with_subfolders: false,
+            folders: BTreeSet::new(),
+            unlisted: BTreeMap::new(),
+            files: BTreeMap::new(),
+            deleted_with_policies: BTreeSet::new(),
+            exchanged: BTreeMap::new(),
+            patience: Duration::ZERO,
+            owners: BTreeMap::new(),
+            sent: BTreeMap::new(),
+            sent_problems: None,
+            problems_changed: true,
+            most: MAX_FILES,
+            unread: None,
+            changed: BTreeSet::new(),
+            kept: None,
+            former: BTreeSet::new(),
+            due: Due::new(),
+            writing: Weak::new(),
+        }
+    }
+
+    /// The same, and the folders in it as well.
+    #[must_use]
+    pub fn with_subfolders(self) -> Self {
+        Files { with_subfolders: true, ..self }
+    }
+
+    /// The same, with copies in another directory of what the files last said well: of this agent's former process, and
+    /// for the next one.
+    ///
+    /// # Errors
+    /// When that directory can not be used.
+    pub fn with_copies(self, directory: PathBuf) -> io::Result<Self> {
+        let (kept, names) = Kept::open(directory)?;
+        Ok(Files { kept: Some(kept), former: names, ..self })
+    }
+
+    /// Which directory it is.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The folders in it that are read; `None` where none are.
+    pub(super) fn folders(&self) -> Option<&BTreeSet<PathBuf>> {
+        self.with_subfolders.then_some(&self.folders)
+    }
+
+    /// Reads every file that differs from what was read before, and forgets those that are gone.
+    ///
+    /// # Errors
+    /// When the directory can not be listed; nothing is changed then.
+    pub fn scan(&mut self) -> Result<(), String> {
+        let listing = list(&self.directory, self.with_subfolders.then_some(MAX_FOLDERS));
+        let listing =
+            listing.map_err(|e| format!("cannot list {}: {}", self.directory.display(), system(&e)))?;
+        let Listing { mut names, folders, unlisted } = listing;
+        // What can not be listed takes nothing away.
+        let is_hidden = |name: &String| unlisted.keys().any(|folder| Path::new(name).starts_with(folder));
+        names.extend(self.files.keys().chain(&self.former).filter(|name| is_hidden(name)).cloned());
+        self.problems_changed |= self.unlisted != unlisted;
+        (self.folders, self.unlisted) = (folders, unlisted);
+        let gone: Vec<String> = self.files.keys().filter(|n| !names.contains(*n)).cloned().collect();
+        // Whatever came beside them, there is room first for those that are known, also by a former process.
+        let is_known = |name: &String| self.files.contains_key(name) || self.former.contains(name);
+        let (known, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
+        let mut wanted = known.into_iter().chain(new);
+        let read: Vec<String> = wanted.by_ref().take(self.most).collect();
+        self.set_unread(wanted.next());
+        // Those that are gone make room for those that came.
+        for name in gone.into_iter().chain(read) {
+            let path = self.directory.join(&name);
+            let stamp = std::fs::metadata(&path).ok().as_ref().map(stamp);
+            let is_news = |file: &File| file.stamp != stamp || file.missing.is_some();
+            if stamp.is_none() || self.files.get(&name).is_none_or(is_news) {
+                self.read(&path);
+            }
+        }
+        // What has a copy and was not read is gone.
+        for name in std::mem::take(&mut self.former) {
+            let copy = self.copy_of(&name);
+            self.delete(name, copy.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// The links that lead to something else than what was read of them. One that is just being written is left until it has
+    /// been the same twice; an empty one is left for longer, for who writes it may only have begun.
+    pub(super) fn exchanged(&mut self) -> BTreeSet<PathBuf> {
+        let before = std::mem::take(&mut self.exchanged);
+        let mut settled = BTreeSet::new();
+        for (name, file) in self.files.iter().filter(|(_, file)| file.is_link) {
+            let path = self.directory.join(name);
+            let now = std::fs::metadata(&path).ok().as_ref().map(stamp);
+            if now == file.stamp {
+                continue;
+            }
+            let is_empty = now.is_some_and(|(_, size, ..)| size == 0);
+            if before.get(name) == Some(&now) && !is_empty {
+                settled.insert(path);
+            } else {
+                self.exchanged.insert(name.clone(), now);
+            }
+        }
+        settled
+    }
+
+    /// Takes note that a file was deleted or renamed away. What is there by now is read once it is whole.
+    pub(super) fn leave(&mut self, path: &Path) {
+        if let Some(name) = self.name(path) {
+            self.awaits(&name);
+        }
+    }
+
+    /// The files that have been missing for long enough to count as deleted, without those that are being written anew.
+    pub(super) fn deleted(&self) -> BTreeSet<PathBuf> {
+        let is_due = |file: &File| file.missing.is_some_and(|since| since.elapsed() >= self.patience);
+        let due = self
+            .files
+            .iter()
+            .filter(|(name, file)| is_due(file) && !self.deleted_with_policies.contains(*name));
+        let due = due.map(|(name, _)| self.directory.join(name));
+        let is_begun =
+            |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+        due.filter(|path| !is_begun(path)).collect()
+    }
+
+    /// The directory can be read again. It may yet be filled, however long its files have been missing.
+    pub(super) fn directory_is_back(&mut self) {
+        for file in self.files.values_mut() {
+            file.missing = file.missing.map(|_| Instant::now());
+        }
+    }
+
+    /// Whether a file that is missing still counts, because somebody may be writing it anew.
+    fn awaits(&mut self, name: &str) -> bool {
+        let Some(file) = self.files.get_mut(name) else { return false };
+        if file.missing.is_none() {
+            // Another file that describes the same takes its place at once.
+            let is_shared = |key: &PartKey| self.owners.get(key).is_some_and(|owners| owners.len() > 1);
+            self.problems_changed |= file.parts.keys().any(is_shared);
+            self.changed.extend(file.parts.keys().cloned());
+        }
+        file.missing.get_or_insert_with(Instant::now).elapsed() < self.patience
+    }
+
+    fn is_missing(&self, name: &str) -> bool {
+        self.files.get(name).is_some_and(|file| file.missing.is_some())
+    }
+
+    /// Which of the files that describe an object counts: the first that is there, or else the first.
+    fn first<'a>(&self, owners: &'a BTreeSet<String>) -> Option<&'a String> {
+        owners.iter().find(|&owner| !self.is_missing(owner)).or_else(|| owners.first())
+    }
+
+    /// The name of a file that is read: its path in the directory.
+    fn name(&self, path: &Path) -> Option<String> {
+        let path = path.strip_prefix(&self.directory).ok()?;
+        manifest_name(path).filter(|_| self.with_subfolders || path.components().count() == 1)
+    }
+
+    /// Reads one file again; what is no manifest by its name is passed over.
+    pub fn read(&mut self, path: &Path) {
+        let Some(name) = self.name(path) else { return };
+        let is_link = std::fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink());
+        let looked = std::fs::metadata(path);
+        if !is_link && has_nothing(&looked) && self.awaits(&name) {
+            return;
+        }
+        let before = self.take(&name);
+        match &looked {
+            // A link that leads nowhere is still there.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link => {
+                return self.delete(name, before.unwrap_or_default());
+            }
+            Ok(metadata) if metadata.is_dir() => return,
+            _ if before.is_none() && !self.has_room() => {
+                let first = self.unread.clone().unwrap_or(name);
+                return self.set_unread(Some(first));
+            }
+            _ => {}
+        }
+        let stamp = looked.as_ref().ok().map(stamp);
+        let read = match looked {
+            // Whoever opens a pipe may wait for ever.
+            Ok(found) if !found.is_file() => Err("is no regular file".to_owned()),
+            Ok(found) if found.len() > MAX_FILE => {
+                Err(format!("is larger than {} MiB: split it into several files", MAX_FILE >> 20))
+            }
+            Ok(_) => file::read(path, MAX_FILE).map_err(|e| e.to_string()),
+            Err(error) if is_link => {
+                Err(format!("is a link to a file that cannot be read: {}", system(&error)))
+            }
+            Err(error) => Err(format!("cannot be read: {}", system(&error))),
+        };
+        let text = read.map(decode);
+        let after = |before: File| File { stamp, ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS) };
+        let mut file = after(before.unwrap_or_default());
+        // Whether an AccessPolicy counts depends on its previous version, and a truncated file may show none.
+        let may_be_truncated = |text: &String| !text.ends_with('\n') || file.parts.is_empty();
+        let needs_copy =
+            !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
+        if self.former.remove(&name) && needs_copy {
+            file = self.copy_of(&name).map_or(file, after);
+        }
+        match text {
+            Ok(text) if file.problems.is_empty() => self.due(name.clone(), Some(text)),
+            Ok(text) if !file.is_refused => self.due_in_part(&name, &text, &file.parts),
+            _ => {}
+        }
+        self.put(name, File { is_link, ..file });
+    }
+
+    /// A file as its saved copy has it.
+    fn copy_of(&self, name: &str) -> Option<File> {
+        let copy = self.kept.as_ref()?.text(name)?;
+        // A copy has what is good and what was: together more than a file may have.
+        Some(updated(name, Ok(&copy), File::default(), usize::MAX))
+    }
+
+    fn due(&mut self, name: String, text: Option<String>) {
+        if self.kept.is_some() {
+            self.due.insert(name, text);
+        }
+    }
+
+    fn due_in_part(&mut self, name: &str, text: &str, parts: &BTreeMap<PartKey, Part>) {
+        let Some(kept) = &self.kept else { return };
+        let written = || match self.writing.upgrade().and_then(|writing| writing.get(name).cloned()) {
+            Some(before) => before,
+            None => kept.text(name),
+        };
+        let before = self.due.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
+        if let Some(text) = in_force(text, &before, parts) {
+            self.due(name.to_owned(), Some(text));
+        }
+    }
+
+    /// Copies what changed since, when it is called: not on the path of changes, for it writes files.
+    pub fn copies(&mut self) -> Option<impl FnOnce() + Send + 'static> {
+        let due = Arc::new(std::mem::take(&mut self.due));
+        let kept = self.kept.clone().filter(|_| !due.is_empty())?;
+        self.writing = Arc::downgrade(&due);
+        Some(move || kept.write(&due))
+    }
+
+    fn has_room(&self) -> bool {
+        self.files.len() < self.most
+    }
+
+    /// Whether there is room now for a file that was not read for want of it.
+    pub(super) fn has_room_again(&self) -> bool {
+        self.unread.is_some() && self.has_room()
+    }
+
+    fn set_unread(&mut self, unread: Option<String>) {
+        self.problems_changed |= self.unread != unread;
+        self.unread = unread;
+    }
+
+    /// Takes a file away, and with it its part in what there is.
+    fn take(&mut self, name: &str) -> Option<File> {
+        let file = self.files.remove(name)?;
+        self.deleted_with_policies.remove(name);
+        self.problems_changed |= !file.problems.is_empty();
+        for key in file.parts.keys() {
+            if let Some(owners) = self.owners.get_mut(key) {
+                self.problems_changed |= owners.len() > 1;
+                owners.remove(name);
+                if owners.is_empty() {
+                    self.owners.remove(key);
+                }
+            }
+        }
+        self.changed.extend(file.parts.keys().cloned());
+        Some(file)
+    }
+
+    fn put(&mut self, name: String, file: File) {
+        self.problems_changed |= !file.problems.is_empty();
+        for key in file.parts.keys() {
+            let owners = self.owners.entry(key.clone()).or_default();
+            owners.insert(name.clone());
+            self.problems_changed |= owners.len() > 1;
+        }
+        self.changed.extend(file.parts.keys().cloned());
+        self.files.insert(name, file);
+    }
+
+    /// What changed since the last call, as events; problems only when they changed.
+    pub fn take_events(&mut self) -> Vec<SourceEvent> {
+        self.release_deleted_policies();
+        let mut changes = Vec::new();
+        for key in std::mem::take(&mut self.changed) {
+            let first = self.owners.get(&key).and_then(|owners| self.first(owners));
+            let now = first.and_then(|name| self.files.get(name)?.parts.get(&key)).cloned();
+            if self.sent.get(&key) == now.as_ref() {
+                continue;
+            }
+            match now {
+                Some(part) => {
+                    self.sent.insert(key, part.clone());
+                    changes.push(Change::Put(part));
+                }
+                None => {
+                    self.sent.remove(&key);
+                    changes.push(Change::Remove(key));
+                }
+            }
+        }
+        let mut events = Vec::new();
+        if !changes.is_empty() {
+            events.push(SourceEvent::Changed(changes));
+        }
+        if std::mem::take(&mut self.problems_changed) {
+            let problems = self.problems();
+            if self.sent_problems.as_ref() != Some(&problems) {
+                self.log_new(&problems);
+                self.sent_problems = Some(problems.clone());
+                events.push(SourceEvent::Problems(problems));
+            }
+        }
+        events
+    }
+
+    fn log_new(&self, problems: &[Problem]) {
+        let known = self.sent_problems.as_deref().unwrap_or_default();
+        for p in problems.iter().filter(|p| !known.contains(p)) {
+            let (file, document, object, field, reason) =
+                (&p.file, p.document, &p.object, &p.field, &p.reason);
+            let what = match p.outcome {
+                Outcome::Refused => "cannot use a manifest: the agent goes on with what it said before",
+                Outcome::Unused => "cannot use a manifest, and knows nothing else of its object",
+                Outcome::LeftOut => "the agent leaves out a part of a manifest",
+            };
+            tracing::warn!(file, document, object, field, reason, "{what}");
+        }
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let mut problems: Vec<Problem> =
+            self.files.values().flat_map(|f| f.problems.iter().cloned()).collect();
+        let part = |file: &String, key: &PartKey| self.files.get(file).and_then(|file| file.parts.get(key));
+        for (key, owners) in self.owners.iter().filter(|(_, owners)| owners.len() > 1) {
+            let Some(first) = self.first(owners) else { continue };
+            let others = owners.iter().filter(|&other| other != first && !self.is_missing(other));
+            // Many files bring their Namespace along.
+            for other in others.filter(|&other| part(other, key) != part(first, key)) {
+                let reason = format!("{first} describes it too, and the agent takes that one");
+                let document = self.files.get(other).and_then(|file| file.documents.get(key));
+                problems.push(Problem {
+                    document: document.copied().unwrap_or_default(),
+                    object: Some(key.to_string()),
+                    service: key.service().cloned(),
+                    outcome: Outcome::LeftOut,
+                    ..whole(other, reason)
+                });
+            }
+        }
+        problems.extend(self.unlisted.iter().map(|(path, reason)| whole(path, reason.clone())));
+        if let Some(name) = &self.unread {
+            let reason = format!(
+                "is not read, nor is any other new file, because the directory holds more than {} files: put several \
+                 objects into one file",
+                self.most
+            );
+            problems.push(whole(name, reason));
+        }
+        problems.sort();
+        problems
+    }
+}
+
+/// A file after it was read again. If it cannot be used as a whole, its objects stay as they were.
+fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -> File {
+    let read = text.map_err(String::clone).and_then(|text| {
+        check_truncation(text, before.policy_text.as_deref())?;
+        Ok((text, parse(name, text, most)?))
+    });
+    let (text, documents) = match read {
+        Ok(read) => read,
+        Err(reason) => {
+            let File { parts, policy_text, .. } = before;
+            return File {
+                parts,
+                policy_text,
+                problems: vec![whole(name, reason)],
+                is_refused: true,
+                ..File::default()
+            };
+        }
+    };
+    let mut file = parsed(name, documents, before.parts);
+    if has_policy(&file.parts) {
+        file.policy_text =
+            before.policy_text.filter(|_| !file.problems.is_empty()).or_else(|| Some(text.to_owned()));
+    }
+    file
+}
+
+/// What a file says now. An object whose document is bad stays as it was. One that tells no kind may be about any object of its
+/// name, and one that tells no name either about any of the file's: then they all stay.
+fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part>) -> File {
+    let mut file = File::default();
+    let mut keep = Meant::default();
+    refuse_unsafe_updates(&mut documents, &before);
+    for (at, within, document) in documents {
+        let problem = |object: Option<String>, service, FieldError { field, reason }, outcome| {
+            let dot = if within.is_empty() || field.is_empty() { "" } else { "." };
+            let (file, field) = (name.to_owned(), format!("{within}{dot}{field}"));
+            Problem { file, document: at, object, service, field, reason, outcome }
+        };
+        match document {
+            Document::Part(part, flaws) => {
+                let (object, service) = (part.key().to_string(), part.service());
+                let told = |flaw| problem(Some(object.clone()), service.clone(), flaw, Outcome::LeftOut);
+                match file.parts.entry(part.key()) {
+                    Entry::Occupied(first) if *first.get() == part => {}
+                    Entry::Occupied(_) => {
+                        let twice = FieldError::new(
+                            "",
+                            "this file describes it twice, and the agent takes the first",
+                        );
+                        file.problems.push(told(twice));
+                    }
+                    Entry::Vacant(place) => {
+                        file.documents.insert(place.key().clone(), at);
+                        file.problems.extend(flaws.into_iter().map(told));
+                        place.insert(part);
+                    }
+                }
+            }
+            Document::Ignored { kind } => {
+                tracing::debug!(file = name, document = at, kind, "manifest of another kind ignored");
+            }
+            Document::Bad { about, service, field, reason } => {
+                keep.add(&about);
+                if let About::Object(key) = &about {
+                    file.documents.entry(key.clone()).or_insert(at);
+                }
+                let outcome = match &about {
+                    About::Object(key) if !before.contains_key(key) => Outcome::Unused,
+                    About::Other(_) => Outcome::Unused,
+                    About::Object(_) | About::Named(_) | About::Unknown => Outcome::Refused,
+                };
+                let object = match about {
+                    About::Object(key) => Some(key.to_string()),
+                    About::Other(object) => Some(object),
+                    About::Named(_) | About::Unknown => None,
+                };
+                file.problems.push(problem(object, service, FieldError { field, reason }, outcome));
+            }
+        }
+    }
+    for (key, part) in before {
+        if keep.has(&key) {
+            file.parts.entry(key).or_insert(part);
+        }
+    }
+    file
+}
+
+fn whole(file: &str, reason: String) -> Problem {
+    let (file, field) = (file.to_owned(), String::new());
+    Problem { file, document: 0, object: None, service: None, field, reason, outcome: Outcome::Refused }
+}
+
+/// Whether there is no file, or one in which nothing is yet.
+fn has_nothing(looked: &io::Result<Metadata>) -> bool {
+    match looked {
+        Ok(found) => found.is_file() && found.len() == 0,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+fn stamp(metadata: &Metadata) -> Stamp {
+    (metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())
+}

@@ -1,0 +1,48 @@
+//! The AccessPolicies of deleted files. They stay in effect while another manifest cannot be read and may be their new place: a
+//! mistake together with a rename must not open access.
+
+use super::{File, Files, whole};
+use crate::{Outcome, Problem};
+use sealane_agent_model::index::PartKey;
+use std::time::Instant;
+
+const REASON: &str = "was deleted, but its AccessPolicies stay in effect while another manifest cannot be read; \
+                      correct or delete that manifest";
+
+impl Files {
+    /// Forgets a deleted file, except for its policies. [`Files::release_deleted_policies`] decides about those.
+    pub(super) fn delete(&mut self, name: String, File { mut parts, policy_text, missing, .. }: File) {
+        parts.retain(|key, _| matches!(key, PartKey::Policy(_)));
+        if parts.is_empty() {
+            return self.due(name, None);
+        }
+        let problems = vec![whole(&name, REASON.to_owned())];
+        let missing = missing.or_else(|| Some(Instant::now()));
+        self.put(name.clone(), File { parts, policy_text, missing, problems, ..File::default() });
+        self.deleted_with_policies.insert(name);
+    }
+
+    /// Drops the policies of deleted files, unless an unreadable manifest may hold one that no other file describes.
+    pub(super) fn release_deleted_policies(&mut self) {
+        if self.deleted_with_policies.is_empty() {
+            return;
+        }
+        let mut present = self.files.iter().filter(|(name, _)| !self.deleted_with_policies.contains(*name));
+        let is_in_doubt =
+            !self.unlisted.is_empty() || present.any(|(_, file)| file.problems.iter().any(may_hide_policy));
+        for name in self.deleted_with_policies.clone() {
+            let is_only_owner = |key| self.owners.get(key).is_some_and(|owners| owners.len() == 1);
+            if !(is_in_doubt
+                && self.files.get(&name).is_some_and(|file| file.parts.keys().any(is_only_owner)))
+            {
+                self.take(&name);
+                self.due(name, None);
+            }
+        }
+    }
+}
+
+fn may_hide_policy(problem: &Problem) -> bool {
+    problem.outcome != Outcome::LeftOut
+        && problem.object.as_ref().is_none_or(|object| object.starts_with("AccessPolicy "))
+}

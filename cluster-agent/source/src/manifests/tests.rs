@@ -1,0 +1,965 @@
+use super::*;
+use crate::{Outcome, Problem};
+use sealane_agent_model::index::{Change, Part, PartKey};
+use sealane_core::name::ServiceKey;
+use std::fs;
+use std::path::Path;
+
+const SERVICE: &str = "\
+apiVersion: v1
+kind: Service
+metadata: {name: web, namespace: shop}
+spec:
+  clusterIP: 10.0.0.1
+  ports:
+  - name: http
+    port: 80
+    targetPort: 8080
+";
+const EXPORT: &str = "\
+apiVersion: multicluster.x-k8s.io/v1beta1
+kind: ServiceExport
+metadata:
+  name: web
+  namespace: shop
+  creationTimestamp: 2026-01-02T03:04:05Z
+spec:
+  exportedLabels: {team: a}
+";
+const POD: &str = "\
+apiVersion: v1
+kind: Pod
+metadata:
+  name: web-0
+  namespace: shop
+  uid: 6b1f
+  annotations: {sealane.dev/inbound-port: \"15008\"}
+spec:
+  serviceAccountName: web
+  nodeName: n1
+  containers: []
+status: {podIP: 10.1.0.1, podIPs: [{ip: 10.1.0.1}]}
+";
+
+fn service() -> PartKey {
+    PartKey::Service(ServiceKey::parse("shop/web").unwrap())
+}
+
+/// The keys that were put (`+`) and removed (`-`), and the problems if they changed.
+fn told(events: Vec<SourceEvent>) -> (Vec<String>, Option<Vec<Problem>>) {
+    let (mut changes, mut problems) = (Vec::new(), None);
+    for event in events {
+        match event {
+            SourceEvent::Changed(list) => changes.extend(list.into_iter().map(|c| match c {
+                Change::Put(part) => format!("+{}", part.key()),
+                Change::Remove(key) => format!("-{key}"),
+            })),
+            SourceEvent::Problems(list) => problems = Some(list),
+            other => panic!("{other:?}"),
+        }
+    }
+    (changes, problems)
+}
+
+fn problem(document: usize, object: Option<&str>, field: &str) -> (usize, Option<String>, String) {
+    (document, object.map(str::to_owned), field.to_owned())
+}
+
+fn places(problems: &[Problem]) -> Vec<(usize, Option<String>, String)> {
+    problems.iter().map(|p| (p.document, p.object.clone(), p.field.clone())).collect()
+}
+
+fn write(directory: &Path, name: &str, documents: &[&str]) -> std::path::PathBuf {
+    let path = directory.join(name);
+    fs::write(&path, documents.join("---\n")).unwrap();
+    path
+}
+
+/// A directory whose one file, `a.yaml`, was read, with what it said taken.
+fn known(documents: &[&str]) -> (tempfile::TempDir, Files, std::path::PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    let path = write(directory.path(), "a.yaml", documents);
+    files.read(&path);
+    files.take_events();
+    (directory, files, path)
+}
+
+#[test]
+fn a_file_becomes_parts_and_other_kinds_are_passed_over() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    let other = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: x}\n";
+    let path = write(directory.path(), "a.yaml", &["", SERVICE, other, "# nothing\n", POD, EXPORT]);
+    files.read(&path);
+    let changes = ["+Service shop/web", "+Pod shop/web-0", "+ServiceExport shop/web"];
+    assert_eq!(told(files.take_events()), (changes.map(str::to_owned).to_vec(), Some(vec![])));
+    files.read(&path);
+    assert_eq!(told(files.take_events()), (vec![], None), "nothing changed");
+    fs::remove_file(&path).unwrap();
+    files.read(&path);
+    let gone = ["-Service shop/web", "-Pod shop/web-0", "-ServiceExport shop/web"];
+    assert_eq!(told(files.take_events()).0, gone);
+}
+
+#[test]
+fn a_bad_field_is_named_and_its_object_stays_as_it_was() {
+    let (directory, mut files, path) = known(&[SERVICE, POD]);
+    let table = [
+        ("port: 80", "port: eighty", "spec.ports[0].port"),
+        ("port: 80", "port: 80000", "spec.ports[0].port"),
+        ("name: http", "name: HTTP", "spec.ports[0].name"),
+        ("clusterIP: 10.0.0.1", "ipFamilies: [IPv5]", "spec.ipFamilies"),
+    ];
+    for (good, bad, field) in table {
+        write(directory.path(), "a.yaml", &[&SERVICE.replace(good, bad), &POD.replace("n1", "n2")]);
+        files.read(&path);
+        let (changes, problems) = told(files.take_events());
+        assert_eq!(changes, ["+Pod shop/web-0"], "{bad}: the other object goes on");
+        assert_eq!(places(&problems.unwrap()), [problem(1, Some("Service shop/web"), field)], "{bad}");
+        write(directory.path(), "a.yaml", &[SERVICE, POD]);
+        files.read(&path);
+        assert_eq!(told(files.take_events()), (vec!["+Pod shop/web-0".to_owned()], Some(vec![])), "healed");
+    }
+}
+
+/// As a template leaves it where no namespace is set.
+#[test]
+fn an_empty_namespace_is_the_default_one_also_where_something_else_is_wrong() {
+    let unset = SERVICE.replace("namespace: shop", "namespace: \"\"");
+    let (directory, mut files, path) = known(&[&unset]);
+    write(directory.path(), "a.yaml", &[&unset.replace("port: 80", "port: eighty")]);
+    files.read(&path);
+    let (changes, problems) = told(files.take_events());
+    assert_eq!(changes, Vec::<String>::new());
+    let expected = problem(1, Some("Service default/web"), "spec.ports[0].port");
+    assert_eq!(places(&problems.unwrap()), [expected]);
+}
+
+#[test]
+fn a_document_that_tells_nothing_takes_nothing_away() {
+    let (directory, mut files, path) = known(&[SERVICE, POD]);
+    write(directory.path(), "a.yaml", &["kind: [unclosed\n", POD]);
+    files.read(&path);
+    let (changes, problems) = told(files.take_events());
+    assert_eq!(changes, Vec::<String>::new());
+    let problems = problems.unwrap();
+    assert_eq!((problems.len(), problems[0].document, problems[0].object.clone()), (1, 1, None));
+    write(directory.path(), "a.yaml", &[POD]);
+    files.read(&path);
+    assert_eq!(told(files.take_events()).0, ["-Service shop/web"], "a good file without it means it");
+}
+
+#[test]
+fn an_object_with_a_slip_in_its_kind_or_version_stays_and_is_told() {
+    let (directory, mut files, path) = known(&[SERVICE, EXPORT]);
+    write(directory.path(), "a.yaml", &[&SERVICE.replace("kind: Service", "kind: Servcie"), EXPORT]);
+    files.read(&path);
+    let (changes, problems) = told(files.take_events());
+    assert_eq!((changes, places(&problems.unwrap())), (vec![], vec![problem(1, None, "kind")]));
+    let slips = [
+        ("ServiceExport", "ServiceExprot", None, "kind"),
+        ("/v1beta1", "/v1", Some("ServiceExport shop/web"), "apiVersion"),
+        ("multicluster.x-k8s.io/v1beta1", "v1", Some("ServiceExport shop/web"), "apiVersion"),
+    ];
+    for (good, bad, object, field) in slips {
+        write(directory.path(), "a.yaml", &[SERVICE, &EXPORT.replace(good, bad)]);
+        files.read(&path);
+        let (changes, problems) = told(files.take_events());
+        assert_eq!(changes, Vec::<String>::new(), "{bad}");
+        assert_eq!(places(&problems.unwrap()), [problem(2, object, field)], "{bad}");
+        write(directory.path(), "a.yaml", &[SERVICE, EXPORT]);
+        files.read(&path);
+        assert_eq!(told(files.take_events()), (vec![], Some(vec![])), "healed");
+    }
+}
+
+#[test]
+fn an_object_in_two_files_is_the_first_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    write(directory.path(), "a.yaml", &[SERVICE]);
+    let second = write(directory.path(), "b.yaml", &["# nothing\n", &SERVICE.replace("80", "81")]);
+    files.scan().unwrap();
+    let events = files.take_events();
+    let port = |events: &[SourceEvent]| {
+        events.iter().find_map(|e| match e {
+            SourceEvent::Changed(changes) => changes.iter().find_map(|c| match c {
+                Change::Put(Part::Service(_, facts)) => Some(facts.ports[0].port),
+                _ => None,
+            }),
+            _ => None,
+        })
+    };
+    assert_eq!(port(&events), Some(80));
+    assert_eq!(places(&told(events).1.unwrap()), [problem(2, Some("Service shop/web"), "")]);
+    fs::remove_file(directory.path().join("a.yaml")).unwrap();
+    files.scan().unwrap();
+    assert_eq!(port(&files.take_events()), Some(81), "now the second one counts");
+    fs::remove_file(second).unwrap();
+    files.scan().unwrap();
+    assert_eq!(told(files.take_events()).0, [format!("-{}", service())]);
+}
+
+#[test]
+fn a_missing_file_counts_until_it_is_written_anew_or_stays_away() {
+    let (directory, mut files, path) = known(&[SERVICE, EXPORT]);
+    files.patience = Duration::from_secs(3_600);
+    fs::remove_file(&path).unwrap();
+    files.scan().unwrap();
+    assert_eq!(told(files.take_events()), (vec![], None));
+    fs::write(&path, "").unwrap();
+    files.read(&path);
+    assert_eq!(told(files.take_events()), (vec![], None), "nothing is written yet");
+    write(directory.path(), "a.yaml", &[SERVICE]);
+    files.leave(&path);
+    assert_eq!(told(files.take_events()), (vec![], None), "what is half written is not read");
+
+    let other = write(directory.path(), "b.yaml", &[&SERVICE.replace("80", "81")]);
+    files.read(&other);
+    let instead = vec!["+Service shop/web".to_owned()];
+    assert_eq!(
+        told(files.take_events()),
+        (instead, None),
+        "a file that is there counts before a missing one"
+    );
+    files.patience = Duration::ZERO;
+    assert_eq!(files.deleted(), BTreeSet::new(), "it is being written");
+    fs::remove_file(&path).unwrap();
+    assert_eq!(files.deleted(), BTreeSet::from([path.clone()]));
+    files.read(&path);
+    assert_eq!(told(files.take_events()).0, ["-ServiceExport shop/web"]);
+}
+
+#[test]
+fn a_directory_that_comes_back_empty_has_time_to_be_filled() {
+    let (_directory, mut files, path) = known(&[SERVICE]);
+    files.patience = Duration::from_secs(1);
+    fs::remove_file(&path).unwrap();
+    files.leave(&path);
+    std::thread::sleep(files.patience);
+    assert_eq!(files.deleted(), BTreeSet::from([path]));
+    files.directory_is_back();
+    assert_eq!(files.deleted(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_file_that_is_deleted_or_renamed_away_and_written_anew_withdraws_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = fs::canonicalize(directory.path()).unwrap();
+    let path = write(&root, "a.yaml", &[SERVICE]);
+    let (sender, mut events) = mpsc::channel(64);
+    tokio::spawn(run(Files::new(root.clone()), sender));
+    let mut next = async || loop {
+        let event = tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
+        if let SourceEvent::Changed(_) = &event {
+            return told(vec![event]).0;
+        }
+    };
+    assert_eq!(next().await, ["+Service shop/web"]);
+    // Long enough for the agent to hear of it.
+    let pause = Duration::from_millis(100);
+    fs::remove_file(&path).unwrap();
+    tokio::time::sleep(pause).await;
+    write(&root, "a.yaml", &[SERVICE, EXPORT]);
+    assert_eq!(next().await, ["+ServiceExport shop/web"]);
+    fs::rename(&path, root.join("a.yaml~")).unwrap();
+    tokio::time::sleep(pause).await;
+    write(&root, "a.yaml", &[SERVICE, EXPORT, POD]);
+    assert_eq!(next().await, ["+Pod shop/web-0"]);
+    fs::remove_file(&path).unwrap();
+    assert_eq!(next().await, ["-Service shop/web", "-Pod shop/web-0", "-ServiceExport shop/web"]);
+}
+
+#[test]
+fn an_object_that_two_files_describe_alike_is_no_mistake() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    let namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop}\n";
+    write(directory.path(), "a.yaml", &[namespace, SERVICE, namespace]);
+    write(directory.path(), "b.yaml", &[namespace, EXPORT]);
+    files.scan().unwrap();
+    let (changes, problems) = told(files.take_events());
+    assert_eq!((changes.len(), problems), (3, Some(vec![])));
+}
+
+#[test]
+fn what_a_bad_document_said_before_is_told_of_only_where_there_is_such() {
+    let (directory, mut files, path) = known(&[SERVICE]);
+    let broken = SERVICE.replace("port: 80", "port: lots");
+    write(directory.path(), "a.yaml", &[&broken, &broken.replace("name: web", "name: cart")]);
+    files.read(&path);
+    let problems = told(files.take_events()).1.unwrap();
+    let outcomes: Vec<Outcome> = problems.iter().map(|problem| problem.outcome).collect();
+    assert_eq!(outcomes, [Outcome::Refused, Outcome::Unused]);
+}
+
+#[test]
+fn bounds_hold() {
+    let (_directory, mut files, path) = known(&[SERVICE]);
+    let large = "#".repeat(usize::try_from(MAX_FILE).unwrap() + 1);
+    let bombs = [
+        large,
+        "---\na: b\n".repeat(MAX_DOCUMENTS + 1),
+        format!("a: &a [{}]\nb: [{}]\n", "x,".repeat(1_000), "*a,".repeat(2_000)),
+        "[".repeat(10_000),
+    ];
+    for bomb in bombs {
+        fs::write(&path, bomb).unwrap();
+        files.read(&path);
+        let (changes, problems) = told(files.take_events());
+        assert_eq!(changes, Vec::<String>::new(), "what was there stays");
+        assert!(problems.is_none_or(|p| !p.is_empty()));
+    }
+}
+
+#[tokio::test]
+async fn a_directory_that_goes_is_an_error_and_not_an_empty_cluster() {
+    let parent = tempfile::tempdir().unwrap();
+    let directory = parent.path().join("manifests");
+    let (sender, mut events) = mpsc::channel(64);
+    tokio::spawn(run(Files::new(directory.clone()), sender));
+    let mut next =
+        async || tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
+    assert!(matches!(next().await, SourceEvent::Unavailable(why) if !why.is_empty()), "it is not there yet");
+
+    fs::create_dir(&directory).unwrap();
+    write(&directory, "a.yaml", &[SERVICE]);
+    let mut seen = Vec::new();
+    while seen.last() != Some(&SourceEvent::Ready) {
+        seen.push(next().await);
+    }
+    assert!(seen.iter().any(|e| matches!(e, SourceEvent::Changed(c) if c.len() == 1)), "{seen:?}");
+
+    // A file that is moved into place, as editors and controllers do.
+    let unfinished = write(&directory, "b.yaml.tmp", &[POD]);
+    fs::rename(unfinished, directory.join("b.yaml")).unwrap();
+    assert_eq!(told(vec![next().await]).0, ["+Pod shop/web-0"]);
+
+    fs::remove_file(directory.join("b.yaml")).unwrap();
+    assert_eq!(told(vec![next().await]).0, ["-Pod shop/web-0"]);
+
+    fs::rename(&directory, parent.path().join("elsewhere")).unwrap();
+    assert!(
+        matches!(next().await, SourceEvent::Unavailable(why) if !why.is_empty()),
+        "and nothing was removed"
+    );
+}
+
+/// A directory as the README gives it, relative to where the agent was started.
+fn relative(path: &Path) -> std::path::PathBuf {
+    let here = std::env::current_dir().unwrap();
+    let up: std::path::PathBuf = here.components().skip(1).map(|_| "..").collect();
+    up.join(path.strip_prefix("/").unwrap())
+}
+
+#[tokio::test]
+async fn a_directory_that_is_exchanged_is_noticed_though_its_name_is_relative() {
+    let parent = tempfile::tempdir().unwrap();
+    let parent = fs::canonicalize(parent.path()).unwrap();
+    let directory = parent.join("manifests");
+    fs::create_dir_all(&directory).unwrap();
+    write(&directory, "a.yaml", &[SERVICE]);
+    let (sender, mut events) = mpsc::channel(64);
+    tokio::spawn(run(Files::new(relative(&directory)), sender));
+    let mut put = async |key: &str| loop {
+        let next = tokio::time::timeout(Duration::from_secs(10), events.recv()).await.unwrap().unwrap();
+        if let SourceEvent::Changed(changes) = next
+            && told(vec![SourceEvent::Changed(changes)]).0.iter().any(|c| c == key)
+        {
+            return;
+        }
+    };
+    put("+Service shop/web").await;
+    // Moved away, and another one is there at once.
+    let next = parent.join("next");
+    fs::create_dir(&next).unwrap();
+    write(&next, "a.yaml", &[SERVICE, POD]);
+    fs::rename(&directory, parent.join("old")).unwrap();
+    fs::rename(&next, &directory).unwrap();
+    put("+Pod shop/web-0").await;
+    // The new one is watched.
+    write(&directory, "b.yaml", &[EXPORT]);
+    put("+ServiceExport shop/web").await;
+    fs::remove_dir_all(&parent).unwrap();
+}
+
+#[test]
+fn however_a_document_says_its_kind_it_is_the_same_object_or_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    let mut read = |text: &str| {
+        let path = write(directory.path(), "a.yaml", &[text]);
+        files.read(&path);
+        told(files.take_events())
+    };
+    assert_eq!(read(POD).0, ["+Pod shop/web-0"]);
+    assert_eq!(
+        read(&POD.replace("kind: Pod", "kind: \"Pod\"  # quoted")).0,
+        Vec::<String>::new(),
+        "the same"
+    );
+    let refused = |(changes, problems): (Vec<String>, Option<Vec<Problem>>)| {
+        assert_eq!(changes, Vec::<String>::new());
+        problems.unwrap().remove(0)
+    };
+    let problem = refused(read(&POD.replace("apiVersion: v1\n", "")));
+    assert_eq!((problem.field.as_str(), problem.reason.as_str()), ("apiVersion", "is missing"));
+    let problem = refused(read(&POD.replace("podIP: 10.1.0.1,", "podIP: 7000,").replace("10.1.0.1", "x")));
+    assert!(problem.field.starts_with("status.podIP"), "{problem:?}");
+    // A line inside a text is no kind.
+    let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata:\n  a: |\n    kind: Pod\n";
+    assert_eq!(read(text).0, ["-Pod shop/web-0"]);
+}
+
+#[test]
+fn a_file_that_is_broken_at_a_restart_goes_on_as_it_last_said_well() {
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let start = || {
+        let files = Files::new(directory.path().to_owned());
+        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        files.scan().unwrap();
+        files
+    };
+    let copy = |files: &mut Files| files.copies().map(|copies| copies());
+    let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT]);
+    let gone = write(directory.path(), "gone.yaml", &[POD]);
+    let mut files = start();
+    // Broken before it was copied, and for longer: the copy is of what was good.
+    let broken = SERVICE.replace("port: 80", "port: lots");
+    write(directory.path(), "shop.yaml", &[&broken, EXPORT]);
+    files.read(&path);
+    copy(&mut files);
+    files.read(&path);
+    copy(&mut files);
+    fs::remove_file(gone).unwrap();
+    for _ in 0..2 {
+        let mut files = start();
+        let (changes, problems) = told(files.take_events());
+        assert_eq!(changes, ["+Service shop/web", "+ServiceExport shop/web"]);
+        assert_eq!(places(&problems.unwrap()), [problem(1, Some("Service shop/web"), "spec.ports[0].port")]);
+        copy(&mut files);
+    }
+    // Of a file that is gone there is no copy either, and one that can not be read at all has its own.
+    write(directory.path(), "gone.yaml", &["{"]);
+    fs::remove_file(&path).unwrap();
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert_eq!(told(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
+}
+
+#[test]
+fn what_was_taken_out_beside_a_bad_document_does_not_come_back_at_a_restart() {
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let start = || {
+        let files = Files::new(directory.path().to_owned());
+        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        files.scan().unwrap();
+        files
+    };
+    let broken = SERVICE.replace("port: 80", "port: lots");
+    for copied in [true, false] {
+        let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT, POD]);
+        let mut files = start();
+        if copied {
+            files.copies().unwrap()();
+        }
+        write(directory.path(), "shop.yaml", &[&broken, POD]);
+        files.read(&path);
+        write(directory.path(), "shop.yaml", &[&broken, POD, "{"]);
+        files.read(&path);
+        files.copies().unwrap()();
+        for _ in 0..2 {
+            let mut files = start();
+            assert_eq!(told(files.take_events()).0, ["+Service shop/web", "+Pod shop/web-0"]);
+            files.copies().unwrap()();
+        }
+    }
+}
+
+#[test]
+fn a_file_that_grew_too_long_goes_on_as_it_was_over_a_restart() {
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let start = || {
+        let files = Files::new(directory.path().to_owned());
+        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        files.scan().unwrap();
+        files
+    };
+    let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT]);
+    let mut files = start();
+    let long = vec!["kind: Namespace\napiVersion: v1\nmetadata: {name: a}\n"; MAX_DOCUMENTS + 1];
+    write(directory.path(), "shop.yaml", &long);
+    files.read(&path);
+    files.copies().unwrap()();
+    assert_eq!(told(start().take_events()).0, ["+Service shop/web", "+ServiceExport shop/web"]);
+}
+
+#[test]
+fn too_many_files_take_nothing_away_also_over_a_restart() {
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let start = || {
+        let files = Files::new(directory.path().to_owned());
+        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        files.most = 2;
+        files.scan().unwrap();
+        files
+    };
+    let known = ["+Service shop/web", "+ServiceExport shop/web"];
+    write(directory.path(), "m.yaml", &[SERVICE]);
+    let last = write(directory.path(), "n.yaml", &[EXPORT]);
+    let mut files = start();
+    assert_eq!(told(files.take_events()).0, known);
+    files.copies().unwrap()();
+    // Its name sorts before theirs.
+    files.read(&write(directory.path(), "a.yaml", &[POD]));
+    let told_of = |problems: Option<Vec<Problem>>| {
+        let problems = problems.unwrap();
+        let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+        assert!(problem.reason.contains("more than 2 files"), "{problem:?}");
+        problem.file.clone()
+    };
+    let (changes, problems) = told(files.take_events());
+    assert_eq!((changes, told_of(problems)), (vec![], "a.yaml".to_owned()));
+    for _ in 0..2 {
+        let mut files = start();
+        let (changes, problems) = told(files.take_events());
+        assert_eq!((changes, told_of(problems)), (known.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
+        files.copies().unwrap()();
+    }
+    // What is known is followed all the same, and what goes makes room.
+    write(directory.path(), "n.yaml", &["# nothing\n"]);
+    files.scan().unwrap();
+    assert_eq!(told(files.take_events()).0, ["-ServiceExport shop/web"]);
+    assert!(!files.has_room_again());
+    fs::remove_file(&last).unwrap();
+    files.read(&last);
+    assert!(files.has_room_again());
+    files.scan().unwrap();
+    assert_eq!(told(files.take_events()), (vec!["+Pod shop/web-0".to_owned()], Some(vec![])));
+}
+
+#[test]
+fn a_mistake_is_told_by_its_line_of_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "# A shop\n---\nkind: Namespace\napiVersion: v1\nmetadata: {name: shop}\n---\nmetadata: {name: a b: c}\n";
+    std::fs::write(directory.path().join("shop.yaml"), text).unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    files.scan().unwrap();
+    let (_, problems) = told(files.take_events());
+    let reason = &problems.unwrap()[0].reason;
+    assert!(reason.contains("line 7"), "{reason}");
+}
+
+/// What a file of these bytes is about, and what is wrong with it.
+fn read_as(name: &str, bytes: &[u8]) -> (Vec<Change>, Vec<Problem>) {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join(name), bytes).unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    files.scan().unwrap();
+    let (mut changes, mut problems) = (Vec::new(), Vec::new());
+    for event in files.take_events() {
+        match event {
+            SourceEvent::Changed(list) => changes = list,
+            SourceEvent::Problems(list) => problems = list,
+            other => panic!("{other:?}"),
+        }
+    }
+    (changes, problems)
+}
+
+/// As `kubectl get -o yaml` prints several objects.
+fn yaml_list(head: &str, items: &[&str]) -> String {
+    let item = |item: &&str| format!("- {}\n", item.trim_end().replace('\n', "\n  "));
+    format!(
+        "{head}items:\n{}metadata:\n  resourceVersion: \"\"\n",
+        items.iter().map(item).collect::<String>()
+    )
+}
+
+#[test]
+fn whatever_kubectl_reads_is_the_same_here() {
+    let json = |text: &str| {
+        let value: serde_json::Value = serde_saphyr::from_str(text).unwrap();
+        serde_json::to_string_pretty(&value).unwrap()
+    };
+    let (service, export) = (json(SERVICE), json(EXPORT));
+    let untyped = |text: &str| {
+        let lines = text.lines().filter(|l| !l.starts_with("kind:") && !l.starts_with("apiVersion:"));
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    let plain = format!("{SERVICE}---\n{EXPORT}");
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    let list = "apiVersion: v1\nkind: List\n";
+    let (_, inner_service) = SERVICE.split_once("metadata").unwrap();
+    let table: Vec<(&str, Vec<u8>)> = vec![
+        ("a.YAML", plain.clone().into()),
+        ("a.yaml", format!("\u{feff}# made elsewhere\r\n---\r\n{}", plain.replace('\n', "\r\n")).into()),
+        ("a.yaml", format!("\u{feff}{SERVICE}---\n\u{feff}{EXPORT}").into()),
+        ("a.yaml", format!("\u{feff}{SERVICE}\u{feff}{EXPORT}").into()),
+        ("a.yaml", format!("{}\u{feff}---\n{EXPORT}", SERVICE.trim_end()).into()),
+        ("a.yaml", format!("{SERVICE}...\n---\n# nothing\n---\nnull\n---# more\n{EXPORT}").into()),
+        ("a.yaml", format!("%YAML 1.2\n---\n{plain}").into()),
+        ("a.yaml", utf16(&format!("\u{feff}{}", plain.replace('\n', "\r\n")))),
+        ("a.yaml", yaml_list(list, &[SERVICE, EXPORT]).into()),
+        (
+            "a.yaml",
+            yaml_list(list, &[SERVICE, EXPORT]).replace("\n  ", "\n    ").replace("\n- ", "\n  - ").into(),
+        ),
+        ("a.yaml", yaml_list(list, &[&yaml_list(list, &[SERVICE]), EXPORT]).into()),
+        ("a.yaml", format!("{list}items: [{service}, {export}]\n").into()),
+        (
+            "a.yaml",
+            format!("{list}items:\n- {}\n- {}\n", service.replace('\n', ""), export.replace('\n', "")).into(),
+        ),
+        (
+            "a.json",
+            format!("{{\"apiVersion\": \"v1\", \"kind\": \"List\", \"items\": [{service},\n{export}]}}")
+                .into(),
+        ),
+        ("a.json", format!("{service}\n{export}").into()),
+        (
+            "a.yaml",
+            format!(
+                "{}---\n{}",
+                yaml_list("apiVersion: v1\nkind: ServiceList\n", &[&untyped(SERVICE)]),
+                yaml_list(
+                    "apiVersion: multicluster.x-k8s.io/v1beta1\nkind: ServiceExportList\n",
+                    &[&untyped(EXPORT)]
+                )
+            )
+            .into(),
+        ),
+        (
+            "a.json",
+            format!(
+                "{{\"kind\": \"ServiceList\", \"apiVersion\": \"v1\", \"items\": [{}]}} {export}",
+                json(&format!("metadata{inner_service}"))
+            )
+            .into(),
+        ),
+    ];
+    let expected = read_as("a.yaml", plain.as_bytes());
+    assert_eq!((expected.0.len(), expected.1.len()), (2, 0));
+    for (name, bytes) in table {
+        assert_eq!(read_as(name, &bytes), expected, "{}", String::from_utf8_lossy(&bytes));
+    }
+    for nothing in
+        ["", "\u{feff}", "\u{feff}# nothing\n---\n\u{feff}\n", "apiVersion: v1\nkind: List\nitems: []\n"]
+    {
+        assert_eq!(read_as("a.yaml", nothing.as_bytes()), (vec![], vec![]), "{nothing:?}");
+    }
+}
+
+/// Read as YAML, the comment would be a part of the next key, and the Service one of the namespace `default`.
+#[test]
+fn json_with_comments_is_refused_and_not_misread() {
+    let text = "{\n\"apiVersion\": \"v1\", \"kind\": \"Service\",\n\"metadata\": {\"name\": \"web\", // a shop\n\
+                \"namespace\": \"shop\"},\n\"spec\": {\"ports\": [{\"port\": 80}]}\n}\n";
+    let list = format!(
+        "{{\"apiVersion\": \"v1\", \"kind\": \"List\",\n\"items\": [{}]}}\n",
+        &text[2..text.len() - 1]
+    );
+    let list = list.replace("[\"", "[{\"");
+    for commented in [text.to_owned(), text.replace("// a shop", "/* a shop */"), list] {
+        let (changes, problems) = read_as("a.json", commented.as_bytes());
+        assert_eq!((changes.len(), problems.len()), (0, 1), "{commented}");
+        assert!(problems[0].reason.contains("line 3 has a comment"), "{problems:?}");
+    }
+    for good in [
+        text.replace("// a shop", ""),
+        text.replace("// a shop", "# a shop"),
+        text.replace("// a shop", "").replace("\"spec\"", "\"x\": \"a // b\", \"y\": \"http://a\", \"spec\""),
+    ] {
+        assert_eq!(read_as("a.json", good.as_bytes()).0.len(), 1, "{good}");
+    }
+}
+
+#[test]
+fn a_template_that_nobody_rendered_is_told_however_its_document_is_written() {
+    let head = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n";
+    for spec in
+        ["spec:\n  ports:\n  - port: {{ .Values.port }}\n", "spec: {ports: [{port: {{ .Values.port }}}]}\n"]
+    {
+        let (_, problems) = read_as("a.yaml", format!("{head}{spec}").as_bytes());
+        let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+        let line = 4 + spec.lines().position(|line| line.contains("{{")).unwrap();
+        let expected = format!("line {line} has a placeholder of a template");
+        assert!(problem.reason.starts_with(&expected), "{problem:?}");
+    }
+    // Nothing else is read of a Pod's containers.
+    let pod = POD.replace("containers: []", "containers:\n  - image: {{ .Values.image }}");
+    let (changes, problems) = read_as("a.yaml", pod.as_bytes());
+    assert!(changes.is_empty() && problems[0].reason.contains("a placeholder of a template"), "{problems:?}");
+    let quoted = POD.replace("containers: []", "containers:\n  - image: \"{{ .Values.image }}\"");
+    assert_eq!(read_as("a.yaml", quoted.as_bytes()).0.len(), 1);
+    // In quotes it is a text like any other.
+    let text = format!("{head}spec: {{type: \"{{{{ x }}}}\", ports: [{{port: lots}}]}}\n");
+    let (_, problems) = read_as("a.yaml", text.as_bytes());
+    assert!(
+        !problems.is_empty() && problems.iter().all(|problem| !problem.reason.contains("template")),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn damage_in_a_json_file_is_told_as_a_parser_of_json_does() {
+    let value: serde_json::Value = serde_saphyr::from_str(SERVICE).unwrap();
+    let text = serde_json::to_string_pretty(&value).unwrap() + "\n";
+    let after_port = 2 + text.lines().position(|line| line.contains("\"port\": 80,")).unwrap();
+    let table = [
+        (text.replace("\"port\": 80,", "\"port\": 80"), "expected `,` or `}`", after_port),
+        (format!("{text}}}\n"), "expected value", text.lines().count() + 1),
+    ];
+    for (damaged, said, line) in table {
+        let (_, problems) = read_as("a.JSON", damaged.as_bytes());
+        let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+        let expected = format!("is not valid JSON: {said} (line {line}, column ");
+        assert!(problem.reason.starts_with(&expected), "{problem:?}, and not {expected}");
+        let (_, problems) = read_as("a.yaml", damaged.as_bytes());
+        assert!(!problems[0].reason.contains("JSON"), "{problems:?}");
+    }
+}
+
+/// Whoever concatenates files of several people gets several encodings.
+#[test]
+fn a_document_that_is_no_text_takes_no_other_with_it() {
+    let service = |name: &str| SERVICE.replace("name: web", &format!("name: {name}"));
+    let comment = format!("{}# f\u{fc}r\n", service("web"));
+    let text = format!("{}---\n{comment}---\n{EXPORT}", service("cart"));
+    let latin: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
+    let (changes, problems) = read_as("a.yaml", &latin);
+    assert_eq!(changes.len(), 2);
+    assert_eq!(places(&problems), [problem(2, Some("Service shop/web"), "")]);
+    let line = 1 + text.lines().position(|line| line.starts_with("# f")).unwrap();
+    assert!(problems[0].reason.starts_with(&format!("line {line} is neither UTF-8")), "{problems:?}");
+}
+
+#[test]
+fn files_that_dos_put_together_are_read() {
+    for text in [format!("{SERVICE}---\n{EXPORT}\u{1a}"), format!("{SERVICE}\u{1a}{EXPORT}\u{1a}")] {
+        let (changes, problems) = read_as("a.yaml", text.as_bytes());
+        assert_eq!((changes.len(), problems), (2, vec![]), "{text}");
+    }
+}
+
+#[test]
+fn a_field_is_named_exactly_however_its_document_is_written() {
+    let block = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n";
+    let table = [
+        ("spec: {ports: [{port: 80, name: a}, {port: lots, name: b}]}\n", "spec.ports[1].port"),
+        ("spec: {type: [ClusterIP], ports: [{port: 80}]}\n", "spec.type"),
+        ("spec: {ports: [{port: lots}]}\n", "spec.ports[0].port"),
+        ("spec:\n  ports:\n  - {port: lots}\n", "spec.ports[0].port"),
+    ];
+    for (spec, field) in table {
+        let text = format!("{block}{spec}");
+        let value: serde_json::Value = serde_saphyr::from_str(&text).unwrap();
+        let pretty = serde_json::to_string_pretty(&value).unwrap();
+        for text in [text, value.to_string(), pretty] {
+            let (_, problems) = read_as("a.yaml", text.as_bytes());
+            let fields: Vec<&str> = problems.iter().map(|problem| problem.field.as_str()).collect();
+            assert_eq!(fields, [field], "{text}");
+        }
+    }
+}
+
+#[test]
+fn of_two_mistakes_the_reason_of_one_is_not_told_of_the_field_of_the_other() {
+    let text =
+        "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {type: [a], ports: [{port: lots}]}\n";
+    let (_, problems) = read_as("a.yaml", text.as_bytes());
+    let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+    let is_port = problem.field.starts_with("spec.ports");
+    assert_eq!(is_port, problem.reason.starts_with("must be a whole number"), "{problem:?}");
+}
+
+#[test]
+fn a_large_file_is_read() {
+    let text = format!("{SERVICE}# {}\n", "x".repeat(1 << 20));
+    let (changes, problems) = read_as("a.yaml", text.as_bytes());
+    assert_eq!((changes.len(), problems), (1, vec![]));
+}
+
+#[test]
+fn there_is_room_for_all_that_a_cluster_may_export_in_many_files_or_few() {
+    let limits = sealane_core::state::Limits::default();
+    let (services, namespaces) = (limits.services as usize, limits.namespaces as usize);
+    // Each has its Service, its EndpointSlice, its Pod and its ServiceExport.
+    assert!(MAX_FILES >= 4 * services + namespaces);
+    assert!(MAX_FOLDERS >= services + namespaces);
+    assert!(MAX_DOCUMENTS >= 4 * services + namespaces);
+    let both = format!("{SERVICE}---\n{EXPORT}---\n");
+    let text: String = (0..1_000).map(|n| both.replace("name: web", &format!("name: web-{n}"))).collect();
+    let (changes, problems) = read_as("a.yaml", text.as_bytes());
+    assert_eq!((changes.len(), problems), (2_000, vec![]));
+}
+
+#[test]
+fn a_pipe_holds_nobody_up() {
+    let directory = tempfile::tempdir().unwrap();
+    let made = std::process::Command::new("mkfifo").arg(directory.path().join("a.yaml")).status().unwrap();
+    assert!(made.success());
+    write(directory.path(), "b.yaml", &[SERVICE]);
+    let mut files = Files::new(directory.path().to_owned());
+    files.scan().unwrap();
+    let (changes, problems) = told(files.take_events());
+    assert_eq!((changes.len(), problems.unwrap()[0].reason.as_str()), (1, "is no regular file"));
+}
+
+#[test]
+fn a_mistake_in_a_list_is_told_by_its_place_and_spoils_no_other_item() {
+    let broken = SERVICE.replace("port: 80", "port: lots");
+    // A command is no anchor, for which the whole List would be one text.
+    let pod = POD.replace("containers: []", "containers: [{command: [sh, -c, a && b]}]");
+    let text = yaml_list("apiVersion: v1\nkind: List\n", &[EXPORT, &broken, &pod]);
+    let (changes, problems) = read_as("a.yaml", text.as_bytes());
+    assert_eq!(changes.len(), 2);
+    let line = 1 + text.lines().position(|line| line.contains("lots")).unwrap();
+    let [problem] = problems.as_slice() else { panic!("{problems:?}") };
+    assert_eq!((problem.document, problem.field.as_str()), (1, "items[1].spec.ports[0].port"));
+    assert!(problem.reason.contains(&format!("line {line}")), "{problem:?}");
+}
+
+#[test]
+fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
+    let json = |text: &str| {
+        let value: serde_json::Value = serde_saphyr::from_str(text).unwrap();
+        serde_json::to_string_pretty(&value).unwrap() + "\n"
+    };
+    let other = "apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  name: x\nspec: [unclosed\n";
+    // What was in the file and is not any more stays only where it may be meant.
+    let table = [
+        (SERVICE.replace("  ports:", "\tports:"), vec!["-Pod shop/web-0"]),
+        (SERVICE.replace("    port: 80", "   port: 80"), vec!["-Pod shop/web-0"]),
+        (
+            SERVICE
+                .replace("{name: web, namespace: shop}", "\n  name: web\n  namespace: shop\n  labels: a: b"),
+            vec!["-Pod shop/web-0"],
+        ),
+        (json(SERVICE).replace("\"port\": 80,", "\"port\": 80"), vec!["-Pod shop/web-0"]),
+        (other.to_owned(), vec!["-Pod shop/web-0", "-Service shop/web"]),
+        // No Service can be called so.
+        (SERVICE.replace("name: web", "name: web.v2"), vec!["-Pod shop/web-0", "-Service shop/web"]),
+        // It may be any object of its name.
+        (SERVICE.replace("kind: Service", "kind: Servcie"), vec!["-Pod shop/web-0"]),
+        // Which one it is can not be told.
+        (SERVICE.replace("{name: web, namespace: shop}", "\n  name: web\n  namespace shop"), vec![]),
+        (SERVICE.replace("name: web", "name: [web"), vec![]),
+        (SERVICE.replace("kind: Service", "kind Service"), vec![]),
+        (format!("{SERVICE}--\n{POD}"), vec![]),
+        (json(SERVICE).replace("  \"kind\"", "  \"kind\": \"Pod\",\n  \"kind\"").replace('}', ""), vec![]),
+    ];
+    for (damaged, gone) in table {
+        let (directory, mut files, path) = known(&[SERVICE, POD, EXPORT]);
+        write(directory.path(), "a.yaml", &[EXPORT, &damaged]);
+        files.read(&path);
+        let (mut changes, problems) = told(files.take_events());
+        changes.sort();
+        assert_eq!(changes, gone, "{damaged}");
+        assert_eq!(problems.unwrap().len(), 1, "{damaged}");
+    }
+}
+
+#[test]
+fn what_a_link_leads_to_is_read_again_once_it_is_whole_and_stays_while_it_is_gone() {
+    let (directory, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let target = write(elsewhere.path(), "target", &[SERVICE]);
+    std::os::unix::fs::symlink(&target, directory.path().join("a.yaml")).unwrap();
+    let mut files = Files::new(directory.path().to_owned());
+    files.scan().unwrap();
+    let mut look = || {
+        let exchanged = files.exchanged();
+        exchanged.iter().for_each(|path| files.read(path));
+        (exchanged.len(), told(files.take_events()).0)
+    };
+    assert_eq!(look(), (0, vec!["+Service shop/web".to_owned()]));
+    write(elsewhere.path(), "target", &[SERVICE, EXPORT]);
+    assert_eq!(look(), (0, vec![]), "it may be written yet");
+    assert_eq!(look(), (1, vec!["+ServiceExport shop/web".to_owned()]));
+    assert_eq!(look(), (0, vec![]));
+    fs::remove_file(&target).unwrap();
+    assert_eq!((look(), look()), ((0, vec![]), (1, vec![])), "nothing is taken away");
+    write(elsewhere.path(), "target", &[SERVICE]);
+    assert_eq!((look(), look()), ((0, vec![]), (1, vec!["-ServiceExport shop/web".to_owned()])));
+    fs::remove_file(directory.path().join("a.yaml")).unwrap();
+    files.scan().unwrap();
+    assert_eq!(told(files.take_events()).0, ["-Service shop/web"]);
+}
+
+#[test]
+fn subfolders_are_read_where_that_is_wanted_and_kept_over_a_restart() {
+    let (directory, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for folder in ["shop/web", "..data"] {
+        fs::create_dir_all(directory.path().join(folder)).unwrap();
+    }
+    write(directory.path(), "..data/hidden.yaml", &[POD]);
+    let path = write(directory.path(), "shop/web/a.yaml", &[SERVICE]);
+    write(directory.path(), "b.yaml", &[EXPORT]);
+    let start = |deep: bool| {
+        let files = Files::new(directory.path().to_owned());
+        let files = if deep { files.with_subfolders() } else { files };
+        let mut files = files.with_copies(copies.path().join("manifests")).unwrap();
+        files.scan().unwrap();
+        let told = told(files.take_events()).0;
+        if let Some(copies) = files.copies() {
+            copies();
+        }
+        told
+    };
+    assert_eq!(start(false), ["+ServiceExport shop/web"]);
+    assert_eq!(start(true), ["+Service shop/web", "+ServiceExport shop/web"]);
+    fs::write(&path, "{").unwrap();
+    assert_eq!(start(true), ["+Service shop/web", "+ServiceExport shop/web"]);
+    fs::remove_dir_all(directory.path().join("shop")).unwrap();
+    assert_eq!(start(true), ["+ServiceExport shop/web"]);
+    assert!(!copies.path().join("manifests/shop").exists());
+}
+
+#[tokio::test]
+async fn folders_and_links_that_come_are_followed() {
+    let (directory, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let root = fs::canonicalize(directory.path()).unwrap();
+    let (sender, mut events) = mpsc::channel(64);
+    tokio::spawn(run(Files::new(root.clone()).with_subfolders(), sender));
+    let mut next = async |wanted: &str| {
+        let found = tokio::time::timeout(Duration::from_secs(10), async {
+            while let Some(event) = events.recv().await {
+                if let SourceEvent::Changed(_) = &event {
+                    return told(vec![event]).0;
+                }
+            }
+            vec![]
+        });
+        assert_eq!(found.await.expect(wanted), [wanted]);
+    };
+    fs::create_dir(root.join("shop")).unwrap();
+    write(&root, "shop/a.yaml", &[SERVICE]);
+    next("+Service shop/web").await;
+    write(&root, "shop/b.yaml", &[EXPORT]);
+    next("+ServiceExport shop/web").await;
+    fs::rename(root.join("shop"), root.join("store")).unwrap();
+    write(&root, "store/c.yaml", &[POD]);
+    next("+Pod shop/web-0").await;
+    fs::remove_file(root.join("store/b.yaml")).unwrap();
+    next("-ServiceExport shop/web").await;
+
+    let target = write(elsewhere.path(), "target", &[EXPORT]);
+    std::os::unix::fs::symlink(&target, root.join("link.yaml")).unwrap();
+    next("+ServiceExport shop/web").await;
+    write(elsewhere.path(), "target", &["# nothing\n"]);
+    next("-ServiceExport shop/web").await;
+}
+
+/// The policy is there all the same: without it everybody could call.
+#[test]
+fn a_policy_with_a_slip_is_read_and_admits_nobody() {
+    let text = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: all, namespace: shop}\nspec:\n  \
+                mode: Audit\n  rule: [{clusters: [west]}]\n";
+    let parsed = documents::parse("policy.yaml", text, 1).unwrap();
+    let [(1, _, documents::Document::Part(Part::Policy(key, policy), flaws))] = &parsed[..] else {
+        panic!("{parsed:?}")
+    };
+    assert_eq!((key.to_string().as_str(), policy.flaws.len()), ("shop/all", 1));
+    let fields: Vec<&str> = flaws.iter().map(|flaw| flaw.field.as_str()).collect();
+    assert_eq!(fields, ["spec.rule"]);
+}

@@ -1,0 +1,115 @@
+//! One text as a typed value, within bounds. What is wrong with it is told to whoever wrote the file.
+
+use super::field::field_at;
+use sealane_agent_model::index::{FieldError, other_type, wanted};
+use serde::de::DeserializeOwned;
+use serde_saphyr::localizer::Localizer;
+use serde_saphyr::{Error, Location, MessageFormatter, UserMessageFormatter};
+use std::borrow::Cow;
+
+/// A document as a value; an error names the field by where the parser stood.
+pub(super) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, FieldError> {
+    parse(text, options())
+}
+
+/// A document whose types are not known yet: `no` and `y` are texts then, as which they are written, and no booleans.
+pub(super) fn untyped<T: DeserializeOwned>(text: &str) -> Result<T, FieldError> {
+    let mut options = options();
+    options.strict_booleans = true;
+    parse(text, options)
+}
+
+fn parse<T: DeserializeOwned>(text: &str, options: serde_saphyr::Options) -> Result<T, FieldError> {
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let error = error.without_snippet();
+        let place = error.location().map(|l| (l.line(), l.column()));
+        let field = place.map(|(line, _)| field_at(text, line)).unwrap_or_default();
+        FieldError { field, reason: error.render_with_formatter(&Words) }
+    })
+}
+
+/// Bounds that no honest document meets: aliases may not blow it up.
+fn options() -> serde_saphyr::Options {
+    let budget = serde_saphyr::budget! {
+        max_reader_input_bytes: Some(2 * 1024 * 1024),
+        max_events: 400_000,
+        max_aliases: 1_000,
+        max_anchors: 1_000,
+        max_depth: 64,
+        max_documents: 2,
+        max_nodes: 200_000,
+        max_total_scalar_bytes: 4 * 1024 * 1024,
+        max_merge_keys: 1_000,
+    };
+    serde_saphyr::options! { budget: budget, with_snippet: false }
+}
+
+/// The parser's errors, which are written for programmers, as what must stand in the file.
+struct Words;
+
+impl MessageFormatter for Words {
+    fn localizer(&self) -> &dyn Localizer {
+        &Words
+    }
+
+    fn format_message<'a>(&self, error: &'a Error) -> Cow<'a, str> {
+        Cow::Owned(match error {
+            Error::NullIntoString { .. } => "has no value: give it one, or leave it out".to_owned(),
+            Error::InvalidScalar { ty, .. } => format!("must be {}", wanted(ty)),
+            Error::InvalidBooleanStrict { .. } => "must be true or false".to_owned(),
+            Error::Unexpected { expected, .. } => format!("must be {}", wanted(expected)),
+            Error::SerdeInvalidType { unexpected, expected, .. }
+            | Error::SerdeInvalidValue { unexpected, expected, .. } => other_type(unexpected, expected),
+            Error::SerdeMissingField { field, .. } => format!("lacks the field `{field}`"),
+            Error::DuplicateMappingKey { key: Some(key), .. } => format!("has `{key}` twice"),
+            Error::ExternalMessage { msg, .. } => format!("is not valid YAML: {msg}"),
+            _ => return UserMessageFormatter.format_message(error),
+        })
+    }
+}
+
+impl Localizer for Words {
+    fn attach_location<'a>(&self, said: Cow<'a, str>, at: Location) -> Cow<'a, str> {
+        match at == Location::UNKNOWN {
+            true => said,
+            false => Cow::Owned(format!("{said} (line {}, column {})", at.line(), at.column())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::Service;
+
+    #[test]
+    fn a_mistake_is_told_by_what_must_stand_there() {
+        let table = [
+            (
+                "spec:\n  ports:\n  - port: lots\n",
+                "spec.ports[0].port",
+                "must be a whole number (line 3, column 11)",
+            ),
+            ("spec:\n  ports: 80\n", "spec.ports", "must be a list (line 2, column 10)"),
+            ("metadata: web\n", "metadata", "must be an object with fields (line 1, column 11)"),
+            (
+                "metadata:\n  labels:\n    a: b\n    a: c\n",
+                "metadata.labels.a",
+                "has `a` twice (line 4, column 5)",
+            ),
+            (
+                "spec:\n  publishNotReadyAddresses: maybe\n",
+                "spec.publishNotReadyAddresses",
+                "must be true or false (line 2, column 29)",
+            ),
+        ];
+        for (text, field, reason) in table {
+            let told = yaml::<Service>(text).unwrap_err();
+            assert_eq!((told.field.as_str(), told.reason.as_str()), (field, reason), "{text}");
+        }
+        let null = yaml::<Vec<String>>("- a\n- null\n").unwrap_err();
+        assert_eq!(null.reason, "has no value: give it one, or leave it out (line 2, column 3)");
+        let broken = yaml::<Service>("metadata: {name: web\n").unwrap_err();
+        assert!(broken.reason.starts_with("is not valid YAML: "), "{broken}");
+    }
+}
