@@ -27,7 +27,7 @@ mod write_guard;
 mod writer;
 
 pub use metrics::SinkMetrics;
-pub use preflight::unclaimed;
+pub use preflight::{GroundError, unclaimed};
 
 use crate::{Outcome, service_cidrs};
 use api::{Resources, Versions};
@@ -38,7 +38,6 @@ use gateways::{Gateways, Trust, turned};
 use kube::Client;
 use objects::derived::Marks;
 use plan::Setting;
-use preflight::GroundError;
 use reconciler::Conductor;
 use schema::Missing;
 use sealane_agent_k8s::leader_election::Leadership;

@@ -40,7 +40,7 @@ use sealane_trust::signed_statement::Signed;
 use sealane_trust::tls::{self, ClientAuth, FederationPeers, Identity};
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status as Refused, Streaming};

@@ -2,7 +2,7 @@ use super::*;
 use crate::resources::Resources;
 use sealane_core::labels::{PROXY, RULES};
 
-pub fn settings(cluster: &str) -> Arc<Settings> {
+pub(crate) fn settings(cluster: &str) -> Arc<Settings> {
     Arc::new(Settings {
         image: "sealane:1".to_owned(),
         pull_policy: None,

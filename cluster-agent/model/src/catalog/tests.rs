@@ -1,9 +1,7 @@
 use super::testing::*;
 use super::*;
 use crate::index::{Change, NamespacePart, Node, Part, Pod, PodRef, SliceEndpoint};
-use sealane_core::model::service::{
-    InternalTrafficPolicy, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity, Traffic,
-};
+use sealane_core::model::service::{Port, ServiceKind};
 use sealane_core::name::{PodKey, PortName, ServiceAccount};
 use sealane_core::time::Millis;
 

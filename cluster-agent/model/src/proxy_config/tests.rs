@@ -3,10 +3,6 @@ use super::testing::*;
 use super::*;
 use crate::catalog::{Backend, endpoint_id};
 use proptest::prelude::*;
-use sealane_core::model::endpoint::{Endpoint, GatewayHost, Locality};
-use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity,
-};
 use sealane_core::view::{Candidate, Path};
 use std::collections::BTreeMap;
 

@@ -63,7 +63,7 @@ const REASONS: [&str; 18] = [
 
 /// A request failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RequestError {
+pub enum RequestError {
     /// The API server refused it.
     #[error("{0}")]
     Refused(String, Box<Status>),

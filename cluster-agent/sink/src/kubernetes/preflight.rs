@@ -34,7 +34,7 @@ const CLUSTERSET: &str = "clusterset.k8s.io";
 
 /// Why the sink does not write.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum GroundError {
+pub enum GroundError {
     /// A request failed.
     #[error(transparent)]
     Request(#[from] RequestError),
@@ -69,7 +69,7 @@ pub(crate) enum GroundError {
 
 impl GroundError {
     /// Whether it is that somebody else federates the cluster, and not that it could not be seen.
-    pub(crate) fn is_somebody_else(&self) -> bool {
+    pub fn is_somebody_else(&self) -> bool {
         matches!(self, GroundError::Controller(_) | GroundError::Property { .. })
     }
 }
