@@ -1,26 +1,28 @@
 //! From the command line to whoever does it, each on the runtime that suits it.
 
-use crate::args::{
-    Args, ClusterCommand, Command, FederationArgs, FederationCommand, GlobalArgs, ServerCommand,
-};
-use crate::client::StatusClient;
+mod remote;
+
+use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
 use crate::commands::reader::ReaderCommand;
-use crate::context::{Context as AdminContext, default_directory};
-use crate::exit::Failure;
-use crate::hub::{Hub, Servers};
-use crate::kubernetes::KubernetesCommand;
-use crate::output::Format;
-use crate::{app, backup, capture, commands, completion, demo, dns, install, kubernetes, local, uninstall};
-use anyhow::{Context, Result, ensure};
+use crate::commands::{clusters, explain, history, services, status, what_if};
+use crate::controller::{self, KubernetesCommand};
+use crate::k8s::hub::{Hub, Servers};
+use crate::options::{GlobalArgs, credentials_from_env};
+use crate::{backup, commands, completion, dns, install, uninstall};
+use anyhow::{Context, Result, bail, ensure};
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::exit::Failure;
+use sealane_client::output::Format;
+use sealane_client::rest::StatusClient;
+use sealane_demo::{echo_app, harness};
 use std::future::Future;
-use std::path::Path;
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
 /// Does what the command line says.
 ///
 /// # Errors
-/// When it fails; [`crate::exit::code`] gives the exit code.
+/// When it fails; [`sealane_client::exit::code`] gives the exit code.
 pub fn run(args: Args) -> Result<ExitCode> {
     let Args { global, command } = args;
     if !command.asks_servers() {
@@ -29,7 +31,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     if let Some(context) = &global.federation_context {
         ensure!(
             !names_directory(&global),
-            "--context and --federation-context each say which federation is asked: give only one of them"
+            "--credentials and --federation-context each say which federation is asked: give only one of them"
         );
         if !is_for_here(&command) {
             let hub = Hub::new(context);
@@ -50,27 +52,27 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Federation(args) => federation(args)?,
         Command::Agent(args) => several()?.block_on(sealane_agent::run(args))?,
         Command::Proxy(args) => sealane_proxy::run(*args)?,
-        Command::App(args) => operator(app::run(args))?,
-        Command::Call(args) => operator(app::call::run(args))?,
-        Command::Overhear(args) => operator(app::overhear::run(args))?,
-        Command::Capture(args) => capture::write(&args)?,
+        Command::App(args) => operator(echo_app::run(args))?,
+        Command::Call(args) => operator(echo_app::call::run(args))?,
+        Command::Overhear(args) => operator(echo_app::sniff::run(args))?,
+        Command::Capture(args) => sealane_capture::write(&args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
-        Command::Complete { words } => operator(completion::complete(&words))?,
-        Command::Guard { directory } => local::guard::stand(&directory)?,
+        Command::Complete { words } => operator(completion::complete(&args::described(), &words))?,
+        Command::Guard { directory } => harness::cleanup::stand(&directory)?,
         Command::Kubernetes(KubernetesCommand::Enter(args)) => {
-            several_logged("info", kubernetes::enter(args))?
+            several_logged("info", controller::enter(args))?
         }
         Command::Kubernetes(KubernetesCommand::Attend(args)) => {
-            operator_logged("info", kubernetes::attend(args))?
+            operator_logged("info", controller::attend(args))?
         }
-        Command::Kubernetes(KubernetesCommand::Crds(args)) => several_logged("info", kubernetes::crds(args))?,
+        Command::Kubernetes(KubernetesCommand::Crds(args)) => several_logged("info", controller::crds(args))?,
         Command::Restore(args) => several_logged("info", backup::restore(*args))?,
         Command::Uninstall(args) => several_logged("info", uninstall::uninstall(args))?,
         Command::Dns(command) => operator(dns::run(command, global.output))?,
         Command::Proxies(args) => operator(commands::proxies::run(&args, global.output))?,
         Command::Check(args) => return operator(commands::check::run(global, *args)),
-        Command::Demo(args) => return several_logged("warn", demo::run(args)),
+        Command::Demo(args) => return several_logged("warn", sealane_demo::run(args)),
         command => operator(administer(global, command))?,
     }
     Ok(ExitCode::SUCCESS)
@@ -94,7 +96,7 @@ fn is_for_here(command: &Command) -> bool {
 fn refuse(global: &GlobalArgs, has_format: bool) -> Result<()> {
     ensure!(
         !names_directory(global) && global.federation_context.is_none(),
-        "this command does not ask the federation's servers, so --context and --federation-context have no effect here. \
+        "this command does not ask the federation's servers, so --credentials and --federation-context have no effect here. \
          For the context of a kubeconfig, use --kube-context"
     );
     ensure!(
@@ -119,10 +121,12 @@ fn federation(args: FederationArgs) -> Result<()> {
     }
 }
 
-/// Whether the command line has --context, and not only the environment.
+/// Whether the command line has --credentials, and not only the environment.
 fn names_directory(global: &GlobalArgs) -> bool {
-    global.context.is_some()
-        && global.context.as_deref().map(Path::as_os_str) != std::env::var_os("SEALANE_CONTEXT").as_deref()
+    global
+        .context
+        .as_ref()
+        .is_some_and(|dir| credentials_from_env(std::env::var_os).all(|named| named != *dir))
 }
 
 async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
@@ -131,7 +135,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         let servers = Servers::Kubernetes(&hub);
         match &command {
             Command::Cluster(ClusterCommand::Add(args)) => {
-                return commands::add::run(servers, args, global.output).await;
+                return install::cluster_add::run(servers, args, global.output).await;
             }
             Command::Upgrade(args) => return commands::upgrade::run(servers, *args, global.output).await,
             Command::WhatIf(asked) => return commands::what_if::relay(&hub, asked, global.output).await,
@@ -143,7 +147,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             _ => {}
         }
     }
-    let directory = global.context.clone().unwrap_or_else(default_directory);
+    let directory = global.credentials_dir();
     let context = AdminContext::load(&directory)?;
     context.check_expiry()?;
     let format = global.output;
@@ -165,21 +169,57 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             commands::remove::cluster(&context, &name, format).await
         }
         Command::Cluster(ClusterCommand::Add(args)) => {
-            commands::add::run(Servers::Dialled(&context), &args, format).await
+            install::cluster_add::run(Servers::Dialled(&context), &args, format).await
         }
         Command::Upgrade(args) => commands::upgrade::run(Servers::Dialled(&context), args, format).await,
-        Command::Cluster(ClusterCommand::ConfirmLapses) => commands::confirm::lapses(&context, format).await,
+        Command::Cluster(ClusterCommand::ExpireLeases) => {
+            commands::expire_leases::lapses(&context, format).await
+        }
         Command::Backup(args) => backup::backup(&context, &args, format).await,
         Command::Diagnose(args) => commands::diagnose::run(&client, &args, format).await,
-        Command::Server(ServerCommand::RaiseVersion) => commands::confirm::version(&context, format).await,
+        Command::Server(ServerCommand::RaiseVersion) => {
+            commands::raise_version::version(&context, format).await
+        }
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
-        command => return commands::show(client.consistent(global.consistent), command, format).await,
+        command => return show(client.consistent(global.consistent), command, format).await,
     };
     // Afterwards, because the command may have changed the members.
     if !matches!(result.as_ref().map_err(anyhow::Error::downcast_ref), Err(Some(Failure::Unreachable(_)))) {
         client.refresh_members().await;
     }
     result
+}
+
+/// A command that only reads.
+///
+/// # Errors
+/// When nobody answers or what was asked about does not exist.
+async fn show(mut client: StatusClient, command: Command, format: Format) -> Result<()> {
+    let watch = command.watch();
+    let show = async || {
+        let result = once(client.clone(), &command, format).await;
+        // `status` saves the members itself, but only in its own copy of the client.
+        if client.answered().is_some() && (watch.watch || !matches!(command, Command::Status(_))) {
+            client.refresh_members().await;
+        }
+        result
+    };
+    watch.show(show).await
+}
+
+async fn once(client: StatusClient, command: &Command, format: Format) -> Result<()> {
+    match command {
+        Command::Status(args) => status::run(client, *args, format).await,
+        Command::Clusters { name: None, .. } => clusters::all(&client, format).await,
+        Command::Clusters { name: Some(name), .. } => clusters::one(&client, name, format).await,
+        Command::Services { service: None, .. } => services::all(&client, format).await,
+        Command::Services { service: Some(service), .. } => services::one(&client, service, format).await,
+        Command::Endpoints { asked, .. } => services::endpoints(&client, asked, format).await,
+        Command::Explain { asked, .. } => explain::run(&client, asked, format).await,
+        Command::History(asked) => history::run(&client, asked, format).await,
+        Command::WhatIf(asked) => what_if::run(&client, asked, format).await,
+        _ => bail!("this command is not one that reads"),
+    }
 }
 
 fn several() -> Result<Runtime> {

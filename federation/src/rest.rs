@@ -6,51 +6,47 @@
 //! What released programs ask for is answered as ever: parts, filters and tags are for who asks for them.
 
 mod ask;
+mod auth;
 mod backup;
 mod cluster;
+mod etag;
 mod events;
 mod explain;
 mod history;
-mod list;
+mod introspection;
 mod openapi;
-mod own;
+mod pagination;
 pub(crate) mod problems;
 mod service;
 mod status;
-mod tag;
 mod traffic;
 mod trust;
-pub mod types;
-mod unknown;
+mod unknown_params;
 mod what_if;
-mod who;
 
+pub(crate) use auth::{Who, ui_authenticator};
 pub use backup::BACKUPS;
-pub use events::Feed;
 pub use openapi::document;
-pub(crate) use service::weigh_service;
-pub(crate) use who::Who;
 
-use crate::consensus::status::RaftStatus;
-use crate::rpc::Serving;
-use axum::Router;
+use crate::context::Serving;
 use axum::extract::{FromRequestParts, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
-use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router, middleware};
+use sealane_api::{ApiError, ErrorCode, Freshness};
 use sealane_core::state::State as Facts;
 use sealane_core::text::visible;
 use sealane_core::time::Millis;
+use sealane_federation_consensus::status::RaftStatus;
 use sealane_trust::clock;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
-use types::{ApiError, ErrorCode, Freshness};
 
 /// How long a consistent read may wait for a leader.
 const CONSISTENT: Duration = Duration::from_secs(5);
@@ -77,14 +73,14 @@ pub fn router(serving: Serving) -> Router {
         .route("/traffic", get(traffic::traffic))
         .route("/trust", get(trust::trust))
         .route("/backup", get(backup::backup))
-        .route("/events", get(events::events))
+        .route("/events", get(events::events).layer(Extension(events::Feed::default())))
         .route("/ask/{cluster}", post(ask::ask))
-        .route("/log", get(own::log))
-        .route("/metrics", get(own::metrics))
+        .route("/log", get(introspection::log))
+        .route("/metrics", get(introspection::metrics))
         .route("/openapi.json", get(openapi::openapi))
-        .route_layer(middleware::from_fn(tag::unless_held))
-        .route_layer(middleware::from_fn(unknown::warn))
-        .route_layer(middleware::from_fn_with_state(serving.clone(), who::authorize));
+        .route_layer(middleware::from_fn(etag::unless_held))
+        .route_layer(middleware::from_fn(unknown_params::warn))
+        .route_layer(middleware::from_fn_with_state(serving.clone(), auth::authorize));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -107,7 +103,7 @@ pub(crate) struct Json<T>(pub(crate) T);
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
         let answer = |text: String| {
-            let kept = [(ETAG, tag::of(&text)), (CACHE_CONTROL, tag::KEPT.to_owned())];
+            let kept = [(ETAG, etag::of(&text)), (CACHE_CONTROL, etag::KEPT.to_owned())];
             (kept, [(CONTENT_TYPE, JSON)], text).into_response()
         };
         encoded(&self.0).map_or_else(IntoResponse::into_response, answer)
@@ -246,9 +242,9 @@ pub(crate) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-pub(crate) fn locality(of: &sealane_core::model::endpoint::Locality) -> types::Locality {
+pub(crate) fn locality(of: &sealane_core::model::endpoint::Locality) -> sealane_api::Locality {
     let text = |name: &Option<sealane_core::name::TopologyName>| name.as_ref().map(ToString::to_string);
-    types::Locality { region: text(&of.region), zone: text(&of.zone) }
+    sealane_api::Locality { region: text(&of.region), zone: text(&of.zone) }
 }
 
 #[cfg(test)]

@@ -1,79 +1,77 @@
-//! Waiting: before another try, with full jitter, so that a thousand agents do not come back at once; and after a write.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
 
-/// The waits of one loop.
+/// The random part of a delay. It keeps many clients from retrying at the same moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Jitter {
+    /// The delay is exactly its upper bound.
+    None,
+    /// 0 to 100 % of the bound.
+    Full,
+    /// 5 to 100 % of the bound, so that a retry is never immediate.
+    FullWithFloor,
+    /// 50 to 100 % of the bound.
+    Equal,
+}
+
+/// The delay after `failures` earlier failures: `first`, doubled for each of them, at most `max`, with jitter.
+#[must_use]
+pub fn delay(first: Duration, max: Duration, failures: u32, jitter: Jitter) -> Duration {
+    let bound = first.saturating_mul(1 << failures.min(20)).min(max);
+    let floor = match jitter {
+        Jitter::None => return bound,
+        Jitter::Full => 0.0,
+        Jitter::FullWithFloor => 0.05,
+        Jitter::Equal => 0.5,
+    };
+    bound.mul_f64(rand::random_range(floor..1.0))
+}
+
+/// The delays of one retry loop.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: Duration,
-    most: Duration,
+    max: Duration,
+    jitter: Jitter,
     failures: u32,
 }
 
 impl Backoff {
-    /// From nothing up to `first`, doubled with each failure up to `most`.
+    /// The bound starts at `first` and doubles with each failure up to `max`. The jitter is [`Jitter::FullWithFloor`].
     #[must_use]
-    pub fn new(first: Duration, most: Duration) -> Self {
-        Backoff { first, most, failures: 0 }
+    pub fn new(first: Duration, max: Duration) -> Self {
+        Backoff { first, max, jitter: Jitter::FullWithFloor, failures: 0 }
     }
 
-    /// The next wait.
+    /// Sets the jitter.
+    #[must_use]
+    pub fn with_jitter(self, jitter: Jitter) -> Self {
+        Backoff { jitter, ..self }
+    }
+
+    /// Counts a failure and returns the delay before the next attempt.
     pub fn pause(&mut self) -> Duration {
-        let bound = self.first.saturating_mul(1 << self.failures.min(20)).min(self.most);
+        let delay = delay(self.first, self.max, self.failures, self.jitter);
         self.failures = self.failures.saturating_add(1);
-        bound.mul_f64(rand::random_range(0.05..1.0))
+        delay
     }
 
-    /// The last try succeeded.
+    /// The failures since the last reset.
+    #[must_use]
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Starts again at the first delay. Call it after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
-    }
-}
-
-/// Writing to disk what changes all the time takes at most one part in so many of the time,
-const SHARE: u32 = 20;
-/// but what came meanwhile does not wait for longer than this.
-const LONGEST_REST: Duration = Duration::from_secs(1);
-
-/// The rest after a write. It begins when the write ends, so that a change after a quiet time waits for no write of before.
-#[derive(Debug, Clone, Copy)]
-pub struct Rest {
-    until: Instant,
-}
-
-impl Rest {
-    /// Begins after a write that took so long, for `least` in any case.
-    #[must_use]
-    pub fn begin(took: Duration, least: Duration) -> Self {
-        let rest = took.saturating_mul(SHARE - 1).min(LONGEST_REST);
-        Rest { until: Instant::now() + rest.max(least) }
-    }
-
-    /// Waits after a change until the rest is over, and for `gather` in any case: what follows from the same change is written
-    /// with it. Cancel-safe.
-    pub async fn over(self, gather: Duration) {
-        sleep_until(self.until.max(Instant::now() + gather)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_change_after_a_quiet_time_waits_for_no_write_of_before() {
-        let gather = Duration::from_millis(20);
-        let waited = async |quiet| {
-            let rest = Rest::begin(Duration::from_millis(200), gather);
-            tokio::time::sleep(quiet).await;
-            let changed = Instant::now();
-            rest.over(gather).await;
-            changed.elapsed()
-        };
-        assert!(waited(Duration::from_secs(5)).await < 2 * gather);
-        assert!(waited(Duration::ZERO).await > LONGEST_REST / 2, "many changes are not written one by one");
-    }
 
     #[test]
     fn waits_grow_to_their_bound_and_start_again() {
@@ -84,5 +82,26 @@ mod tests {
         assert!(waits[10..].iter().any(|w| *w > Duration::from_secs(1)));
         backoff.reset();
         assert!(backoff.pause() <= Duration::from_millis(100));
+    }
+
+    #[test]
+    fn without_jitter_the_delay_doubles_up_to_the_maximum() {
+        let mut backoff =
+            Backoff::new(Duration::from_millis(5), Duration::from_millis(30)).with_jitter(Jitter::None);
+        assert_eq!([(); 5].map(|()| backoff.pause().as_millis()), [5, 10, 20, 30, 30]);
+    }
+
+    #[test]
+    fn jitter_stays_within_its_range() {
+        let max = Duration::from_secs(100);
+        for (jitter, floor) in [(Jitter::Full, 0), (Jitter::FullWithFloor, 5), (Jitter::Equal, 50)] {
+            let range = Duration::from_secs(floor)..=max;
+            assert!((0..1_000).all(|_| range.contains(&delay(
+                Duration::from_secs(1),
+                max,
+                u32::MAX,
+                jitter
+            ))));
+        }
     }
 }

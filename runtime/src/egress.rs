@@ -1,6 +1,6 @@
 //! The way out of this machine's network: directly, or through a forward proxy (HTTP or SOCKS) as the environment says.
 //!
-//! Which connection takes which way is decided by `rules`, over plain text. What is spoken to a proxy is in `tunnel`:
+//! Which connection takes which way is decided by `proxy_env`, over plain text. What is spoken to a proxy is in `tunnel`:
 //! it is asked for a tunnel and sees nothing of what goes through it, because TLS begins behind it.
 
 mod dns_cache;
@@ -15,6 +15,7 @@ pub use proxy_env::VARIABLES;
 pub use stream::Stream;
 
 use crate::error_text::system;
+use crate::hedge::{HedgeEvent, HedgedAttempts};
 use hyper_util::rt::TokioIo;
 use proxy_env::Rules;
 use rustls::ClientConfig;
@@ -29,11 +30,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::OnceCell;
-use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Uri;
-use zeroize::Zeroizing;
 
 /// How long one address may be dialled before the next one is dialled beside it.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -148,15 +147,6 @@ impl Egress {
         connected.unwrap_or_else(|_| Err(self.silent(target, limit)))
     }
 
-    /// The address of the proxy for a URL, with user and password, for an HTTP library that opens the tunnel itself.
-    ///
-    /// # Errors
-    /// When there is one and its address can not be used.
-    pub fn address_of_proxy(&self, url: &str) -> Result<Option<Zeroizing<String>>, ProxyError> {
-        let target = url.parse().ok().and_then(|uri| Target::of(&uri));
-        Ok(target.map(|target| self.proxy(&target)).transpose()?.flatten().map(Proxy::address))
-    }
-
     /// ` through the HTTP proxy …`, or nothing: how a target is reached, for messages.
     #[must_use]
     pub fn through(&self, target: &Target) -> String {
@@ -207,23 +197,17 @@ pub(crate) async fn first<T: Send + 'static>(
     mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>> + Send + 'static>,
     head_start: Duration,
 ) -> Result<T, Vec<io::Error>> {
-    let mut running = JoinSet::new();
+    let mut running = HedgedAttempts::new();
     let mut failed = Vec::new();
     loop {
-        let next = attempts.next();
-        let more = next.is_some();
-        if let Some(attempt) = next {
-            running.spawn(attempt);
+        if let Some(attempt) = attempts.next() {
+            running.start((), head_start, attempt);
         }
-        let ended = tokio::select! {
-            ended = running.join_next() => ended,
-            () = tokio::time::sleep(head_start), if more => continue,
-        };
-        match ended {
-            Some(Ok(Ok(made))) => return Ok(made),
-            Some(Ok(Err(error))) => failed.push(error),
-            Some(Err(panicked)) => failed.push(io::Error::other(panicked)),
-            None => return Err(failed),
+        match running.next().await {
+            HedgeEvent::Finished(_, Ok(made)) => return Ok(made),
+            HedgeEvent::Finished(_, Err(error)) => failed.push(error),
+            HedgeEvent::Slow => {}
+            HedgeEvent::Exhausted => return Err(failed),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! What every Sealane program needs to run: TLS listeners and their limits, gRPC and HTTPS clients, egress through forward
-//! proxies, files and error texts.
+//! proxies, backoff, rate limiters, files and error texts.
 //!
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
@@ -8,14 +8,19 @@ pub mod backoff;
 pub mod egress;
 pub mod env;
 pub mod error_text;
+pub mod eviction;
 pub mod file;
 pub mod grpc;
 mod guarded_stream;
 mod happy_eyeballs;
+pub mod hedge;
 pub mod https;
 pub mod key_file;
+pub mod monotonic_clock;
 pub mod native_roots;
+pub mod rate_limit;
 pub mod watch_ext;
+pub mod write_throttle;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

@@ -18,7 +18,7 @@ use sealane_agent_sink::Outcome;
 use sealane_agent_sink::files::{self, Desired, Writer};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
-use sealane_runtime::backoff::Rest;
+use sealane_runtime::write_throttle::Rest;
 use sealane_trust::clock;
 use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};

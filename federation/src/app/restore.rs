@@ -4,17 +4,16 @@
 //! federation. The revisions that follow are of a later generation than any that was told before, so that agents take them for
 //! what they are.
 
-use super::directory::{Directory, Identity, make_empty};
+use super::data_dir::{Directory, Identity, make_empty};
 use super::init::write_context;
 use crate::args::RestoreArgs;
 use crate::backup::Backup;
-use crate::consensus::open::Config;
-use crate::consensus::restore::begin_with;
-use crate::pki::{Pki, found_root};
+use crate::identity::pki::{Pki, found_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
-use sealane_runtime::file;
-use sealane_runtime::key_file;
+use sealane_federation_consensus::open::Config;
+use sealane_federation_consensus::restore::begin_with;
+use sealane_runtime::{file, key_file};
 use sealane_trust::clock;
 use sealane_trust::issue::Authority;
 use std::collections::BTreeMap;

@@ -3,14 +3,16 @@
 //! Law: an event says that there is something new, and the routes say what. The problems are looked for at most once a second,
 //! and the traffic every ten, however many listen. Nothing here needs a leader.
 
-use super::list::Asked;
-use super::types::{self, ErrorCode};
+use super::pagination::Asked;
 use super::{Refused, problems, traffic};
-use crate::rpc::Serving;
+use crate::context::Serving;
+use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use sealane_api as api;
+use sealane_api::ErrorCode;
 use sealane_core::text::visible;
 use sealane_core::time::Revision;
 use serde::{Deserialize, Serialize};
@@ -42,7 +44,7 @@ const WAITING: usize = 4;
 
 /// What all listeners share. Clones are the same.
 #[derive(Debug, Clone)]
-pub struct Feed {
+pub(super) struct Feed {
     places: Arc<Semaphore>,
     found: Arc<Mutex<Found>>,
     /// The traffic as it was last, and when that was looked at.
@@ -53,19 +55,19 @@ pub struct Feed {
 #[derive(Debug, Default)]
 struct Found {
     looked: Option<Instant>,
-    problems: Vec<types::Problem>,
+    problems: Vec<api::Problem>,
     event: Option<Arc<str>>,
 }
 
 impl Found {
     /// Takes what was found now. Since when a problem is there is measured anew each time, so that alone is no news.
-    fn put(&mut self, problems: Vec<types::Problem>) {
-        let same = |(old, new): (&types::Problem, &types::Problem)| {
-            *old == types::Problem { since: old.since.clone(), ..new.clone() }
+    fn put(&mut self, problems: Vec<api::Problem>) {
+        let same = |(old, new): (&api::Problem, &api::Problem)| {
+            *old == api::Problem { since: old.since.clone(), ..new.clone() }
         };
         let all_same = self.problems.len() == problems.len() && self.problems.iter().zip(&problems).all(same);
         if self.event.is_none() || !all_same {
-            self.event = data(&types::FoundProblems { problems: problems.clone() }).map(Arc::from);
+            self.event = data(&api::FoundProblems { problems: problems.clone() }).map(Arc::from);
             self.problems = problems;
         }
     }
@@ -140,14 +142,15 @@ impl After {
     responses((status = 200, body = String, content_type = "text/event-stream",
                description = "The events. The data of `revision` is a `NewRevision`, that of `problems` a `FoundProblems`, \
                               that of `traffic` a `NewTraffic`"),
-              (status = "4XX", body = types::ApiError), (status = 503, body = types::ApiError)))]
+              (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn events(
     State(serving): State<Serving>,
+    Extension(feed): Extension<Feed>,
     headers: HeaderMap,
     Asked(after): Asked<After>,
 ) -> Result<Response, Refused> {
     let after = after.revision(&headers)?;
-    let Ok(place) = Arc::clone(&serving.feed.places).try_acquire_owned() else {
+    let Ok(place) = Arc::clone(&feed.places).try_acquire_owned() else {
         let message = format!("{LISTENERS} others listen to this server already: try another server");
         return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
     };
@@ -157,7 +160,7 @@ pub(super) async fn events(
         tokio::select! {
             () = serving.drain.cancelled() => {}
             () = to.closed() => {}
-            () = tell(&serving, after, &to) => {}
+            () = tell(&serving, &feed, after, &to) => {}
         }
     });
     let events = Sse::new(ReceiverStream::new(events)).keep_alive(KeepAlive::new().interval(KEEPALIVE));
@@ -167,7 +170,7 @@ pub(super) async fn events(
 type Sender = mpsc::Sender<Result<Event, Infallible>>;
 
 /// Tells one client, until it has to come again or does not read.
-async fn tell(serving: &Serving, mut known: Option<Revision>, to: &Sender) {
+async fn tell(serving: &Serving, feed: &Feed, mut known: Option<Revision>, to: &Sender) {
     let began = Instant::now();
     let mut shown: Option<Arc<str>> = None;
     let mut flowed: Option<traffic::Outline> = None;
@@ -180,20 +183,20 @@ async fn tell(serving: &Serving, mut known: Option<Revision>, to: &Sender) {
         if known.is_none_or(|known| revision > known) {
             known = Some(revision);
             let id = revision.to_string();
-            if let Some(data) = data(&types::NewRevision { revision: id.clone() })
+            if let Some(data) = data(&api::NewRevision { revision: id.clone() })
                 && !sent(to, Event::default().event("revision").id(id).retry(AGAIN).data(data)).await
             {
                 return;
             }
         }
-        let found = serving.feed.problems(serving).await;
+        let found = feed.problems(serving).await;
         if let Some(data) = found.filter(|found| shown.as_ref() != Some(found)) {
             if !sent(to, Event::default().event("problems").data(&data)).await {
                 return;
             }
             shown = Some(data);
         }
-        let flows = serving.feed.traffic(serving).await;
+        let flows = feed.traffic(serving).await;
         if let Some(flows) = flows.filter(|flows| flowed.as_ref() != Some(flows)) {
             if let Some(data) = data(&flows.sums)
                 && !sent(to, Event::default().event("traffic").data(data)).await
@@ -216,14 +219,10 @@ mod tests {
 
     #[test]
     fn problems_are_news_when_more_than_their_begin_is_another() {
-        let problem = |name: &str, since: &str| types::Problem {
+        let problem = |name: &str, since: &str| api::Problem {
             code: "agent-silent".to_owned(),
-            severity: types::Severity::Error,
-            subject: types::ProblemSubject {
-                kind: "cluster".to_owned(),
-                name: name.to_owned(),
-                cluster: None,
-            },
+            severity: api::Severity::Error,
+            subject: api::ProblemSubject { kind: "cluster".to_owned(), name: name.to_owned(), cluster: None },
             since: Some(since.to_owned()),
             affects: String::new(),
             message: String::new(),
@@ -231,7 +230,7 @@ mod tests {
             docs: String::new(),
         };
         let mut found = Found::default();
-        let mut told = |problems: Vec<types::Problem>| {
+        let mut told = |problems: Vec<api::Problem>| {
             found.put(problems);
             found.event.clone().unwrap()
         };

@@ -2,24 +2,23 @@
 //!
 //! What is a problem is decided in [`sealane_core::diagnostics::problem`]. Here are its facts, and since when it was seen.
 
-mod since;
+mod gauges;
 
-use super::Json;
-use super::types;
-use super::{Reading, Who, openapi};
-use crate::certificates;
+use super::{Json, Reading, Who, openapi};
+use crate::context::Serving;
+use crate::identity::expiry;
 use crate::metrics::Watched;
-use crate::rpc::Serving;
 use crate::summaries::Collected;
+use crate::summaries::problem_cache::Latest;
+use sealane_api as api;
 use sealane_core::diagnostics::history::Roll;
 use sealane_core::diagnostics::problem::{Certificates, Facts, Problem, Severity, Subject, find};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
 use sealane_trust::clock::{self, rfc3339};
-use since::Since;
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
@@ -30,20 +29,6 @@ pub(super) const CLOCK_OFF_MS: u64 = 10_000;
 
 /// The name of an administrator, and the end of their certificate.
 type Administrator = (String, Millis);
-
-/// The problems that were found lately. Many ask at once, and find the same.
-#[derive(Debug, Default)]
-pub(crate) struct Found {
-    since: Mutex<Since>,
-    latest: tokio::sync::Mutex<Latest>,
-}
-
-/// The problems that everybody has, and what they were found from.
-#[derive(Debug, Default)]
-struct Latest {
-    from: Arc<Collected>,
-    problems: Vec<Problem>,
-}
 
 /// What is wrong now, worst first. It is at most a second old, however many ask.
 ///
@@ -99,7 +84,7 @@ fn look(serving: &Serving, collected: &Collected) -> Vec<Problem> {
         servers: collected.servers.clone(),
         clusters: collected.clusters.clone(),
         administrator: None,
-        certificates: certificates::ends_of(&serving.pki, &state, &collected.servers),
+        certificates: expiry::ends_of(&serving.pki, &state, &collected.servers),
     };
     let mut problems = find(&facts);
     serving.found.since().look(Instant::now(), now, &mut problems);
@@ -122,12 +107,6 @@ fn own(serving: &Serving, collected: &Collected, administrator: Administrator) -
     let mut problems = find(&facts);
     serving.found.since().fill(Instant::now(), now, &mut problems);
     problems.pop()
-}
-
-impl Found {
-    fn since(&self) -> MutexGuard<'_, Since> {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// How far this server's clock is ahead of the others'.
@@ -169,11 +148,11 @@ pub(crate) async fn keep_looking(serving: Serving) {
 
 /// What is wrong in the federation, worst first.
 #[utoipa::path(get, path = "/api/v1/problems", params(openapi::Consistent),
-    responses((status = 200, body = types::Problems), (status = "4XX", body = types::ApiError),
-              (status = 503, body = types::ApiError)))]
-pub(super) async fn problems(who: Who, reading: Reading) -> Json<types::Problems> {
+    responses((status = 200, body = api::Problems), (status = "4XX", body = api::ApiError),
+              (status = 503, body = api::ApiError)))]
+pub(super) async fn problems(who: Who, reading: Reading) -> Json<api::Problems> {
     let (problems, collected) = found(&reading.serving, who.certificate()).await;
-    Json(types::Problems {
+    Json(api::Problems {
         freshness: reading.freshness,
         problems: problems.iter().map(told).collect(),
         unanswered: unanswered(&collected),
@@ -185,13 +164,13 @@ pub(super) fn unanswered(collected: &Collected) -> Vec<u64> {
 }
 
 /// A problem as it is told.
-pub(crate) fn told(problem: &Problem) -> types::Problem {
-    types::Problem {
+pub(crate) fn told(problem: &Problem) -> api::Problem {
+    api::Problem {
         code: problem.code.to_string(),
         severity: match problem.severity {
-            Severity::Notice => types::Severity::Notice,
-            Severity::Warning => types::Severity::Warning,
-            Severity::Error => types::Severity::Error,
+            Severity::Notice => api::Severity::Notice,
+            Severity::Warning => api::Severity::Warning,
+            Severity::Error => api::Severity::Error,
         },
         subject: subject(&problem.subject),
         since: problem.since.map(rfc3339),
@@ -202,9 +181,9 @@ pub(crate) fn told(problem: &Problem) -> types::Problem {
     }
 }
 
-fn subject(subject: &Subject) -> types::ProblemSubject {
+fn subject(subject: &Subject) -> api::ProblemSubject {
     let (kind, name, cluster) = subject.parts();
-    types::ProblemSubject { kind: kind.to_owned(), name, cluster: cluster.map(ToString::to_string) }
+    api::ProblemSubject { kind: kind.to_owned(), name, cluster: cluster.map(ToString::to_string) }
 }
 
 #[cfg(test)]

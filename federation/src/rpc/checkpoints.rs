@@ -3,9 +3,10 @@
 //! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
 //! is missing.
 
-use super::{AgentIdentity, Serving};
+use super::AgentIdentity;
 use crate::backup::checkpoint::{Revocation, checkpoint, missing_revocations};
-use crate::writer::{WriteError, Written};
+use crate::context::Serving;
+use crate::replication::writer::{WriteError, Written};
 use anyhow::ensure;
 use prost::Message;
 use sealane_core::command::{Action, AdminAction, CatalogChange, FormerKey, admin_key};

@@ -3,7 +3,7 @@
 use super::{Interfaces, keys};
 use crate::{Pair, call};
 use anyhow::{Context, Result};
-use sealane::local::{Lab, http};
+use sealane_demo::harness::{Lab, http};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -84,6 +84,10 @@ impl Scenario {
         for command in COMMANDS {
             let keys = keys::of_value(&self.run(command).await?);
             found.extend(keys.iter().map(|key| format!("json sealane {command} {key}")));
+            // The help hides this variable. `run` names the credentials by it alone, so an answer proves that it works.
+            if command == "status" && !keys.is_empty() {
+                found.insert("env SEALANE_CONTEXT".to_owned());
+            }
         }
         Ok(found)
     }

@@ -1,10 +1,10 @@
 //! Alerts and dashboards, by a real Prometheus that reads the demo's world.
 
 use anyhow::{Result, bail, ensure};
-use sealane::demo::console::Console;
-use sealane::demo::enrolment;
-use sealane::demo::world::World;
-use sealane::local::wait;
+use sealane_demo::console::Console;
+use sealane_demo::harness::wait;
+use sealane_demo::steps::enrollment;
+use sealane_demo::topology::World;
 use sealane_tests::charts::root;
 use sealane_tests::prometheus::{CHARTS, Prometheus, alerts, dashboards, promtool, rules};
 use sealane_tests::{PATIENCE, in_lab, skip};
@@ -104,7 +104,7 @@ fn alerts_and_dashboards_find_their_metrics() {
         return skip("alerts_and_dashboards_find_their_metrics", &format!("{error:#}"));
     }
     in_lab(async |lab| {
-        let world = enrolment::enrol(lab, &mut Console::silent()).await?;
+        let world = enrollment::enrol(lab, &mut Console::silent()).await?;
         world.west.export("shop", "echo")?;
         wait::until_true("shop/echo is called", PATIENCE, async || {
             World::call(&world.east, "echo").await?;

@@ -1,0 +1,66 @@
+//! All objects of a kind, page by page.
+
+use super::kinds::Kind;
+use crate::k8s::in_time;
+use anyhow::{Context, Result};
+use kube::Api;
+use kube::api::ListParams;
+use kube::core::{ObjectList, Request};
+use sealane_agent_k8s::object::Object;
+
+/// How many objects are asked for at a time.
+pub(super) const PAGE: u32 = 500;
+/// How often a listing that took too long for the API server is begun anew.
+const ANEW: usize = 10;
+
+/// What lies at a page.
+pub(super) type Page = Vec<Object>;
+
+/// All objects of a kind, page by page, and of each what it says of itself: however many there are, one page is held.
+pub(super) struct Pages<'a> {
+    api: &'a Api<Object>,
+    kind: &'a Kind,
+    label: Option<String>,
+    /// Where the next page begins; `None` after the last one.
+    next: Option<String>,
+    anew: usize,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(api: &'a Api<Object>, kind: &'a Kind, label: Option<String>) -> Self {
+        Pages { api, kind, label, next: Some(String::new()), anew: 0 }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Page>> {
+        while let Some(token) = self.next.take() {
+            let params = ListParams {
+                label_selector: self.label.clone(),
+                field_selector: self.kind.name.map(|name| format!("metadata.name={name}")),
+                limit: Some(PAGE),
+                continue_token: Some(token.clone()).filter(|t| !t.is_empty()),
+                ..ListParams::default()
+            };
+            let request = Request::new(self.api.resource_url()).list_metadata(&params)?;
+            let client = self.api.clone().into_client();
+            match in_time(client.request::<ObjectList<Object>>(request)).await {
+                Ok(Ok(page)) => {
+                    self.next = page.metadata.continue_.filter(|token| !token.is_empty());
+                    return Ok(Some(page.items));
+                }
+                // What the first pages showed was forgotten meanwhile; what was deleted of it is not shown again.
+                Ok(Err(kube::Error::Api(status)))
+                    if status.code == 410 && !token.is_empty() && self.anew < ANEW =>
+                {
+                    self.anew += 1;
+                    self.next = Some(String::new());
+                }
+                answer => {
+                    answer
+                        .and_then(|a| a.map_err(Into::into))
+                        .with_context(|| format!("cannot list {}", self.kind.plural))?;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
