@@ -11,7 +11,7 @@ use anyhow::Result;
 use candidates::{Next, What, next};
 use clap::ValueEnum;
 use kube::config::Kubeconfig;
-use sealane_agent::kubernetes::kubeconfig;
+use sealane_agent_k8s::kubeconfig;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::output;
 use sealane_client::rest::StatusClient;

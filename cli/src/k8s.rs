@@ -7,7 +7,7 @@ pub(crate) mod tools;
 pub use kubeconfig::Access;
 
 use anyhow::{Context, Result};
-use sealane_agent::kubernetes::REQUEST;
+use sealane_agent_k8s::REQUEST;
 use tokio::time::timeout;
 
 /// What the API server answers to a request.

@@ -1,62 +1,64 @@
 //! The composition root: what exists, in which order it begins, and how it ends.
 
-mod addressing;
-mod begin;
+mod bootstrap;
 mod channels;
-mod doubt;
-mod ending;
+mod dns_server;
+mod import_addresses;
 mod injection;
+mod lease_holder;
+mod legacy_gateway;
 mod loops;
-mod names;
-mod place;
+mod maintenance;
+mod node_outage;
+mod platform;
+mod shutdown;
 mod source;
 mod tasks;
-mod upkeep;
 
-use crate::addresses::Addresses;
-use crate::admin::{self, Admin};
-use crate::answers;
 use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
-use crate::ca::{self, Ca, Gate};
-use crate::catalog::Own;
-use crate::config::{ConfigService, PROBES};
-use crate::desired::Confirmed;
+use crate::connection_stats::Sources;
 use crate::dns;
-use crate::enroll::{self, GivenToken};
-use crate::experience::Sources;
-use crate::expiry;
-use crate::gateways::{self, Doorbell, Lookout, Outlook};
-use crate::identity::{
-    Claim, Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
-};
-use crate::index::Index;
-use crate::lease::Leadership;
-use crate::metrics::Metrics;
-use crate::reach;
-use crate::reports;
-use crate::sink;
-use crate::sink::files::Writer;
-use crate::sink::kubernetes::ImportAddresses;
-use crate::source::EVENTS;
-use crate::state::{Membership, Serving, StateDir, StateError};
+use crate::health::gateways::{self, Doorbell, Lookout, Outlook};
+use crate::health::peer_probe;
+use crate::proxy_api::config_service::{ConfigService, PROBES};
+use crate::proxy_api::listener::proxies;
 use crate::status::Reporter;
-use crate::store::Store;
-use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop};
-use crate::vault::{Credentials, Vault};
-use crate::view::{self, Held};
-use crate::waiting::Waiting;
-use addressing::Addressing;
+use crate::status::admin::{self, Admin};
+use crate::status::metrics::Metrics;
+use crate::status::startup::Waiting;
+use crate::uplink::{self, AccessLoop, ExportLoop, WatchLoop, diagnostics, replica_reports};
 use anyhow::{Context, bail};
-use begin::Begun;
+use bootstrap::Begun;
 use channels::Channels;
-use ending::Ending;
-use place::Place;
+use import_addresses::Addressing;
+use platform::Place;
+use sealane_agent_identity::ca::{Ca, Gate};
+use sealane_agent_identity::enroll::{self, GivenToken};
+use sealane_agent_identity::expiry_warning;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::key_store::{Credentials, Vault};
+use sealane_agent_identity::state_dir::{Membership, Serving, StateDir, StateError};
+use sealane_agent_identity::token_grant::Claim;
+use sealane_agent_identity::workload::{
+    Grants, IdentityService, Pods, await_agent, make_workload_token, write_workload_token,
+};
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::catalog::Own;
+use sealane_agent_model::desired::Confirmed;
+use sealane_agent_model::index::Index;
+use sealane_agent_model::ip_allocator::Addresses;
+use sealane_agent_model::view::{self, Held};
+use sealane_agent_sink;
+use sealane_agent_sink::files::Writer;
+use sealane_agent_sink::kubernetes::ImportAddresses;
+use sealane_agent_source::EVENTS;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
-use sealane_runtime::acceptor::{self, Acceptor, Limits};
-use sealane_trust::tls::{self, ClientAuth, Identity};
+use sealane_runtime::acceptor;
+use sealane_trust::tls::Identity;
+use shutdown::Ending;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -68,10 +70,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// How long a connection lasts that a proxy opened with an expired certificate. It asks for its configuration on one that it
-/// opens after the renewal, so this must not be long.
-const TO_RENEW: Duration = Duration::from_secs(5);
 
 /// How long everything may take to end.
 const ENDING: Duration = Duration::from_secs(8);
@@ -92,8 +90,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 async fn rotate_root(args: RotateRootArgs) -> anyhow::Result<()> {
     await_agent(&args.dir).await?;
     let said = match args.status {
-        true => vec![ca::progress(&args.dir).await?],
-        false => ca::rotate(&args.dir, args.now).await?,
+        true => vec![sealane_agent_identity::root_rotation::command::progress(&args.dir).await?],
+        false => sealane_agent_identity::root_rotation::command::rotate(&args.dir, args.now).await?,
     };
     for sentence in said {
         writeln!(std::io::stdout().lock(), "{sentence}")?;
@@ -156,7 +154,7 @@ struct Ground {
 impl Ground {
     async fn take(args: &RunArgs, source: crate::args::Source) -> anyhow::Result<Self> {
         let listener = bind("--listen", args.listen)?;
-        let dns = names::bind(&args.dns_listen).await?;
+        let dns = dns_server::bind(&args.dns_listen).await?;
         let local = listener.local_addr()?;
         let advertised = match &args.advertise {
             Some(address) => address.clone(),
@@ -273,7 +271,7 @@ impl Agent {
         let lease = self.channels.lease.clone();
         let leadership = place.leadership(&tasks, &writers, (&self.state, lease), &stop)?;
         self.spawn_local(&tasks, &stop, addressing);
-        let watched = expiry::Watched {
+        let watched = expiry_warning::Watched {
             store: self.store.clone(),
             serving: self.serving.clone(),
             ca: self.ca.clone(),
@@ -282,7 +280,7 @@ impl Agent {
             leadership: leadership.clone(),
             bell: place.bell(),
         };
-        tasks.spawn(expiry::keep_warning(watched, stop.clone()));
+        tasks.spawn(expiry_warning::keep_warning(watched, stop.clone()));
         let index = self.spawn_source(&tasks, &stop, &place)?;
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
         let injected = self.spawn_injection(&tasks, &stop, &place, (&index, &leadership))?;
@@ -291,7 +289,7 @@ impl Agent {
             .with_gateways(place.home().map(|home| home.gateway))
             .with_bell(place.bell());
         let roots = (injected, self.channels.roots.subscribe());
-        upkeep::spawn(&place, (&tasks, &writers), roots, &leadership, &stop);
+        maintenance::spawn(&place, (&tasks, &writers), roots, &leadership, &stop);
         let witness = place.gateways(&index, &self.channels.proxies);
         tasks.spawn(gateways::follow(witness, self.channels.gateways.clone(), stop.clone()));
         self.spawn_gateways(&tasks, &stop, &place, &leadership);
@@ -398,7 +396,7 @@ impl Agent {
                 index: index.clone(),
                 network: self.own.network.clone(),
             },
-            answers: answers::Answers::new(c.proxies.clone()),
+            answers: diagnostics::Answers::new(c.proxies.clone()),
         };
         tasks.spawn(uplink::keep_watching(watch, stop.clone()));
         tasks.spawn(uplink::persist(
@@ -431,24 +429,25 @@ impl Agent {
             Place::Files { out, writer, .. } => self.spawn_output(tasks, stop, &out, writer),
             Place::Kubernetes { client, args, restored } => {
                 self.spawn_reports(tasks, stop, (&client, &args.replica), &parts.index);
-                let exchange = reports::Exchange {
+                let exchange = replica_reports::Exchange {
                     namespace: args.namespace.clone(),
                     replica: args.replica.clone(),
                     proxies: c.proxies.subscribe(),
                     others: c.others.clone(),
                 };
-                tasks.spawn(reports::keep(client.clone(), exchange, stop.clone()));
-                let policies = sink::kubernetes::policies::Inputs {
+                tasks.spawn(replica_reports::keep(client.clone(), exchange, stop.clone()));
+                let policies = sealane_agent_sink::kubernetes::policies::Inputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
                     proxies: c.proxies.subscribe(),
                     others: c.others.subscribe(),
                     leadership: parts.leadership.clone(),
                 };
-                let run = sink::kubernetes::policies::keep(client.clone(), policies, stop.clone());
+                let run =
+                    sealane_agent_sink::kubernetes::policies::keep(client.clone(), policies, stop.clone());
                 tasks.spawn(writers.track_future(run));
                 let membership = self.store.membership();
-                let inputs = sink::kubernetes::Inputs {
+                let inputs = sealane_agent_sink::kubernetes::Inputs {
                     cluster: membership.cluster.clone(),
                     federation: membership.federation,
                     namespace: args.namespace.to_string(),
@@ -469,7 +468,7 @@ impl Agent {
                     restored: restored.subscribe(),
                     over: false,
                 };
-                let run = sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
+                let run = sealane_agent_sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
                 tasks.spawn(writers.track_future(run));
             }
         }
@@ -484,18 +483,26 @@ impl Agent {
         index: &Arc<RwLock<Index>>,
     ) {
         let c = &self.channels;
-        let refused = sink::kubernetes::policies::events::Reports {
+        let refused = sealane_agent_sink::kubernetes::policies::events::Reports {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sink::kubernetes::policies::events::keep_telling(client.clone(), refused, stop.clone()));
-        let uncaptured = sink::kubernetes::uncaptured::Inputs {
+        tasks.spawn(sealane_agent_sink::kubernetes::policies::events::keep_telling(
+            client.clone(),
+            refused,
+            stop.clone(),
+        ));
+        let uncaptured = sealane_agent_sink::kubernetes::capture_events::Inputs {
             index: index.clone(),
             proxies: c.proxies.subscribe(),
             replica: replica.to_owned(),
         };
-        tasks.spawn(sink::kubernetes::uncaptured::keep(client.clone(), uncaptured, stop.clone()));
+        tasks.spawn(sealane_agent_sink::kubernetes::capture_events::keep(
+            client.clone(),
+            uncaptured,
+            stop.clone(),
+        ));
     }
 
     fn spawn_source(
@@ -549,7 +556,7 @@ impl Agent {
         (leadership, pods): (&Leadership, &Pods),
     ) {
         let c = &self.channels;
-        let keeping = ca::Keeping {
+        let keeping = sealane_agent_identity::root_rotation::reconciler::Keeping {
             ca: self.ca.clone(),
             vault: self.vault.clone(),
             state: self.state.clone(),
@@ -565,7 +572,7 @@ impl Agent {
             published: c.roots.clone(),
             told: c.root.clone(),
         };
-        tasks.spawn(ca::keep(keeping, stop.clone()));
+        tasks.spawn(sealane_agent_identity::root_rotation::reconciler::keep(keeping, stop.clone()));
     }
 
     fn spawn_services(
@@ -587,7 +594,7 @@ impl Agent {
             stop.clone(),
         ));
         let (held, common) = (c.held.subscribe(), c.common.subscribe());
-        tasks.spawn(reach::keep_asking(self.state.clone(), held, common, probes.clone(), stop.clone()));
+        tasks.spawn(peer_probe::keep_asking(self.state.clone(), held, common, probes.clone(), stop.clone()));
         let grants = Arc::new(Grants::of(&self.vault, &self.ca));
         let identity = IdentityService {
             ca: self.ca.clone(),
@@ -595,7 +602,7 @@ impl Agent {
             pods,
             trust_domain: self.own.trust_domain.clone(),
             ttl: self.args.svid_ttl,
-            metrics: self.metrics.clone(),
+            issued: self.metrics.issued.clone(),
         };
         let config = ConfigService {
             own: self.own.clone(),
@@ -615,22 +622,6 @@ impl Agent {
         tasks.spawn(sealane_runtime::grpc::serve(acceptor, routes));
         let (ca, serving, ttl) = (self.ca.clone(), self.serving.clone(), self.args.svid_ttl);
         tasks.spawn(loops::upkeep(ca, serving, ttl, grants, stop.clone()));
-    }
-}
-
-/// Where proxies come in: with a certificate of this cluster, or with none to show a token.
-pub(crate) fn proxies(
-    listener: TcpListener,
-    gate: &Gate,
-    serving: &Identity,
-    stop: &CancellationToken,
-) -> Acceptor {
-    Acceptor {
-        listener,
-        tls: tls::server_config(serving, ClientAuth::Optional(gate.policy()), &[tls::ALPN_H2]),
-        limits: Limits { drain: Duration::from_secs(2), expired_peer: TO_RENEW, ..Limits::default() },
-        revocations: gate.revocations(),
-        shutdown: stop.clone(),
     }
 }
 

@@ -1,13 +1,14 @@
 //! The command line, and the plain values that it becomes.
 
-use crate::addresses::Range;
-use crate::ca::Given;
-use crate::catalog::{flaw_of_annotation, flaw_of_label};
-use crate::enroll::Projected;
-use crate::index::Selector;
-use crate::inject::InjectArgs;
-use crate::sink::kubernetes::derived::Marks;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use sealane_agent_identity::ca::Given;
+use sealane_agent_identity::enroll::Projected;
+use sealane_agent_inject::InjectArgs;
+use sealane_agent_k8s::Kubernetes;
+use sealane_agent_model::catalog::{flaw_of_annotation, flaw_of_label};
+use sealane_agent_model::index::Selector;
+use sealane_agent_model::ip_allocator::Range;
+use sealane_agent_sink::kubernetes::objects::derived::Marks;
 use sealane_core::identity::FederationId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
 use sealane_core::model::service::Traffic;
@@ -265,19 +266,6 @@ pub enum Source {
     },
     /// An API server.
     Kubernetes(Kubernetes),
-}
-
-/// How the agent stands in a Kubernetes cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kubernetes {
-    /// The file that says how the API server is reached; `None` for a pod of the cluster.
-    pub kubeconfig: Option<PathBuf>,
-    /// The file's context, where it is not the current one.
-    pub context: Option<String>,
-    /// The namespace of the agent's own Lease and Secrets, and of the AccessPolicies that apply to the whole cluster.
-    pub namespace: Namespace,
-    /// What this replica calls itself.
-    pub replica: String,
 }
 
 /// Arguments of one source were given with, or missed by, another.

@@ -3,26 +3,29 @@
 //! Each part of the agent has channels by which it tells its own state. This file only puts the states together. The status
 //! tells the present: a lost connection shows as lost, and since when, even if everything was synced before.
 
+pub mod admin;
+pub mod metrics;
+pub mod startup;
 mod text;
 
 pub use text::Text;
 
-use crate::ca::RootReport;
-use crate::catalog::{Catalog, ExportReport, Shard};
-use crate::certificate::{CertificateReport, Standing};
-use crate::config::ProxyStatus;
 use crate::dns::DnsReport;
-use crate::lanes::{LaneReport, Lanes};
-use crate::lease::LeaseStatus;
-use crate::news;
-use crate::sink::{Outcome, OutputReport};
-use crate::source::{Reading, SourceReport};
-use crate::store::Store;
 use crate::uplink::{CatalogStream, OnDisk, SessionReport, ViewReport, ViewStream};
-use crate::view::{Held, Origin};
+use sealane_agent_identity::enroll::certificate_status::{CertificateReport, Standing};
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::root_rotation::reconciler::RootReport;
+use sealane_agent_k8s::leader_election::LeaseStatus;
+use sealane_agent_model::catalog::{Catalog, ExportReport, Shard};
+use sealane_agent_model::lanes::{LaneReport, Lanes};
+use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_sink::{Outcome, OutputReport};
+use sealane_agent_source::{Reading, SourceReport};
 use sealane_core::identity::InstanceId;
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::Refusal;
+use sealane_runtime::watch_ext;
 use sealane_trust::tls::Identity;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -124,18 +127,18 @@ impl Parts {
             injection,
         } = self;
         tokio::select! {
-            () = news::next(catalog_stream) => {}
-            () = news::next(removal) => {}
-            () = news::next(standing) => {}
-            () = news::next(view_stream) => {}
-            () = news::next(on_disk) => {}
-            () = news::next(reading) => {}
-            () = news::next(lease) => {}
-            () = news::next(proxies) => {}
-            () = news::next(outcome) => {}
-            () = news::next(dns) => {}
-            () = news::next(root) => {}
-            () = news::next(injection) => {}
+            () = watch_ext::next(catalog_stream) => {}
+            () = watch_ext::next(removal) => {}
+            () = watch_ext::next(standing) => {}
+            () = watch_ext::next(view_stream) => {}
+            () = watch_ext::next(on_disk) => {}
+            () = watch_ext::next(reading) => {}
+            () = watch_ext::next(lease) => {}
+            () = watch_ext::next(proxies) => {}
+            () = watch_ext::next(outcome) => {}
+            () = watch_ext::next(dns) => {}
+            () = watch_ext::next(root) => {}
+            () = watch_ext::next(injection) => {}
         }
         catalog_stream.mark_unchanged();
         removal.mark_unchanged();

@@ -19,6 +19,8 @@ pub mod key_file;
 pub mod monotonic_clock;
 pub mod native_roots;
 pub mod rate_limit;
+pub mod watch_ext;
+pub mod write_throttle;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

@@ -4,7 +4,7 @@ use super::federation_secret::Records;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kube::Client;
-use sealane_agent::args::Kubernetes;
+use sealane_agent_k8s::Kubernetes;
 use sealane_client::credentials::Reach;
 use sealane_core::name::Namespace;
 use std::path::PathBuf;
@@ -76,7 +76,7 @@ impl PodArgs {
             namespace: self.namespace.clone(),
             replica: self.pod.clone(),
         };
-        Ok(sealane_agent::kubernetes::client(&kubernetes).await?)
+        Ok(sealane_agent_k8s::client(&kubernetes).await?)
     }
 
     /// The place of the federation's record.

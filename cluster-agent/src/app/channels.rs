@@ -1,20 +1,23 @@
 //! The channels between the parts of the agent. `/status` is made from them, too.
 
-use crate::ca::{Published, RootReport};
-use crate::catalog::Catalog;
-use crate::certificate::Standing;
-use crate::config::{Common, Proxies, ProxyStatus};
+use crate::connection_stats::Experiences;
 use crate::dns::DnsReport;
-use crate::doors::{Doors, Listening};
-use crate::experience::Experiences;
-use crate::gateways::{Living, Lookout, Outside};
-use crate::lanes::{Lanes, Verdicts};
-use crate::lease::LeaseStatus;
-use crate::sink::Outcome;
-use crate::source::Findings;
+use crate::health::gateways::{Lookout, Outside};
+use crate::proxy_api::registry::Proxies;
 use crate::status::Parts;
-use crate::uplink::{AccessLines, Answers, OnDisk, Removal, Troubles, ViewStream};
-use crate::view::Held;
+use crate::uplink::{AccessLines, Answers, OnDisk, Troubles, ViewStream};
+use sealane_agent_identity::enroll::certificate_status::Standing;
+use sealane_agent_identity::removal::Removal;
+use sealane_agent_identity::root_rotation::reconciler::{Published, RootReport};
+use sealane_agent_k8s::leader_election::LeaseStatus;
+use sealane_agent_model::catalog::Catalog;
+use sealane_agent_model::gateway_ports::{Doors, Listening};
+use sealane_agent_model::gateway_state::Living;
+use sealane_agent_model::lanes::{Lanes, Verdicts};
+use sealane_agent_model::proxy_config::{Common, ProxyStatus};
+use sealane_agent_model::view::Held;
+use sealane_agent_sink::Outcome;
+use sealane_agent_source::Findings;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;

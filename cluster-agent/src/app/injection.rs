@@ -1,13 +1,15 @@
 //! The webhook that adds sidecars to pods, where it is asked for.
 
-use super::place::Place;
+use super::platform::Place;
 use super::tasks::Tasks;
 use super::{Agent, bind};
-use crate::index::Index;
-use crate::inject::{self, SidecarAudit, Webhook};
-use crate::lease::Leadership;
-use crate::service_ranges;
+use crate::health::sidecar_audit::SidecarAudit;
 use anyhow::ensure;
+use sealane_agent_inject;
+use sealane_agent_inject::Webhook;
+use sealane_agent_k8s::leader_election::Leadership;
+use sealane_agent_model::index::Index;
+use sealane_agent_sink::service_cidrs;
 use sealane_core::name::Namespace;
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
@@ -34,7 +36,7 @@ impl Agent {
         // The sink needs them too.
         let ranges = &self.channels.ranges;
         ranges.send_replace(args.service_ranges.clone());
-        tasks.spawn(service_ranges::follow(client.clone(), ranges.clone(), stop.clone()));
+        tasks.spawn(service_cidrs::follow(client.clone(), ranges.clone(), stop.clone()));
         let own = kubernetes.namespace.clone();
         let audit = SidecarAudit::new(own.clone(), args.inject_listen.is_some());
         let (proxies, summaries) = (self.channels.proxies.subscribe(), self.channels.experiences.clone());
@@ -61,7 +63,7 @@ impl Agent {
         };
         tasks.spawn(webhook.begin(bind("--inject-listen", address)?, args, stop.clone())?);
         let read = (index.clone(), self.channels.findings.reading());
-        tasks.spawn(inject::follow_namespaces(read, own, told, stop.clone()));
+        tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, told, stop.clone()));
         Ok(namespaces)
     }
 }

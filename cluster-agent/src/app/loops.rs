@@ -1,23 +1,24 @@
 //! The loops of the agent: each waits for what it follows, makes one synchronous call, and passes the result on.
 
-use super::addressing::Addressing;
-use crate::backoff::Rest;
-use crate::ca::{Ca, Published};
-use crate::catalog::{Catalog, Own};
-use crate::config::{Changed, Common, Inputs, LaneEvent};
-use crate::desired::{Acknowledged, Confirmed, Sources};
-use crate::doors::Doors;
-use crate::gateways::Outside;
-use crate::identity::Grants;
-use crate::lanes::{Lanes, Moment, Verdicts};
-use crate::metrics::Metrics;
-use crate::sink::Outcome;
-use crate::sink::files::{self, Desired, Writer};
-use crate::state::StateDir;
+use super::import_addresses::Addressing;
+use crate::health::gateways::Outside;
+use crate::status::metrics::Metrics;
 use crate::status::{Reporter, Text};
-use crate::view::{Held, Origin};
+use sealane_agent_identity::ca::Ca;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::state_dir::StateDir;
+use sealane_agent_identity::workload::Grants;
+use sealane_agent_model::catalog::{Catalog, Own};
+use sealane_agent_model::desired::{Acknowledged, Confirmed, Sources};
+use sealane_agent_model::gateway_ports::Doors;
+use sealane_agent_model::lanes::{LaneEvent, Lanes, Moment, Verdicts};
+use sealane_agent_model::proxy_config::{Changed, Common, Inputs};
+use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_sink::Outcome;
+use sealane_agent_sink::files::{self, Desired, Writer};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::reply::Refusal;
+use sealane_runtime::write_throttle::Rest;
 use sealane_trust::clock;
 use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -336,7 +337,7 @@ pub(super) async fn keep_lanes(
     }
 }
 
-fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<crate::lanes::Transition> {
+fn on_event(lanes: &mut Lanes, event: LaneEvent, now: Moment) -> Vec<sealane_agent_model::lanes::Transition> {
     match event {
         LaneEvent::Join(reporter) => {
             lanes.join(reporter);

@@ -1,20 +1,21 @@
 //! The streams against a server that follows a script: what the real one does seldom.
 
-use super::session::Answer;
+use super::catalog_session::Answer;
 use super::*;
-use crate::ca::Published;
-use crate::config::Proxies;
-use crate::config::tests::{catalog, exported, name, own, shard};
-use crate::enroll;
-use crate::experience::{Experiences, Sources};
-use crate::lanes::Verdicts;
-use crate::lease::{Leadership, Standing};
-use crate::source::Findings;
-use crate::state::{Membership, StateDir};
-use crate::store::Store;
-use crate::vault::{Credentials, Vault};
-use crate::view::{Held, Origin};
+use crate::connection_stats::{Experiences, Sources};
+use crate::proxy_api::registry::Proxies;
 use prost::Message;
+use sealane_agent_identity::enroll;
+use sealane_agent_identity::federation_client::Store;
+use sealane_agent_identity::key_store::{Credentials, Vault};
+use sealane_agent_identity::removal::Removal;
+use sealane_agent_identity::root_rotation::reconciler::Published;
+use sealane_agent_identity::state_dir::{Membership, StateDir};
+use sealane_agent_k8s::leader_election::{Leadership, Standing};
+use sealane_agent_model::lanes::Verdicts;
+use sealane_agent_model::proxy_config::testing::{catalog, exported, name, own, shard};
+use sealane_agent_model::view::{Held, Origin};
+use sealane_agent_source::Findings;
 use sealane_core::diagnostics::summary::{Experience, Failure, Reason, Side};
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
@@ -63,7 +64,7 @@ impl<Q, A> Turn<Q, A> {
     }
 }
 
-type Catalogued = Arc<crate::catalog::Catalog>;
+type Catalogued = Arc<sealane_agent_model::catalog::Catalog>;
 type ExportTurn = Turn<wire::ExportRequest, wire::ExportReply>;
 type WatchTurn = Turn<wire::WatchRequest, wire::WatchReply>;
 
@@ -266,7 +267,7 @@ impl Script {
                 index: Arc::default(),
                 network: name("east"),
             },
-            answers: crate::answers::Answers::new(Proxies::default()),
+            answers: crate::uplink::diagnostics::Answers::new(Proxies::default()),
         };
         tokio::spawn(keep_watching(watch, self.stop.clone()));
     }
@@ -392,7 +393,7 @@ async fn a_silent_server_is_left_while_the_lease_still_lives() {
 async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let (a, b) = (exported("shop/a", &["west"]), exported("shop/b", &["west"]));
-    let start = crate::config::tests::held(5, vec![a.clone()]);
+    let start = sealane_agent_model::proxy_config::testing::held(5, vec![a.clone()]);
     let held = watch::Sender::new(Arc::new(Held { origin: Origin::Disk, ..start }));
     script.watching(&held, Leadership::alone());
 
@@ -414,7 +415,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
     turn.say(synced(7)).await;
     let Some(watch_request::Kind::Applied(applied)) = turn.next().await.kind else { panic!("no applied") };
     assert_eq!((applied.revision, applied.error), (Some(at(7).to_wire()), String::new()));
-    let expected = crate::config::tests::held(7, vec![a, b]).items;
+    let expected = sealane_agent_model::proxy_config::testing::held(7, vec![a, b]).items;
     assert_eq!((held.borrow().revision, held.borrow().items.clone()), (at(7), expected.clone()));
 
     turn.say(synced(6)).await;
@@ -429,7 +430,7 @@ async fn a_refused_resume_becomes_a_comparison_and_the_past_is_refused() {
 #[tokio::test]
 async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_stream() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let told = async |turn: &mut WatchTurn| match turn.next().await.kind {
         Some(watch_request::Kind::Applied(applied)) => (applied.revision.unwrap(), applied.error),
@@ -457,7 +458,7 @@ async fn what_is_wrong_with_services_is_told_when_it_changes_and_on_every_new_st
 #[tokio::test]
 async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     let standing = watch::Sender::new(Standing::Follower);
     script.watching(&held, Leadership::new(standing.subscribe()));
     let mut turn = script.watch().await;
@@ -478,7 +479,7 @@ async fn of_two_replicas_the_one_that_writes_says_what_is_wrong() {
 #[tokio::test]
 async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothing_new() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
-    let held = watch::Sender::new(Arc::new(crate::config::tests::held(5, vec![])));
+    let held = watch::Sender::new(Arc::new(sealane_agent_model::proxy_config::testing::held(5, vec![])));
     script.watching(&held, Leadership::alone());
     let mut released = script.watch().await;
     let Some(watch_request::Kind::Subscribe(first)) = released.next().await.kind else {
@@ -550,7 +551,7 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     let mut script = Script::begin(Duration::from_secs(600)).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("view");
-    let before = crate::config::tests::held(5, vec![exported("shop/a", &["west"])]);
+    let before = sealane_agent_model::proxy_config::testing::held(5, vec![exported("shop/a", &["west"])]);
     let held = watch::Sender::new(Arc::new(before.clone()));
     script.watching(&held, Leadership::alone());
     tokio::spawn(persist(
@@ -585,7 +586,9 @@ async fn only_a_signed_goodbye_takes_away_what_was_imported() {
     turn.answers.send(Err(refused)).await.unwrap();
     until("the goodbye is heeded", || held.borrow().is_over()).await;
     assert_eq!(**held.borrow(), Held::over(at(9)));
-    let kept = || crate::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over());
+    let kept = || {
+        sealane_agent_model::view::load(&path, FEDERATION).ok().flatten().is_some_and(|kept| kept.is_over())
+    };
     until("it is kept", kept).await;
 
     let mut later = script.watch().await;

@@ -3,7 +3,7 @@
 use super::history::{self, Audit};
 use super::member::Member;
 use anyhow::{Context, Result, ensure};
-use sealane_agent::sink::kubernetes::derived;
+use sealane_agent_sink::kubernetes::objects::derived;
 use sealane_demo::harness::wait::until_true;
 use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::charts::{RELEASE, objects, render};

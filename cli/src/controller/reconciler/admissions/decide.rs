@@ -1,7 +1,7 @@
 //! What is to be done about one Admission, from what it asks for and what the servers know.
 
 use crate::install::cluster_add::AGENT;
-use sealane_agent::desired::Condition;
+use sealane_agent_model::desired::Condition;
 use sealane_api::Added;
 use sealane_core::command::DECLARED;
 use serde::Deserialize;

@@ -1,0 +1,346 @@
+//! EndpointSlices.
+
+use super::{FieldError, Flaws, good_ones, name_of, namespace_of, port_number, protocol};
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::discovery::v1 as discovery_v1;
+use sealane_core::model::service::{IpFamily, Protocol};
+use sealane_core::name::{
+    Hostname, NameError, Namespace, PodKey, PortName, ServiceKey, ServiceName, TopologyName,
+};
+use std::net::IpAddr;
+
+/// Names the Service of a slice.
+pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+/// Slices with this label are what agents write: they describe other clusters.
+const SOURCE_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
+
+/// Which slice.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SliceKey {
+    /// Its namespace.
+    pub namespace: Namespace,
+    /// Its name.
+    pub name: String,
+}
+
+impl SliceKey {
+    /// The service that a slice of this key belongs to.
+    #[must_use]
+    pub fn service(&self, slice: &Slice) -> ServiceKey {
+        ServiceKey { namespace: self.namespace.clone(), name: slice.service.clone() }
+    }
+}
+
+/// The parts of a slice that matter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slice {
+    /// Its Service.
+    pub service: ServiceName,
+    /// The family of its addresses.
+    pub family: IpFamily,
+    /// Its ports.
+    pub ports: Vec<SlicePort>,
+    /// Its endpoints.
+    pub endpoints: Vec<SliceEndpoint>,
+}
+
+/// One port of every endpoint of a slice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlicePort {
+    /// The name of the Service port that it serves.
+    pub name: PortName,
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The number.
+    pub port: u16,
+}
+
+/// One endpoint of a slice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SliceEndpoint {
+    /// Its address (the first good one: more than one are not meant to be used).
+    pub address: IpAddr,
+    /// Whether it takes connections; unknown counts as yes, as the API says.
+    pub ready: bool,
+    /// Whether its pod ends and still answers, while it is not ready.
+    pub draining: bool,
+    /// Whether its pod is terminating, even if it fails its readiness probe.
+    pub terminating: bool,
+    /// Its hostname.
+    pub hostname: Option<Hostname>,
+    /// Its node.
+    pub node: Option<String>,
+    /// Its zone.
+    pub zone: Option<TopologyName>,
+    /// The pod that it names.
+    pub pod: Option<PodRef>,
+}
+
+/// A pod as an endpoint names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodRef {
+    /// Which pod.
+    pub key: PodKey,
+    /// Its UID, where that is said: a later pod of the same name is another one.
+    pub uid: Option<String>,
+}
+
+impl Slice {
+    /// Reduces a slice, without the endpoints and ports that break a rule; `None` for one that is no business of ours: of no
+    /// Service, or an agent's own.
+    ///
+    /// # Errors
+    /// When a field breaks a rule of the API or of the federation's names.
+    pub fn reduce(
+        object: discovery_v1::EndpointSlice,
+        flaws: &mut Flaws,
+    ) -> Result<Option<(SliceKey, Self)>, FieldError> {
+        let key = SliceKey {
+            namespace: namespace_of(&object.metadata)?,
+            name: name_of(&object.metadata)?.to_owned(),
+        };
+        let labels = object.metadata.labels.unwrap_or_default();
+        let Some(service) = labels.get(SERVICE_LABEL) else {
+            return labels.keys().find(|key| is_misspelt(key)).map_or(Ok(None), |key| {
+                let reason = format!("Kubernetes has no such label: write {SERVICE_LABEL}");
+                Err(FieldError::new(format!("metadata.labels[{key}]"), reason))
+            });
+        };
+        if labels.contains_key(SOURCE_LABEL) {
+            return Ok(None);
+        }
+        let service = ServiceName::parse(service)
+            .map_err(|e| FieldError::new(format!("metadata.labels[{SERVICE_LABEL}]"), e))?;
+        let family = match object.address_type.as_str() {
+            "IPv4" => IpFamily::V4,
+            "IPv6" => IpFamily::V6,
+            "FQDN" => {
+                let reason = "endpoints with DNS names cannot be exported, only those with IP addresses";
+                return Err(FieldError::new("addressType", reason));
+            }
+            other => {
+                let reason = format!("{other:?} is not IPv4, IPv6 or FQDN");
+                return Err(FieldError::new("addressType", reason));
+            }
+        };
+        let ports = good_ones(object.ports.unwrap_or_default(), flaws, |at, p, _| port(at, p))?;
+        let endpoints = object.endpoints.unwrap_or_default();
+        let endpoints =
+            good_ones(endpoints, flaws, |at, e, flaws| endpoint(at, e, (&key.namespace, family), flaws))?;
+        let slice = Slice { service, family, ports: ports.into_iter().flatten().collect(), endpoints };
+        Ok(Some((key, slice)))
+    }
+}
+
+/// Whether a label was meant to be [`SERVICE_LABEL`].
+fn is_misspelt(label: &str) -> bool {
+    let letters = |text: &str| text.replace(['-', '_', '.'], "").to_lowercase();
+    letters(label) == letters(SERVICE_LABEL)
+}
+
+/// A port without a number means "every port": nothing that a proxy could dial.
+fn port(at: usize, given: discovery_v1::EndpointPort) -> Result<Option<SlicePort>, FieldError> {
+    let field = |f: &str| format!("ports[{at}].{f}");
+    let Some(number) = given.port else { return Ok(None) };
+    Ok(Some(SlicePort {
+        name: PortName::parse(given.name.as_deref().unwrap_or_default())
+            .map_err(|e| FieldError::new(field("name"), e))?,
+        protocol: protocol(|| field("protocol"), given.protocol.as_deref())?,
+        port: port_number(|| field("port"), number)?,
+    }))
+}
+
+fn endpoint(
+    at: usize,
+    given: discovery_v1::Endpoint,
+    (namespace, family): (&Namespace, IpFamily),
+    flaws: &mut Flaws,
+) -> Result<SliceEndpoint, FieldError> {
+    let field = |f: &str| format!("endpoints[{at}].{f}");
+    let addresses = good_ones(given.addresses, flaws, |place, text, _| {
+        address(&text, family)
+            .map_err(|reason| FieldError::new(field(&format!("addresses[{place}]")), reason))
+    });
+    let address = addresses?.into_iter().next();
+    let address = address.ok_or_else(|| FieldError::new(field("addresses"), "is empty"))?;
+    // It is reached all the same.
+    let mut told = |name: &str, flaw: NameError| flaws.push(FieldError::new(field(name), flaw));
+    let pod = given
+        .target_ref
+        .and_then(|named| pod(namespace, named).map_err(|e| told("targetRef.namespace", e)).ok()?);
+    let hostname = given.hostname.filter(|text| !text.is_empty());
+    let hostname = hostname.and_then(|text| Hostname::parse(&text).map_err(|e| told("hostname", e)).ok());
+    let zone = given.zone.filter(|text| !text.is_empty());
+    let zone = zone.and_then(|text| TopologyName::parse(&text).map_err(|e| told("zone", e)).ok());
+    let conditions = given.conditions.unwrap_or_default();
+    let ready = conditions.ready.unwrap_or(true);
+    let terminating = conditions.terminating == Some(true);
+    let draining = !ready && conditions.serving == Some(true) && terminating;
+    let node = given.node_name.filter(|text| !text.is_empty());
+    Ok(SliceEndpoint { address, ready, draining, terminating, hostname, node, zone, pod })
+}
+
+/// The pod that an endpoint of this namespace names; `None` where it names something else.
+fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, NameError> {
+    let some = |text: Option<String>| text.filter(|text| !text.is_empty());
+    let Some(name) = some(named.name).filter(|_| named.kind.as_deref() == Some("Pod")) else {
+        return Ok(None);
+    };
+    let elsewhere = some(named.namespace).map(|text| Namespace::parse(&text)).transpose()?;
+    let key = PodKey { namespace: elsewhere.unwrap_or_else(|| namespace.clone()), name };
+    Ok(Some(PodRef { key, uid: some(named.uid) }))
+}
+
+fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
+    let address: IpAddr = text.parse().map_err(|_| {
+        let is_filled = |part: &str| part.len() > 1 && part.starts_with('0');
+        let why =
+            if text.split('.').any(is_filled) { ": write its numbers without zeros before them" } else { "" };
+        format!("{text:?} is not an IP address{why}")
+    })?;
+    if address.is_ipv4() != (family == IpFamily::V4) {
+        return Err(format!("{address} is not of the addressType"));
+    }
+    // An API server takes it in a slice of neither family, and so no other endpoint of the slice.
+    if let IpAddr::V6(address) = address
+        && let Some(v4) = address.to_ipv4_mapped()
+    {
+        return Err(format!("{address} is an IPv4 address: write {v4}"));
+    }
+    // The store takes the first two kinds not, nor what comes with them; an API server takes none.
+    // An IPv4 address that is written as IPv6 leads to the same place.
+    let meant = address.to_canonical();
+    let is_of_link = match meant {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    if meant.is_unspecified() || meant.is_multicast() || is_of_link {
+        return Err(format!("nobody can dial {address}"));
+    }
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// The addresses and ports that are left of a slice, and what is said of the others.
+    fn reduced(
+        ports: &serde_json::Value,
+        endpoints: &serde_json::Value,
+    ) -> (Vec<String>, Vec<u16>, Vec<String>) {
+        let object = json!({
+            "metadata": { "name": "web-1", "labels": { SERVICE_LABEL: "web" } },
+            "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
+        });
+        let mut flaws = Flaws::new();
+        let (_, slice) = Slice::reduce(serde_json::from_value(object).unwrap(), &mut flaws).unwrap().unwrap();
+        let addresses = slice.endpoints.iter().map(|endpoint| endpoint.address.to_string()).collect();
+        let ports = slice.ports.iter().map(|port| port.port).collect();
+        (addresses, ports, flaws.into_iter().map(|flaw| flaw.field).collect())
+    }
+
+    #[test]
+    fn a_slice_whose_label_is_misspelt_is_told_and_one_of_no_service_is_not() {
+        let reduced = |label: &str| {
+            let object = json!({
+                "metadata": { "name": "web-1", "namespace": "shop", "labels": { label: "web" } },
+                "addressType": "IPv4", "endpoints": [],
+            });
+            Slice::reduce(serde_json::from_value(object).unwrap(), &mut Flaws::new())
+        };
+        for label in ["kubernetes.io/service_name", "kubernetes.io/serviceName"] {
+            let said = reduced(label).unwrap_err().to_string();
+            let reason = "Kubernetes has no such label: write kubernetes.io/service-name";
+            assert_eq!(said, format!("metadata.labels[{label}]: {reason}"));
+        }
+        for label in ["app", "multicluster.kubernetes.io/service-name"] {
+            assert_eq!(reduced(label), Ok(None));
+        }
+    }
+
+    #[test]
+    fn an_ipv4_address_is_none_of_the_other_family() {
+        assert!(address("fd00::1", IpFamily::V6).is_ok());
+        let said = address("::ffff:10.0.0.1", IpFamily::V6).unwrap_err();
+        assert!(said.contains("write 10.0.0.1"), "{said}");
+    }
+
+    #[test]
+    fn an_endpoint_names_a_pod_of_its_own_or_of_another_namespace() {
+        let named = |reference: serde_json::Value| {
+            let object = json!({
+                "metadata": { "name": "web-1", "namespace": "shop", "labels": { SERVICE_LABEL: "web" } },
+                "addressType": "IPv4", "endpoints": [{ "addresses": ["10.0.0.1"], "targetRef": reference }],
+            });
+            let mut flaws = Flaws::new();
+            let slice =
+                Slice::reduce(serde_json::from_value(object).unwrap(), &mut flaws).unwrap().unwrap().1;
+            let pod = slice.endpoints[0].pod.clone().map(|pod| (pod.key.to_string(), pod.uid));
+            (pod, flaws.len())
+        };
+        let pod = |key: &str, uid: Option<&str>| Some((key.to_owned(), uid.map(str::to_owned)));
+        assert_eq!(named(json!({ "kind": "Pod", "name": "a", "uid": "u1" })), (pod("shop/a", Some("u1")), 0));
+        let elsewhere = json!({ "kind": "Pod", "name": "a", "namespace": "store", "uid": "" });
+        assert_eq!(named(elsewhere), (pod("store/a", None), 0));
+        assert_eq!(named(json!({ "kind": "Pod", "name": "a", "namespace": "a b" })), (None, 1));
+        assert_eq!(named(json!({ "kind": "Node", "name": "a" })), (None, 0));
+        assert_eq!(named(json!({ "kind": "Pod", "name": "" })), (None, 0));
+    }
+
+    #[test]
+    fn an_endpoint_drains_that_ends_and_still_serves() {
+        let shop = Namespace::parse("shop").unwrap();
+        let conditions = [
+            (json!({}), [true, false]),
+            (json!({ "ready": true, "serving": true, "terminating": true }), [true, false]),
+            (json!({ "ready": false, "serving": true, "terminating": true }), [false, true]),
+            (json!({ "ready": false, "serving": false, "terminating": true }), [false, false]),
+            (json!({ "ready": false, "terminating": true }), [false, false]),
+            (json!({ "ready": false, "serving": true, "terminating": false }), [false, false]),
+        ];
+        for (conditions, expected) in conditions {
+            let given = json!({ "addresses": ["10.0.0.1"], "conditions": conditions });
+            let given = serde_json::from_value(given).unwrap();
+            let found = endpoint(0, given, (&shop, IpFamily::V4), &mut Flaws::new()).unwrap();
+            assert_eq!([found.ready, found.draining], expected, "{conditions}");
+        }
+    }
+
+    #[test]
+    fn an_address_that_nobody_can_dial_is_refused_however_it_is_written() {
+        let takes = |text: &str| address(text, IpFamily::V6).is_ok();
+        for bad in ["::", "ff02::1", "fe80::1", "::ffff:0.0.0.0", "::ffff:10.0.0.1", "::ffff:169.254.0.1"] {
+            assert!(!takes(bad), "{bad}");
+        }
+        assert!(takes("fd00::1"));
+    }
+
+    #[test]
+    fn one_bad_item_of_a_slice_takes_no_other_with_it() {
+        let ports = json!([{ "name": "http", "port": 80 }, { "name": "Admin", "port": 81 }, { "name": "x", "port": 0 }]);
+        let endpoints = json!([
+            { "addresses": ["10.0.0.1"] },
+            { "addresses": ["10.0.0.02"] },
+            { "addresses": ["10.0.0.256", "10.0.0.3"] },
+            { "addresses": ["fd00::1"] },
+            { "addresses": ["0.0.0.0", "255.255.255.255", "169.254.0.1"] },
+            { "addresses": [] },
+            { "addresses": ["10.0.0.4"], "hostname": "Web_0", "zone": "a b" },
+        ]);
+        let told = [
+            "ports[1].name",
+            "ports[2].port",
+            "endpoints[1].addresses[0]",
+            "endpoints[2].addresses[0]",
+            "endpoints[3].addresses[0]",
+            "endpoints[4].addresses[2]",
+            "endpoints[5].addresses",
+            "endpoints[6].hostname",
+            "endpoints[6].zone",
+        ];
+        let addresses = ["10.0.0.1", "10.0.0.3", "10.0.0.4"].map(str::to_owned).to_vec();
+        assert_eq!(reduced(&ports, &endpoints), (addresses, vec![80], told.map(str::to_owned).to_vec()));
+    }
+}

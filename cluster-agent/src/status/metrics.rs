@@ -1,0 +1,220 @@
+//! Metrics, registered in one place under the prefix `sealane_agent_`.
+
+use crate::dns::DnsMetrics;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use sealane_agent_sink::kubernetes::SinkMetrics;
+use sealane_core::diagnostics::summary::Totals;
+use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// What the agent counts.
+pub struct Metrics {
+    registry: Registry,
+    /// Certificates issued to proxies.
+    pub issued: Counter,
+    /// Lane transitions.
+    pub lane_transitions: Counter,
+    /// Lanes now down.
+    pub lanes_down: Gauge,
+    /// Connected proxies.
+    pub proxies: Gauge,
+    /// Whether a catalog session is open.
+    pub session: Gauge,
+    /// Whether the view stream is up.
+    pub watching: Gauge,
+    /// Exported services.
+    pub exports: Gauge,
+    /// Imports in the view.
+    pub imports: Gauge,
+    /// Manifests that are refused now.
+    pub problems: Gauge,
+    /// When the agent's certificate ends, in seconds since 1970.
+    pub certificate_end: Gauge,
+    /// The same of the one that it shows to proxies.
+    pub serving_end: Gauge,
+    /// The same of the cluster's root.
+    pub root_end: Gauge,
+    /// What DNS counts.
+    pub dns: Arc<DnsMetrics>,
+    /// What the sink of an API server counts.
+    pub sink: Arc<SinkMetrics>,
+    /// What the proxies of this replica experienced, by service.
+    services: Arc<Mutex<Totals>>,
+    lease_held: Gauge,
+    lease_transitions: Gauge,
+    unreadable: Family<Unreadable, Gauge>,
+    own: Family<OfCluster, Gauge>,
+    lane_up: Family<OfCluster, Gauge>,
+    lane_rtt: Family<OfCluster, Gauge<f64, AtomicU64>>,
+    behind: Gauge,
+    /// Families are emptied and filled again for each answer: by one at a time.
+    turn: Mutex<()>,
+}
+
+/// A kind of objects that can not be read.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Unreadable {
+    /// Who reads it: `source` or `sink`.
+    by: &'static str,
+    kind: &'static str,
+}
+
+/// A cluster of the federation.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OfCluster {
+    cluster: String,
+}
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Metrics")
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut metrics = Metrics {
+            registry: Registry::with_prefix("sealane_agent"),
+            issued: Counter::default(),
+            lane_transitions: Counter::default(),
+            lanes_down: Gauge::default(),
+            proxies: Gauge::default(),
+            session: Gauge::default(),
+            watching: Gauge::default(),
+            exports: Gauge::default(),
+            imports: Gauge::default(),
+            problems: Gauge::default(),
+            certificate_end: Gauge::default(),
+            serving_end: Gauge::default(),
+            root_end: Gauge::default(),
+            dns: Arc::default(),
+            sink: Arc::default(),
+            services: Arc::default(),
+            lease_held: Gauge::default(),
+            lease_transitions: Gauge::default(),
+            unreadable: Family::default(),
+            own: Family::default(),
+            lane_up: Family::default(),
+            lane_rtt: Family::default(),
+            behind: Gauge::default(),
+            turn: Mutex::default(),
+        };
+        let r = &mut metrics.registry;
+        r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
+        r.register("lane_transitions", "Changes of a lane's verdict", metrics.lane_transitions.clone());
+        r.register("lanes_down", "Lanes that this cluster's probes see down", metrics.lanes_down.clone());
+        r.register("proxies", "Connected proxies", metrics.proxies.clone());
+        r.register(
+            "session_open",
+            "Whether a catalog session with the store is open",
+            metrics.session.clone(),
+        );
+        r.register("view_connected", "Whether the view stream is up", metrics.watching.clone());
+        r.register("exports", "Exported services", metrics.exports.clone());
+        r.register("imports", "Imported services", metrics.imports.clone());
+        r.register("manifest_problems", "Manifests that are refused now", metrics.problems.clone());
+        r.register(
+            "certificate_not_after_seconds",
+            "When the certificate towards the store ends, in seconds since 1970",
+            metrics.certificate_end.clone(),
+        );
+        r.register(
+            "serving_certificate_not_after_seconds",
+            "When the certificate that the agent shows to proxies ends, in seconds since 1970",
+            metrics.serving_end.clone(),
+        );
+        r.register(
+            "root_not_after_seconds",
+            "When the cluster's root certificate ends, in seconds since 1970",
+            metrics.root_end.clone(),
+        );
+        r.register("lease_held", "Whether this replica holds the Lease", metrics.lease_held.clone());
+        let transitions = "How often the Lease went from one holder to the next, as it was last read";
+        r.register("lease_transitions", transitions, metrics.lease_transitions.clone());
+        let unreadable = "Kinds of objects that cannot be read now, by the part that reads them";
+        r.register("unreadable_kinds", unreadable, metrics.unreadable.clone());
+        r.register("cluster", "1, with the name of the agent's own cluster", metrics.own.clone());
+        let up = "1 for each other cluster that this one reaches, and 0 for each that it does not reach";
+        r.register("lane_up", up, metrics.lane_up.clone());
+        let rtt = "Time of a round trip to another cluster";
+        r.register("lane_rtt_seconds", rtt, metrics.lane_rtt.clone());
+        let behind = "Connected proxies that do not run the configuration that was sent to them last";
+        r.register("proxies_behind", behind, metrics.behind.clone());
+        metrics.sink.register(r);
+        metrics.dns.register(r);
+        metrics
+    }
+}
+
+impl Metrics {
+    /// All at zero, with what is counted elsewhere.
+    #[must_use]
+    pub fn of(services: Arc<Mutex<Totals>>) -> Self {
+        Metrics { services, ..Metrics::default() }
+    }
+
+    /// All of them as text, with gauges as of the given report.
+    ///
+    /// # Errors
+    /// When a metric can not be written, which is a defect.
+    pub fn text(
+        &self,
+        report: &crate::status::Report,
+        end_ms: u64,
+        exports: usize,
+    ) -> Result<String, fmt::Error> {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.lanes_down.set(count(report.lanes.values().filter(|l| l.verdict == "down").count()));
+        self.proxies.set(count(report.proxies.len()));
+        self.session.set(i64::from(report.session.state == "open"));
+        self.watching.set(i64::from(report.view.connected));
+        self.exports.set(count(exports));
+        self.imports.set(count(report.view.imports));
+        self.problems.set(count(report.source.problems.len()));
+        let seconds = |ms: u64| i64::try_from(ms / 1000).unwrap_or(i64::MAX);
+        self.certificate_end.set(seconds(end_ms));
+        self.serving_end.set(report.certificates.get("serving").map_or(0, |serving| seconds(serving.end.0)));
+        self.root_end.set(seconds(report.root.end.0));
+        let lease = report.lease.as_ref();
+        self.lease_held.set(i64::from(lease.is_some_and(|lease| lease.term.is_some())));
+        if let Some(transitions) = lease.and_then(|lease| lease.transitions) {
+            self.lease_transitions.set(transitions.into());
+        }
+        self.unreadable.clear();
+        let source = report.source.unreadable.iter().map(|kind| ("source", *kind));
+        for (by, kind) in source.chain(self.sink.follow().into_iter().map(|kind| ("sink", kind))) {
+            self.unreadable.get_or_create(&Unreadable { by, kind }).set(1);
+        }
+        self.own.get_or_create(&OfCluster { cluster: report.cluster.clone() }).set(1);
+        self.behind.set(count(report.proxies.iter().filter(|p| p.applied_version < p.sent_version).count()));
+        self.count_lanes(report);
+        let mut out = String::new();
+        encode_registry(&mut out, &self.registry)?;
+        // Proxies' reports wait for this lock, so nothing is written under it.
+        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        out += &services.text("sealane_agent");
+        encode_eof(&mut out)?;
+        Ok(out)
+    }
+
+    /// A lane of which nothing is known yet is neither up nor down.
+    fn count_lanes(&self, report: &crate::status::Report) {
+        self.lane_up.clear();
+        self.lane_rtt.clear();
+        for (cluster, lane) in report.lanes.iter().filter(|(_, lane)| lane.verdict != "unknown") {
+            let of = OfCluster { cluster: cluster.clone() };
+            self.lane_up.get_or_create(&of).set(i64::from(lane.verdict == "up"));
+            if let Some(us) = lane.rtt_us {
+                self.lane_rtt.get_or_create(&of).set(Duration::from_micros(us.into()).as_secs_f64());
+            }
+        }
+    }
+}
