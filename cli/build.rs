@@ -1,29 +1,30 @@
-//! How the program is linked, and which files it has built in.
+//! Sets linker options, and embeds the Helm charts.
 
 use std::error::Error;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What Helm reads of a chart; the rest is for people.
+/// The parts of a chart that Helm reads. The rest is documentation.
 const READ: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "templates", "files"];
 
-/// The image that the built-in charts install where no value says anything of it, such as `registry.example.org/sealane:0.1.0`.
-/// `./release --registry` states it.
+/// The variable with the default image of the built-in charts, such as `registry.example.org/sealane:0.1.0`.
+/// `./release --registry` sets it.
 const IMAGE: &str = "SEALANE_RELEASE_IMAGE";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     let target = |what: &str| std::env::var(format!("CARGO_CFG_TARGET_{what}")).unwrap_or_default();
     if target("OS") == "linux" && target("ENV") == "gnu" && reads_packed_relocations() {
-        // The loader reads the whole table of relocations at every start: packed it is a tenth, which every sidecar saves.
+        // The loader reads the whole relocation table at every start. Packing cuts it to a tenth, which benefits every
+        // sidecar.
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
     list_charts()
 }
 
-/// Whether the program is for this machine, and its glibc is 2.36 or newer. An older one refuses to start such a program, and the
-/// linker does not look.
+/// Whether this is a native build with glibc 2.36 or newer. An older glibc refuses to start such a program, and the linker
+/// does not check.
 fn reads_packed_relocations() -> bool {
     let version = || {
         let said = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
@@ -34,7 +35,7 @@ fn reads_packed_relocations() -> bool {
     std::env::var("HOST") == std::env::var("TARGET") && version() >= Some((2, 36))
 }
 
-/// Writes the list of the charts' files for `include!`.
+/// Generates the list of chart files that the binary embeds with `include!`.
 fn list_charts() -> Result<(), Box<dyn Error>> {
     let charts = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../charts").canonicalize()?;
     println!("cargo::rerun-if-changed={}", charts.display());
@@ -63,7 +64,7 @@ fn list_charts() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes a copy of a Chart.yaml that names the image, as `packaging/charts` does; gives where it is.
+/// Writes a copy of a Chart.yaml that names the image, as `packaging/charts` does, and returns its path.
 fn released(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Error>> {
     const ANNOTATIONS: &str = "\nannotations:\n";
     let text = std::fs::read_to_string(file)?;
@@ -78,7 +79,7 @@ fn released(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Er
     Ok(copy.to_owned())
 }
 
-/// A file, or all files below a folder; nothing where there is neither.
+/// Collects a file, or all files below a directory. A missing path is skipped.
 fn collect(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), Box<dyn Error>> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {

@@ -1,4 +1,4 @@
-//! Compiles the protocol of Terraform's providers without a system protoc.
+//! Compiles the Terraform provider protocol without a system protoc.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");

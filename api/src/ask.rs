@@ -1,4 +1,4 @@
-//! Questions to a cluster, and the parts of their answers.
+//! Diagnostic queries to a cluster, and the parts of their responses.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -7,83 +7,84 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
-    /// To call a service as a proxy of the cluster does, and tell how far the call comes.
+    /// Call a service from one of the cluster's proxies, and report how far the call gets.
     Call(TestCall),
-    /// The last lines that programs of the cluster logged.
+    /// Fetch the latest log lines of the cluster's agent or proxies.
     Logs(LogQuestion),
 }
 
-/// A call that is to be tested.
+/// The parameters of a test call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestCall {
     /// The service, as `NAMESPACE/NAME`.
     pub service: String,
-    /// Its port; needed where it has several.
+    /// The service port; required if the service has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The cluster that is to serve it; as callers choose where none is named.
+    /// The cluster that must serve the call. Without it, the usual load balancing applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// The path of an HTTP GET; without it, nothing is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_path: Option<String>,
-    /// The pod whose proxy calls, as `NAMESPACE/NAME`; any that can where none is named.
+    /// The pod whose proxy makes the call, as `NAMESPACE/NAME`. Without it, any suitable proxy does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
 }
 
-/// Whose log is read.
+/// The parameters of a log query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogQuestion {
-    /// `agent`, the pod of a proxy as `NAMESPACE/NAME`, or `*` for the agent and its proxies.
+    /// The log source: `agent`, a proxy's pod as `NAMESPACE/NAME`, or `*` for the agent and its proxies.
     pub program: String,
-    /// How many lines at most; programs keep 2,000.
+    /// The maximum number of log lines; each program keeps 2,000.
     pub lines: u32,
 }
 
-/// One line of the answer.
+/// One line of the response to a diagnostic query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AnswerPart {
-    /// How far the call came.
+    /// The result of a test call.
     Hops(TestedCall),
     /// Lines of a log.
     Logs(LogPart),
-    /// Why there is no answer, or no more of it.
+    /// Why the response is missing or incomplete.
     Refused(String),
 }
 
-/// A call that was tested.
+/// The result of a test call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TestedCall {
-    /// The identity of the proxy that called.
+    /// The identity of the proxy that made the test call.
     pub proxy: String,
-    /// Its steps. The first that failed is the last.
+    /// The steps of the test call. The list ends at the first failed step.
     pub hops: Vec<Hop>,
 }
 
-/// One step of a call.
+/// One step of a test call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Hop {
-    /// `view`, `identity`, `place`, `connection`, `encryption`, `application` or `answer`. Newer proxies may know others.
+    /// The step's name: `view`, `identity`, `place`, `connection`, `encryption`, `application` or `answer`. Newer proxies
+    /// may report others.
     pub name: String,
-    /// Where it led: an address, an identity or a cluster.
+    /// What the step reached: an address, an identity or a cluster.
     pub at: String,
-    /// How long it took, in microseconds.
+    /// The step's duration in microseconds.
     pub took_us: u64,
-    /// Why the call came no further; `null` where it did.
+    /// Why the step failed; `null` if it succeeded.
     pub failed: Option<String>,
 }
 
 /// A part of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogPart {
-    /// Whose log it is.
+    /// The program that wrote the log.
     pub program: String,
-    /// Its lines, oldest first.
+    /// The log lines, oldest first.
     pub lines: Vec<String>,
-    /// Why the program gave none; `null` where it did.
+    /// Why the program returned no lines; `null` if it did.
     pub silent: Option<String>,
 }

@@ -1,28 +1,28 @@
-//! What the events of `/events` carry.
+//! The payloads of the `/events` stream.
 
 use super::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The data of the event `revision`: something was written.
+/// The data of the event `revision`: the replicated state changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NewRevision {
-    /// The revision that the server has now. It is the event's id, too.
+    /// The server's current revision, which is also the event id.
     pub revision: String,
 }
 
-/// The data of the event `problems`: they are others than before.
+/// The data of the event `problems`: the problems changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FoundProblems {
-    /// All that there are now, the worst first.
+    /// All current problems, worst first.
     pub problems: Vec<Problem>,
 }
 
-/// The data of the event `traffic`: the route `traffic` has other figures than before.
+/// The data of the event `traffic`: the figures of the route `traffic` changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct NewTraffic {
     /// The connections that callers in all clusters made in the last minute.
     pub connections: u64,
-    /// Those that failed.
+    /// The connections that failed.
     pub failures: u64,
 }

@@ -1,50 +1,50 @@
-//! What changed, when, and by whom.
+//! Response types of `/history`.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /api/v1/history`.
+/// The response of `GET /api/v1/history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct History {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The changes, oldest first. An entry with the code `gap` says that some are missing.
     pub entries: Vec<HistoryEntry>,
-    /// Since when nothing is missing, but for what the limit left out; `null` while nobody has written anything.
+    /// Since when the history is complete, apart from entries cut by the limit; `null` before anything was recorded.
     pub complete_since: Option<String>,
-    /// Whether there are earlier ones, which the limit left out.
+    /// Whether earlier entries were omitted because of the limit.
     pub more: bool,
-    /// The server whose record this is: the one that knows most.
+    /// The server whose history this is: the one with the most complete one.
     pub recorded_by: u64,
-    /// Servers that did not answer, and may know more.
+    /// The servers that did not respond and may have more entries.
     pub unanswered: Vec<u64>,
 }
 
-/// One change.
+/// One entry of the change history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEntry {
-    /// The revision that it led to. Where a server tells what it saw of the servers, the revision that it had then.
+    /// The resulting revision. For a server's observation of other servers, its revision at that time.
     pub revision: String,
-    /// When it was made; changes of endpoints are summed for a minute, and have the time of the last one.
+    /// The time of the change. Endpoint changes are aggregated for a minute and carry the time of the last one.
     pub at: String,
-    /// Who made it: an administrator by name, `agent of CLUSTER`, `server ID`, or `the servers`.
+    /// The author of the change: an administrator's name, `agent of CLUSTER`, `server ID`, or `the servers`.
     pub by: String,
-    /// What kind of change it is, such as `export-added`. Once released, a code keeps its meaning.
+    /// The type of change, such as `export-added`. Once released, a code keeps its meaning.
     pub code: String,
-    /// What changed, as a sentence.
+    /// A one-sentence description of the change.
     pub what: String,
-    /// What was changed.
+    /// The object that was changed.
     pub subject: HistorySubject,
 }
 
-/// What was changed.
+/// The object that a history entry is about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistorySubject {
-    /// `federation`, `server`, `cluster` or `service`.
+    /// The object's kind: `federation`, `server`, `cluster` or `service`.
     pub kind: String,
-    /// Its name, or a server's id; empty for the federation.
+    /// The object's name, or a server's id; empty for the federation.
     pub name: String,
     /// The cluster that exports the service.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,6 @@
-//! What the status API answers, as data: one set of types for the server, the CLI and the OpenAPI document.
+//! The response types of the status API, shared by the server, the CLI and the OpenAPI document.
 //!
-//! Times are RFC 3339 in UTC; ages and spans are milliseconds; a revision is `GENERATION.INDEX`.
+//! Times are RFC 3339 in UTC; ages and durations are in milliseconds; a revision is `GENERATION.INDEX`.
 
 pub mod ask;
 mod events;
@@ -24,51 +24,51 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use utoipa::ToSchema;
 
-/// What every answer says about how current it is.
+/// How current a response is. Every response includes this.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Freshness {
-    /// The revision that was answered from.
+    /// The revision of the state behind the response.
     pub revision: String,
-    /// How long ago this server last led or was answered by the leader: the answer is at most about this old. `null`
-    /// when it never was since it started.
+    /// How long ago this server was the leader or had a reply from it. The response is at most about this old. `null` if
+    /// that has not happened since the server started.
     pub age_ms: Option<u64>,
     /// The leader that this server knows; `null` when there is none.
     pub leader: Option<u64>,
 }
 
-/// The one shape of an error.
+/// The body of every error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApiError {
-    /// A stable code for programs.
+    /// A stable, machine-readable error code.
     pub code: ErrorCode,
-    /// A sentence for people.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// Codes of errors.
+/// The error codes of the status API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
     /// A client certificate of an administrator or a reader is needed.
     Forbidden,
-    /// The named thing does not exist.
+    /// The requested resource does not exist.
     NotFound,
-    /// The request is not understood.
+    /// The request is invalid.
     Invalid,
-    /// The path does not take this method.
+    /// The HTTP method is not allowed for this path.
     MethodNotAllowed,
     /// There is no leader to confirm a consistent read.
     Unavailable,
-    /// Too many requests at once.
+    /// Too many concurrent requests.
     Busy,
-    /// A defect of the server.
+    /// An internal server error.
     Internal,
 }
 
-/// `GET /api/v1/status`.
+/// The response of `GET /api/v1/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The federation's id.
@@ -77,57 +77,58 @@ pub struct Status {
     pub trust_domain: String,
     /// The version of this server's build.
     pub version: String,
-    /// The command version that is in force: what every server understands; 0 from an older server.
+    /// The active command version, which every server supports; 0 from an older server.
     #[serde(default)]
     pub command_version: u32,
-    /// This server.
+    /// The id of the responding server.
     pub server: u64,
-    /// Its role.
+    /// The raft role of the responding server.
     pub role: ServerRole,
-    /// The raft term.
+    /// The current raft term.
     pub term: u64,
-    /// The last applied entry.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// The last committed entry known here.
+    /// The highest commit index that the responding server knows.
     pub commit: u64,
-    /// Whether the servers suspect themselves because most clusters went silent at once; then no lease lapses.
+    /// Whether lease expiry is suspended because most clusters stopped sending heartbeats at once, which suggests a fault on
+    /// the servers' side.
     pub suspected_self: bool,
-    /// How many servers there are.
+    /// The number of servers.
     pub servers: u32,
-    /// How many clusters there are, by standing.
+    /// The number of clusters per standing.
     pub clusters: BTreeMap<String, u32>,
-    /// How many services anyone exports.
+    /// The number of exported services.
     pub services: u32,
-    /// What needs somebody's attention, as sentences.
+    /// Human-readable warnings.
     pub warnings: Vec<String>,
-    /// What is wrong, worst first; nothing from an older server.
+    /// The current problems, worst first. Empty from an older server.
     #[serde(default)]
     pub problems: Vec<Problem>,
-    /// The servers that did not say in time what they know: something may be missing from the problems.
+    /// The servers that did not report in time. The problems may then be incomplete.
     #[serde(default)]
     pub unanswered: Vec<u64>,
 }
 
-/// A server's role.
+/// A server's raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ServerRole {
-    /// It orders the log.
+    /// The server is the raft leader.
     Leader,
-    /// It follows a leader.
+    /// The server follows a leader.
     Follower,
-    /// It seeks to be elected.
+    /// The server campaigns in an election.
     Candidate,
-    /// It receives the log and does not vote yet.
+    /// The server receives the log and does not vote yet.
     Learner,
-    /// Another server, whose role is not known here.
+    /// The responding server does not know this server's role.
     Unknown,
 }
 
-/// `GET /api/v1/servers`.
+/// The response of `GET /api/v1/servers`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Servers {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The servers, by id.
@@ -137,144 +138,144 @@ pub struct Servers {
 /// One federation server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Server {
-    /// Its id.
+    /// The server's id.
     pub id: u64,
-    /// Where it is dialled; `null` before it recorded that.
+    /// The server's gRPC address; `null` until it has recorded one.
     pub address: Option<String>,
-    /// Where its status API answers.
+    /// The address of its status API.
     pub status_address: Option<String>,
-    /// Its role, as far as the answering server knows.
+    /// The server's raft role, as far as the responding server knows.
     pub role: ServerRole,
-    /// Whether it votes.
+    /// Whether the server is a raft voter.
     pub voter: bool,
-    /// The last entry that the leader knows to be on its disk; only the leader and the server itself know.
+    /// The last log index that the leader knows the server has persisted. Only the leader and the server itself report it.
     pub matched: Option<u64>,
-    /// Whether the leader hears from it; only the leader knows.
+    /// Whether the leader reaches it; only the leader knows.
     pub reachable: Option<bool>,
-    /// How long ago the leader was last told something by it; only the leader knows.
+    /// How long ago the leader last received a report from it; only the leader knows.
     pub last_heard_ms: Option<u64>,
-    /// Whether it is being sent a snapshot; only the leader knows.
+    /// Whether a snapshot is being sent to the server. Only the leader reports it.
     pub snapshot: Option<bool>,
 }
 
-/// `GET /api/v1/clusters`.
+/// The response of `GET /api/v1/clusters`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Clusters {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The clusters, by name.
     pub clusters: Vec<Cluster>,
-    /// Those that may join by tokens of their own issuers, members or not, by name.
+    /// The admissions: clusters that may join with tokens of their own issuers, members or not, by name.
     pub added: Vec<Added>,
-    /// Where the list goes on, to be asked for by the parameter `continue`. Absent at the end of the list, and where no
-    /// `limit` was given.
+    /// The `continue` parameter for the next page. Absent on the last page, and without a `limit`.
     #[serde(rename = "continue", default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// A cluster that may join by tokens of its own issuer, whenever it wants.
+/// An admission: a cluster that may join at any time with tokens of its own issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Added {
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// Whether it is a member.
+    /// Whether the cluster has joined the federation.
     pub member: bool,
-    /// The trust domain that it has, or will have.
+    /// The cluster's trust domain, or the one that it gets when it joins.
     pub trust_domain: String,
-    /// What it may export, as namespace patterns.
+    /// The export grant, as namespace patterns.
     pub exports: Vec<String>,
-    /// What it may import.
+    /// The import grant, as namespace patterns.
     pub imports: Vec<String>,
-    /// What its tokens must name as their issuer; `null` for anything.
+    /// The required `iss` claim of its tokens; `null` accepts any.
     pub issuer: Option<String>,
-    /// Whether the servers fetch the issuer's keys; else they were given.
+    /// Whether the servers fetch the issuer's keys. If false, the keys are static.
     pub fetched: bool,
-    /// The names of the keys that were given; a key without a name has an empty one.
+    /// The ids (`kid`) of the static keys. A key without an id has an empty one.
     pub keys: Vec<String>,
-    /// Whom its tokens must speak for.
+    /// The required `sub` claim of its tokens.
     pub subject: String,
-    /// When it last joined by such a token; `null` for never.
+    /// When the cluster last joined with a token from its issuer; `null` if never.
     pub last_joined: Option<String>,
-    /// Whether this follows an Admission object in the servers' cluster, and ends with it. Older servers do not say.
+    /// Whether an Admission object in the servers' cluster declares this admission, which then ends with the object. Older
+    /// servers omit it.
     #[serde(default)]
     pub declared: bool,
 }
 
-/// `GET /api/v1/clusters/{name}`.
+/// The response of `GET /api/v1/clusters/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OneCluster {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
-    /// The cluster.
+    /// The requested cluster.
     pub cluster: Cluster,
 }
 
-/// A member.
+/// A member cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// Its id, never reused.
+    /// The cluster's id, which is never reused.
     pub id: u64,
-    /// Its trust domain.
+    /// The cluster's trust domain.
     pub trust_domain: String,
-    /// The UID of its namespace kube-system; `null` where it is not known or not a Kubernetes cluster.
+    /// The UID of the cluster's kube-system namespace; `null` if unknown or not a Kubernetes cluster.
     pub uid: Option<String>,
-    /// The store's verdict.
+    /// The cluster's standing: the servers' verdict on whether it is alive.
     pub standing: Standing,
-    /// Its proof of life in the store.
+    /// Its agent's liveness lease.
     pub lease: Lease,
-    /// How long ago it was last heard, by the clock of the server that heard it; `null` when not known.
+    /// How long ago its last heartbeat arrived, by the receiving server's clock; `null` if unknown.
     pub last_heard_ms: Option<u64>,
-    /// When it joined.
+    /// When the cluster joined.
     pub joined: String,
-    /// When its agent's certificate expires.
+    /// When the certificate of the cluster's agent expires.
     pub certificate_not_after: String,
-    /// Whether it has expired.
+    /// Whether that certificate has expired.
     #[serde(default)]
     pub certificate_expired: bool,
-    /// Its agent's session; `null` before the first.
+    /// The session of the cluster's agent; `null` if it has never opened one.
     pub session: Option<Session>,
-    /// The default network of its endpoints.
+    /// The default network of the cluster's endpoints.
     pub network: String,
-    /// The ranges from which its pods in that network have their addresses; empty where its agent does not know them.
+    /// Its pod CIDRs in that network; empty if its agent does not know them.
     #[serde(default)]
     pub pod_ranges: Vec<String>,
-    /// Its default locality.
+    /// The cluster's default region and zone.
     pub locality: Locality,
-    /// Its gateways.
+    /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
-    /// Where its liveness is probed.
+    /// The addresses that other clusters probe to check this cluster's liveness.
     pub probes: Vec<String>,
-    /// The namespaces that it imports into.
+    /// The namespaces that the cluster imports into.
     pub interest: Vec<String>,
-    /// The sequence of its trust bundle; `null` before it published one.
+    /// The sequence number of the cluster's trust bundle; `null` if it has not published one.
     pub bundle_sequence: Option<u64>,
-    /// How many services it exports.
+    /// The number of services that the cluster exports.
     pub exports: u32,
-    /// How many services it imports.
+    /// The number of services that the cluster imports.
     pub imports: u32,
-    /// What it says of its ways to other clusters.
+    /// Its reports on whether it reaches other clusters.
     pub lanes: Vec<Lane>,
-    /// Who could bear witness about it.
+    /// The clusters that could be its witnesses.
     pub witnesses: Vec<Witness>,
-    /// What its agent last said about its view; `null` when nothing is known.
+    /// Its agent's last report on its view; `null` if there is none.
     pub view: Option<AppliedView>,
 }
 
-/// The store's verdict on a cluster.
+/// The servers' verdict on whether a cluster is alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// It joined, and has opened no session yet: nothing of it can be lost.
+    /// The cluster joined, but its agent has not opened a session yet.
     Joining,
-    /// Its lease is live.
+    /// The cluster's lease is live.
     Live,
-    /// Its lease lapsed, but the witnesses do not outvote it: nothing is withdrawn.
+    /// Its lease expired, but the witnesses do not confirm that it is down. It stays in use.
     Suspect,
-    /// Its lease lapsed and more witnesses say down than up: withdrawn from the others.
+    /// Its lease expired and more witnesses report down than up. Other clusters stop using it.
     Withdrawn,
 }
 
@@ -292,14 +293,14 @@ impl FromStr for Standing {
     }
 }
 
-/// A lease.
+/// A cluster's lease, which its agent renews with heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Lease {
-    /// Its state.
+    /// The lease's state.
     pub state: LeaseState,
-    /// For how long, by the log's time; `null` for a cluster that never opened a session.
+    /// How long the lease has had this state, by the log's time; `null` for a cluster that never opened a session.
     pub since_ms: Option<u64>,
-    /// Since when; `null` as above.
+    /// When the lease entered this state; `null` if the cluster never opened a session.
     pub since: Option<String>,
 }
 
@@ -309,39 +310,39 @@ pub struct Lease {
 pub enum LeaseState {
     /// The cluster never opened a session.
     Never,
-    /// It is renewed.
+    /// The agent renews the lease.
     Live,
-    /// Nothing was heard for a whole TTL.
+    /// No heartbeat arrived for a whole TTL.
     Lapsed,
 }
 
 /// An agent's session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Session {
-    /// Its id.
+    /// The session's id.
     pub id: String,
-    /// The agent's instance: one for each start of its process.
+    /// The agent's instance id, which is new at each process start.
     pub instance: String,
-    /// When it was opened.
+    /// When the session was opened.
     pub opened: String,
-    /// Whether its first full catalog was synced.
+    /// Whether the session has synced its first full catalog.
     pub synced: bool,
-    /// The last applied write.
+    /// The sequence number of the last applied write.
     pub sequence: u64,
-    /// Whom it shut out, if another instance.
+    /// The other instance that this session fenced, if any.
     pub fenced: Option<Fenced>,
-    /// Whether its stream ended: another instance may take over.
+    /// Whether the session's stream has ended, so that another agent instance may take over.
     pub closed: bool,
-    /// The other instance that was refused last because this one holds the session, since when.
+    /// The last other agent instance that was rejected because this one holds the session, and since when.
     pub refused: Option<Fenced>,
 }
 
-/// An instance that was shut out.
+/// An agent instance that was fenced or refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Fenced {
-    /// The instance.
+    /// The id of the rejected agent instance.
     pub instance: String,
-    /// When.
+    /// When it was fenced or refused.
     pub at: String,
 }
 
@@ -354,145 +355,144 @@ pub struct Locality {
     pub zone: Option<String>,
 }
 
-/// A gateway.
+/// A gateway of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Gateway {
-    /// Where importers dial it.
+    /// The address at which importers dial the gateway.
     pub address: String,
-    /// The network that it reaches.
+    /// The network that the gateway gives access to.
     pub network: String,
-    /// Where it is.
+    /// Its region and zone.
     pub locality: Locality,
-    /// Its share.
+    /// Its load-balancing weight.
     pub weight: u32,
-    /// Whether it takes new connections: its cluster says so and is not withdrawn, and another cluster reaches it or fewer than two
-    /// fail to.
+    /// Whether it accepts new connections: its cluster reports it ready and is not withdrawn, and another cluster reaches it
+    /// or fewer than two fail to.
     pub ready: bool,
-    /// Whether it was told to stop. Callers then use it only as a last resort.
+    /// Whether it is shutting down. Callers then use it only as a last resort.
     #[serde(default)]
     pub draining: bool,
-    /// The clusters that reach it, or another gateway of the cluster.
+    /// The clusters that reach this gateway, or another gateway of its cluster.
     #[serde(default)]
     pub reached_from: Vec<String>,
-    /// The clusters that do not reach it.
+    /// The clusters that do not reach this gateway.
     #[serde(default)]
     pub unreached_from: Vec<String>,
 }
 
-/// A way to another cluster.
+/// Whether a cluster reaches another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Lane {
-    /// The other cluster.
+    /// The lane's destination cluster.
     pub to: String,
-    /// Whether probes pass.
+    /// Whether the lane's probes succeed.
     pub verdict: LaneVerdict,
-    /// Since when.
+    /// When the verdict last changed.
     pub since: String,
     /// The round-trip time at the last report, in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// Whether probes pass.
+/// Whether a lane's probes succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LaneVerdict {
-    /// They do.
+    /// Probes pass.
     Up,
-    /// They do not.
+    /// Probes fail.
     Down,
 }
 
-/// A cluster that could bear witness about another.
+/// A cluster that could be a witness for another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Witness {
-    /// Who.
+    /// The witness's name.
     pub cluster: String,
-    /// What it says.
+    /// Its report.
     pub says: WitnessSays,
-    /// Since when, if it counts.
+    /// Since when the report holds, if it counts.
     pub since: Option<String>,
 }
 
-/// What a witness says.
+/// A witness's report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WitnessSays {
-    /// Its probes pass.
+    /// The witness's probes of the cluster succeed.
     Up,
-    /// Its probes fail.
+    /// The witness's probes of the cluster fail.
     Down,
-    /// Nothing that counts: its own lease is not live.
+    /// The report does not count: the witness's own lease is not live.
     NoLease,
-    /// Nothing that counts: it has not reported since its agent started.
+    /// The witness has not reported since its agent started.
     NoReport,
 }
 
-/// What an agent said about its view.
+/// An agent's report on its view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppliedView {
-    /// The revision that it applied last.
+    /// The last revision that the cluster's agent applied.
     pub revision: String,
-    /// What went wrong, empty if nothing.
+    /// The agent's errors; empty if there were none.
     pub error: String,
-    /// The server that it is connected to.
+    /// The server that the agent is connected to.
     pub server: u64,
-    /// The version of the agent's build; `null` where it does not say, because it is older.
+    /// The agent's build version; `null` from an older agent.
     #[serde(default)]
     pub version: Option<String>,
 }
 
-/// `GET /api/v1/services`.
+/// The response of `GET /api/v1/services`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Services {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The services, by namespace and name.
     pub services: Vec<Service>,
-    /// Where the list goes on, to be asked for by the parameter `continue`. Absent at the end of the list, and where no
-    /// `limit` was given.
+    /// The `continue` parameter for the next page. Absent on the last page, and without a `limit`.
     #[serde(rename = "continue", default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// `GET /api/v1/services/{namespace}/{name}`.
+/// The response of `GET /api/v1/services/{namespace}/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OneService {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
-    /// The service.
+    /// The requested service.
     pub service: Service,
 }
 
-/// A service that somebody exports.
+/// An exported service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Service {
-    /// Its namespace.
+    /// The service's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// `ClusterSetIP` or `Headless`; `null` while no export is valid.
+    /// The service type: `ClusterSetIP` or `Headless`; `null` while no export is valid.
     #[serde(rename = "type")]
     pub service_type: Option<String>,
-    /// The union of ports.
+    /// The union of the ports of all exports.
     pub ports: Vec<Port>,
     /// The exports, oldest first.
     pub exports: Vec<Export>,
-    /// Where the exports disagree.
+    /// The conflicts between the service's exports.
     pub conflicts: Vec<Conflict>,
-    /// The clusters that import it.
+    /// The clusters that import the service.
     pub importers: Vec<String>,
 }
 
-/// A port.
+/// A service port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Port {
-    /// Its name, empty where the only port has none.
+    /// The port's name; empty if the service's only port is unnamed.
     pub name: String,
-    /// The number.
+    /// The port number.
     pub port: u16,
-    /// TCP, UDP or SCTP.
+    /// The port's protocol: TCP, UDP or SCTP.
     pub protocol: String,
     /// The application protocol, if stated.
     pub app_protocol: Option<String>,
@@ -503,17 +503,17 @@ pub struct Port {
 pub struct Export {
     /// The exporting cluster.
     pub cluster: String,
-    /// Whether it exports anything.
+    /// Whether the export is valid.
     pub valid: bool,
-    /// The standard reason why not.
+    /// The standard reason if it is invalid.
     pub reason: Option<String>,
-    /// Its place in the order of first observation: smaller is older.
+    /// Its rank in the order of first observation: smaller is older.
     pub observed: u64,
-    /// Its endpoints.
+    /// The number of endpoints.
     pub endpoints: u32,
-    /// Those that take new connections; none while the cluster is withdrawn.
+    /// The number of ready endpoints; 0 while the cluster is withdrawn.
     pub ready: u32,
-    /// The revision at which it last changed.
+    /// The revision at which the export last changed.
     pub changed: String,
 }
 
@@ -522,40 +522,41 @@ pub struct Export {
 pub struct Conflict {
     /// The standard reason of the condition, such as `PortConflict`.
     pub reason: String,
-    /// Names the field, the winner and the count.
+    /// A message that names the conflicting field, the winning export and the count.
     pub message: String,
 }
 
-/// `GET /api/v1/services/{namespace}/{name}/endpoints`.
+/// The response of `GET /api/v1/services/{namespace}/{name}/endpoints`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Endpoints {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The service's namespace.
     pub namespace: String,
     /// The service's name.
     pub name: String,
-    /// The importing cluster that is asked about.
+    /// The importing cluster from the request.
     pub from: String,
-    /// Where its connections may go, best tier first.
+    /// The candidates for the importing cluster's connections, best tier first.
     pub candidates: Vec<Candidate>,
 }
 
-/// One place that a connection may go to.
+/// One possible target for a connection: an endpoint or a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Candidate {
-    /// The cluster that serves it.
+    /// The cluster that the candidate belongs to.
     pub cluster: String,
-    /// Its tier.
+    /// The candidate's tier.
     pub tier: Tier,
-    /// Whether its pods or its gateway are terminating: it is here only while no ready endpoint is left.
+    /// Whether the candidate's pods or gateway are terminating. A draining candidate is listed only while no ready endpoint
+    /// is left.
     #[serde(default)]
     pub draining: bool,
-    /// Whether no client gets there; `/explain` says why.
+    /// Whether no client can reach it; `/explain` says why.
     #[serde(default)]
     pub unreached: bool,
-    /// How it is reached.
+    /// Whether the candidate is reached directly or through a gateway.
     pub path: CandidatePath,
     /// The endpoint's address, or the gateway's `host:port`.
     pub address: String,
@@ -563,9 +564,9 @@ pub struct Candidate {
     pub endpoint: Option<String>,
     /// Target ports (direct) or weights (gateway) by port name.
     pub ports: BTreeMap<String, u32>,
-    /// Where it is.
+    /// Its region and zone.
     pub locality: Locality,
-    /// The identities that may answer.
+    /// The SPIFFE IDs that the candidate may present.
     pub identities: Vec<String>,
     /// The port of the endpoint's inbound proxy, for a direct path.
     pub inbound_port: Option<u16>,
@@ -577,11 +578,11 @@ pub struct Candidate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Tier {
-    /// In the importer's own cluster.
+    /// The candidate is in the importer's own cluster.
     Local,
-    /// In another cluster.
+    /// The candidate is in another cluster.
     Remote,
-    /// In a cluster that the importer's own probes do not reach.
+    /// The candidate is in a cluster that the importer's own probes do not reach.
     Avoided,
 }
 
@@ -589,16 +590,16 @@ pub enum Tier {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CandidatePath {
-    /// The endpoint itself.
+    /// Callers connect to the endpoint directly.
     Direct,
-    /// A gateway of its cluster.
+    /// Callers connect through a gateway of the endpoint's cluster.
     Gateway,
 }
 
-/// `GET /api/v1/explain/{namespace}/{name}`.
+/// The response of `GET /api/v1/explain/{namespace}/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The service's namespace.
@@ -607,52 +608,51 @@ pub struct Explanation {
     pub name: String,
     /// The importing cluster.
     pub from: String,
-    /// Whether it gets the service.
+    /// Whether the cluster imports the service.
     pub imported: bool,
-    /// Why not, as a sentence.
+    /// Why it does not import the service.
     pub not_imported: Option<String>,
     /// Every exporting cluster, oldest export first.
     pub exports: Vec<ExplainedExport>,
-    /// Where the exports disagree.
+    /// The conflicts between the service's exports.
     pub conflicts: Vec<Conflict>,
     /// Whether a client of the importing cluster can connect, as the condition `Ready` of the ServiceImport there says; absent
     /// where the cluster does not import the service.
     #[serde(default)]
     pub ready: Option<bool>,
-    /// Why none can, or who can not, as sentences.
+    /// Why no client can connect, or which clients cannot.
     #[serde(default)]
     pub reach: Vec<String>,
-    /// Where callers go first, as the owner of the service chose: `local`, `spread` or `zone`; absent where each calling cluster
-    /// says.
+    /// The traffic policy set by the service's owner: `local`, `spread` or `zone`. Absent if each calling cluster decides.
     #[serde(default)]
     pub traffic: Option<String>,
-    /// Whether the import is headless: its name answers with all ready endpoints, and callers choose.
+    /// Whether the import is headless: its DNS name resolves to all ready endpoints, and callers choose one.
     #[serde(default)]
     pub headless: bool,
     /// Every endpoint and gateway of every exporter, chosen or not, and why.
     pub decisions: Vec<Decision>,
-    /// Why calls to an exporter fail: its pods have the same addresses as the importer's, their sidecars or applications do not
-    /// answer, it has no endpoint, or its gateways are not reached.
+    /// The reasons why calls to an exporter fail: its pod addresses overlap the importer's, its sidecars or applications do
+    /// not respond, it has no endpoint, or its gateways are unreachable.
     #[serde(default)]
     pub causes: Vec<Cause>,
-    /// What agents say is wrong with the service in their clusters: a refused export, somebody else's object in the way.
+    /// The agents' errors about the service, such as a refused export or a conflicting object.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
-    /// What the AccessPolicies of the exporting clusters do to callers: which apply, and whom they refused lately, or would
-    /// refuse. Also whom the importer's own gateways refused.
+    /// The exporting clusters' AccessPolicies that apply, and the callers they recently denied or would deny. Also the
+    /// callers that the importer's own gateways refused.
     #[serde(default)]
     pub access: Vec<Trouble>,
-    /// Which view the importing cluster really holds. While it is an older one, connections there do not go as this answer says.
-    /// Older servers do not say.
+    /// The view that the importing cluster actually holds. While it is outdated, connections there do not follow this
+    /// explanation. Older servers omit it.
     #[serde(default)]
     pub held: Option<HeldView>,
-    /// The calls of this service that failed lately, from the importing cluster and at the clusters that are called.
+    /// Recent failed calls to this service, as reported by the importing cluster and by the called clusters.
     #[serde(default)]
     pub failures: Vec<SeenFailure>,
 }
 
 impl Explanation {
-    /// Whether clients may get to a pod that none of the causes is about.
+    /// Whether clients can still reach some pod that none of the causes affects.
     #[must_use]
     pub fn others_serve(&self) -> bool {
         let used =
@@ -667,80 +667,80 @@ impl Explanation {
     }
 }
 
-/// What an agent says of a service in its cluster.
+/// An agent's message about a service in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Trouble {
-    /// The cluster.
+    /// The cluster's name.
     pub cluster: String,
-    /// What it says, as a sentence.
+    /// The message.
     pub message: String,
 }
 
 /// An exporting cluster in an explanation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExplainedExport {
-    /// The cluster.
+    /// The exporting cluster's name.
     pub cluster: String,
-    /// Its place in the order of first observation.
+    /// The export's rank in the order of first observation.
     pub observed: u64,
     /// Whether the export counts for this importer.
     pub counted: bool,
-    /// Why not, as a sentence.
+    /// Why the export does not count.
     pub reason: Option<String>,
-    /// The verdict on the cluster.
+    /// The exporting cluster's standing.
     pub standing: Standing,
-    /// Its lease.
+    /// The exporting cluster's lease.
     pub lease: Lease,
-    /// The evidence.
+    /// The witnesses' reports on whether the cluster is up.
     pub witnesses: Vec<Witness>,
-    /// The verdict with its evidence, as a sentence.
+    /// A sentence that states the cluster's standing and the evidence for it.
     pub liveness: String,
 }
 
-/// A decision on one place that a connection could go to.
+/// The decision on one endpoint or gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Decision {
-    /// The cluster that has it.
+    /// The exporting cluster.
     pub cluster: String,
-    /// What it is.
+    /// Endpoint or gateway.
     pub kind: SubjectKind,
-    /// Its address; for a gateway `host:port`.
+    /// The endpoint's address, or the gateway's `host:port`.
     pub address: String,
     /// The endpoint's id.
     pub endpoint: Option<String>,
-    /// Where it is.
+    /// Its region and zone.
     pub locality: Locality,
-    /// The endpoint's identity.
+    /// The endpoint's SPIFFE ID.
     pub spiffe_id: Option<String>,
-    /// What became of it.
+    /// Whether it was chosen.
     pub outcome: DecisionOutcome,
-    /// Whether no client gets there, though it was not rejected; the reason says why.
+    /// Whether no client can reach it although it was not rejected. `reason` says why.
     #[serde(default)]
     pub unreached: bool,
-    /// Why, as a sentence.
+    /// The reason for the outcome.
     pub reason: String,
-    /// The candidate, if chosen.
+    /// The resulting candidate, if the endpoint or gateway was chosen.
     pub candidate: Option<Candidate>,
 }
 
-/// What a decision is about.
+/// Whether a decision is about an endpoint or a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SubjectKind {
-    /// An endpoint.
+    /// The decision is about an endpoint.
     Endpoint,
-    /// A gateway.
+    /// The decision is about a gateway.
     Gateway,
 }
 
-/// What became of a place.
+/// The outcome for an endpoint or gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DecisionOutcome {
-    /// It is in the view.
+    /// The endpoint or gateway is in the importer's view.
     Chosen,
-    /// It is reached through the chosen gateways of its cluster.
+    /// The endpoint is reached through the chosen gateways of its cluster.
     BehindGateway,
-    /// It is not in the view.
+    /// The endpoint or gateway is not in the importer's view.
     Rejected,
 }

@@ -1,4 +1,4 @@
-//! What clusters hold and what their proxies saw, beside what the servers computed.
+//! The views that clusters actually hold, and the failures that their proxies saw.
 
 use sealane_core::diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
@@ -7,71 +7,71 @@ use utoipa::ToSchema;
 /// The view that a cluster holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HeldView {
-    /// The revision that its agent applied last; `null` if no server knows.
+    /// The last revision that the cluster's agent applied; `null` if no server knows.
     pub revision: Option<String>,
-    /// Whether that view is the one that was explained; `null` if the servers cannot tell.
+    /// Whether the cluster's view matches this explanation; `null` if the servers cannot tell.
     pub current: Option<bool>,
-    /// The same as a sentence, with the reason if it is known.
+    /// A human-readable summary, with the reason if it is known.
     pub message: String,
 }
 
-/// Why calls from the importing cluster to an exporting one fail, whatever the view says.
+/// A reason why calls from the importing cluster to an exporting cluster fail, regardless of the view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
     /// The exporting cluster.
     pub cluster: String,
     /// The code of the problem, such as `pod-addresses-overlap`.
     pub code: String,
-    /// What is wrong, as a sentence.
+    /// A sentence that describes the problem.
     pub message: String,
-    /// What to do next.
+    /// The recommended next step.
     pub next_step: String,
 }
 
 impl Cause {
-    /// Whether a call may also come through, to a pod that was not meant.
+    /// Whether a call may also succeed, but at the wrong pod.
     #[must_use]
     pub fn misleads(&self) -> bool {
         self.code == Code::PodAddressesOverlap.as_str()
     }
 
-    /// What calls to the exporter do because of it.
+    /// The effect on calls to the exporter, as a phrase.
     #[must_use]
     pub fn effect(&self) -> &'static str {
         if self.misleads() { "fail, or reach a wrong pod" } else { "fail" }
     }
 }
 
-/// Calls that failed for one reason at one place within a minute, as an agent tells it.
+/// Calls that failed for one reason at one address within a minute, as an agent reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SeenFailure {
-    /// The cluster whose proxies saw it.
+    /// The cluster whose proxies observed the failure.
     pub cluster: String,
-    /// On which side of the calls they are.
+    /// The side of the calls that these proxies are on.
     pub side: CallSide,
-    /// The cluster on the other side, if it is known.
+    /// The cluster at the other end of the calls, if known.
     pub other: Option<String>,
     /// Why the calls failed.
     pub reason: FailureReason,
     /// The address that was tried, with its pod where that is known: `10.1.2.3:8080 (pod shop/cart-1)`. Empty if there was none.
     pub place: String,
-    /// The reason as a sentence.
+    /// A sentence that describes the failure reason.
     pub message: String,
-    /// How many calls failed.
+    /// The number of failed calls.
     pub count: u64,
-    /// How long ago the last one was.
+    /// Milliseconds since the last failure.
     pub last_ms: u64,
-    /// How long ago it began.
+    /// Milliseconds since the first failure.
     pub first_ms: u64,
 }
 
-/// A side of a call.
+/// The side of a call that observed a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CallSide {
-    /// The caller's.
+    /// The caller's side.
     Calling,
-    /// The application's.
+    /// The application's side.
     Called,
 }
 
@@ -81,20 +81,20 @@ pub enum CallSide {
 pub enum FailureReason {
     /// Nothing listens at the application's address.
     ApplicationRefused,
-    /// The application takes no connection in time, or takes them and answers nobody.
+    /// The application does not accept in time, or accepts and never responds.
     ApplicationHangs,
-    /// The caller's view has no place for it.
+    /// The caller's view has no endpoint or gateway for the service.
     NowhereToGo,
-    /// A gateway or pod of the called cluster does not answer.
+    /// A gateway or pod of the called cluster is unreachable.
     PlaceUnreachable,
-    /// It answered, and refused: its own cluster knows why.
+    /// The called proxy refused the connection. Only its own cluster knows why.
     FarEnd,
     /// The caller may not call the service.
     NotAllowed,
-    /// A certificate has expired, or is not believed.
+    /// A certificate has expired, or is not trusted.
     Certificate,
     /// The connection broke after it was made.
     Broken,
-    /// The proxy lacks memory, ports or descriptors.
+    /// The proxy ran out of memory, ports or file descriptors.
     OwnLimit,
 }

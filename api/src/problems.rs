@@ -1,57 +1,57 @@
-//! Problems, as everybody shows them.
+//! Problems, as the API, the CLI and the UI show them.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
 
-/// `GET /api/v1/problems`.
+/// The response of `GET /api/v1/problems`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problems {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
-    /// What is wrong, worst first.
+    /// The current problems, most severe first.
     pub problems: Vec<Problem>,
-    /// The servers that did not say in time what they know: something of what agents told them may be missing here.
+    /// The servers that did not report in time. Reports from their agents may be missing here.
     pub unanswered: Vec<u64>,
 }
 
-/// Something that is wrong.
+/// A problem in the federation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// What kind of problem it is, in a few stable words such as `gateway-unreachable`.
+    /// The stable problem code, such as `gateway-unreachable`.
     pub code: String,
-    /// How bad it is.
+    /// The problem's severity.
     pub severity: Severity,
-    /// What has it.
+    /// The affected object.
     pub subject: ProblemSubject,
-    /// Since when; `null` where that is not known.
+    /// When the problem began; `null` if unknown.
     pub since: Option<String>,
-    /// Who is affected.
+    /// A description of who is affected by the problem.
     pub affects: String,
-    /// What is wrong and why, as a sentence.
+    /// A sentence that describes the problem and its cause.
     pub message: String,
-    /// What to do next.
+    /// The recommended next step.
     pub next_step: String,
-    /// The page of this server that explains it.
+    /// The documentation page on this server that explains the problem.
     pub docs: String,
 }
 
-/// How bad a problem is.
+/// The severity of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Nothing fails, but somebody may miss something.
+    /// Nothing fails, but the result may not be what a user expects.
     Notice,
-    /// It will fail, or has lost what protects it.
+    /// Something will fail, or has lost its redundancy.
     Warning,
     /// Calls or changes fail now.
     Error,
 }
 
 impl Severity {
-    /// As it is written in answers.
+    /// The name used in responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -62,14 +62,15 @@ impl Severity {
     }
 }
 
-/// What has a problem.
+/// The object that a problem affects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProblemSubject {
-    /// `federation`, `server`, `cluster`, `service`, `pod` or `administrator`; a newer server may know others.
+    /// The subject's kind: `federation`, `server`, `cluster`, `service`, `pod` or `administrator`. Newer servers may report
+    /// others.
     pub kind: String,
-    /// Its name: of a service or a pod `NAMESPACE/NAME`, of a server its id, of the federation nothing.
+    /// Its name: `NAMESPACE/NAME` for a service or pod, the id for a server, and empty for the federation.
     pub name: String,
-    /// The cluster that has the pod, or that exports the service where only its export is meant.
+    /// The pod's cluster, or the exporting cluster if the problem concerns only one export of the service.
     pub cluster: Option<String>,
 }
 

@@ -1,40 +1,40 @@
-//! What `/traffic` answers.
+//! Response types of `/traffic`.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /api/v1/traffic`.
+/// The response of `GET /api/v1/traffic`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Traffic {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
-    /// The servers that did not say in time what they know.
+    /// The servers that did not report in time.
     pub unanswered: Vec<u64>,
-    /// Who called whom in the last minute, by name.
+    /// The stats of each pair of clusters for the last minute, sorted by name.
     pub pairs: Vec<Pair>,
 }
 
-/// The connections of the last minute from one cluster to another, as the callers' proxies tell of them.
+/// The connections of the last minute from one cluster to another, as the callers' proxies report them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Pair {
     /// The calling cluster.
     pub from: String,
-    /// The called one; `null` where none was reached.
+    /// The called cluster; `null` if none was reached.
     pub to: Option<String>,
-    /// The service, if one service or one cluster is asked about; `null` for the sum of all, or of those that are not named.
+    /// The service, if the request filters by service or cluster. `null` for the total, or for the sum of unlisted services.
     pub service: Option<String>,
-    /// How many were made.
+    /// The number of established connections.
     pub connections: u64,
-    /// How many failed.
+    /// The number of failed connections.
     pub failures: u64,
-    /// Bytes towards the applications.
+    /// The bytes sent to the called applications.
     pub sent: u64,
-    /// Bytes back.
+    /// Bytes from the applications.
     pub received: u64,
-    /// In how many microseconds half of the callers were connected; `null` without any.
+    /// The p50 connect latency in microseconds; `null` without connections.
     pub p50_us: Option<u64>,
-    /// In how many 99 of 100 were; at most 16 s are told apart.
+    /// The p99 connect latency in microseconds, capped at 16 s.
     pub p99_us: Option<u64>,
 }

@@ -1,58 +1,58 @@
-//! What `/trust` answers.
+//! Response types of `/trust`.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /api/v1/trust`.
+/// The response of `GET /api/v1/trust`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Trust {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
     /// The trust domain of servers, agents and administrators.
     pub trust_domain: String,
-    /// The federation's own roots.
+    /// The federation's own root certificates.
     pub roots: Vec<Root>,
-    /// The servers' certificates, as far as the servers answered.
+    /// The certificates of the servers that responded.
     pub servers: Vec<ServerCertificates>,
-    /// The roots of each cluster, by name.
+    /// The root certificates of each cluster, sorted by cluster name.
     pub clusters: Vec<ClusterRoots>,
 }
 
 /// A root certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Root {
-    /// Its SHA-256, in hexadecimal digits.
+    /// The certificate's SHA-256 hash, in hexadecimal.
     pub sha256: String,
-    /// When it expires; `null` where it can not be read.
+    /// When the certificate expires; `null` if it cannot be parsed.
     pub not_after: Option<String>,
-    /// Whether it has expired, or little of its time is left.
+    /// Whether it has expired or expires soon.
     pub ending: bool,
 }
 
 /// The certificates of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServerCertificates {
-    /// The server.
+    /// The server's id.
     pub id: u64,
-    /// When the one that it presents expires. The server renews it.
+    /// When the server's leaf certificate expires. The server renews it.
     pub certificate_not_after: String,
-    /// When that of its issuer does.
+    /// When its issuer certificate expires.
     pub issuer_not_after: String,
 }
 
-/// What a cluster's workloads are verified by.
+/// The roots that verify a cluster's workloads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterRoots {
-    /// The cluster.
+    /// The cluster's name.
     pub cluster: String,
-    /// Its trust domain.
+    /// The cluster's trust domain.
     pub trust_domain: String,
-    /// How often its roots changed; `null` before it published any.
+    /// The sequence number of its trust bundle; `null` before it published one.
     pub sequence: Option<u64>,
-    /// Its roots.
+    /// The cluster's root certificates.
     pub roots: Vec<Root>,
-    /// When its agent's certificate expires.
+    /// When the certificate of the cluster's agent expires.
     pub agent_not_after: String,
 }

@@ -1,50 +1,51 @@
-//! Where callers would go if facts were different.
+//! Request and response types of `/what-if`, which simulates routing under given assumptions.
 
 use super::Freshness;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// `GET` and `POST /api/v1/what-if`.
+/// The response of `GET` and `POST /api/v1/what-if`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WhatIf {
-    /// How current this is.
+    /// How up to date this response is.
     #[serde(flatten)]
     pub freshness: Freshness,
-    /// The callers that would go to other clusters than now: first those that would lose a service.
+    /// The callers that would be routed to other clusters. Those that would lose a service come first.
     pub changes: Vec<CallersMoved>,
-    /// How many imports were not looked at, because there are too many: those of services that most clusters still serve.
+    /// The number of imports skipped because of the limit. Those of services with the most remaining exporters are skipped
+    /// first.
     pub left_out: u32,
 }
 
 /// The callers of a service in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CallersMoved {
-    /// Where the callers are.
+    /// The callers' cluster.
     pub importer: String,
-    /// Whom they call, as `NAMESPACE/NAME`.
+    /// The called service, as `NAMESPACE/NAME`.
     pub service: String,
-    /// The clusters that they go to first now; none if they cannot call the service.
+    /// The clusters that the callers currently try first; empty if they cannot call the service.
     pub before: Vec<String>,
-    /// The clusters that they would go to first.
+    /// The clusters that the callers would try first.
     pub after: Vec<String>,
-    /// Whether they would lose the service.
+    /// Whether the callers would lose the service.
     pub loses: bool,
 }
 
-/// What is supposed, as the body of `POST /api/v1/what-if`.
+/// The assumptions to simulate: the body of `POST /api/v1/what-if`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Supposition {
-    /// What is supposed of each cluster, by its name.
+    /// The assumptions about each cluster, by name.
     pub clusters: BTreeMap<String, SupposedCluster>,
 }
 
-/// What is supposed of one cluster. In each list of addresses, `all` means all.
+/// The assumptions about one cluster. In a list of addresses, `all` selects every address.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SupposedCluster {
-    /// Whether the whole cluster is gone.
+    /// Whether the whole cluster is assumed to be down.
     pub down: bool,
     /// The gateways that are not ready, by address.
     pub gateways_not_ready: Vec<String>,
@@ -52,7 +53,7 @@ pub struct SupposedCluster {
     pub endpoints_not_ready: BTreeMap<String, Vec<String>>,
     /// The services that are no longer exported.
     pub not_exported: Vec<String>,
-    /// Objects that are there, or there in another form: Services and ServiceExports, as Kubernetes has them.
+    /// Services and ServiceExports to add or replace, as Kubernetes objects.
     #[schema(value_type = Vec<Object>)]
     pub objects: Vec<serde_json::Value>,
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line arguments and subcommands.
 
 mod examples;
 mod unused_globals;
@@ -43,16 +43,16 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(name = "sealane", version, long_about = None, after_help = after_help())]
 pub struct Args {
-    /// Who is asking, and whom.
+    /// The global options.
     #[command(flatten)]
     pub global: GlobalArgs,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
 
 impl Args {
-    /// The command line of this process; where it cannot be used, the process ends and says why.
+    /// Parses this process's command line. On an error, prints it and exits.
     #[must_use]
     pub fn read() -> Self {
         Args::try_parse().unwrap_or_else(|error| {
@@ -63,8 +63,8 @@ impl Args {
     }
 }
 
-/// All commands, built, and each described as the list of commands does it. A command that is deferred gets its arguments last, and
-/// with them the description of what groups them.
+/// Builds all commands, each with its description from the command list. A deferred command gets its arguments last, and the
+/// doc comment of their struct would replace its description.
 pub(crate) fn described() -> clap::Command {
     let mut root = Args::command();
     let about = |command: &clap::Command| {
@@ -81,7 +81,7 @@ pub(crate) fn described() -> clap::Command {
     })
 }
 
-/// Of an error that takes --kube-context for a misspelt --context: whoever gives it means the context of a kubeconfig.
+/// Corrects clap's suggestion of --context for --kube-context: the user means a kubeconfig context.
 fn pointed(mut error: clap::Error) -> clap::Error {
     let says = |kind, text: &str| matches!(error.get(kind), Some(ContextValue::String(said)) if said == text);
     if says(ContextKind::InvalidArg, "--kube-context") && says(ContextKind::SuggestedArg, "--context") {
@@ -95,18 +95,19 @@ fn after_help() -> String {
     format!("{}\n\n{}", examples::ALL, exit::HELP)
 }
 
-/// What to do.
-// Deferred: a sidecar stands in every pod, and would keep in memory what makes the arguments of all other commands.
+/// The subcommands.
+// Deferred, so that a sidecar, which runs in every pod, does not keep the argument definitions of all other commands in
+// memory.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum Command {
     /// Run a whole federation on this machine and test that it works.
     #[command(args = unused_globals::none())]
     Demo(DemoArgs),
-    /// Show what is wrong, worst first, with cause and next step; then the servers, the leader and the clusters.
+    /// Show problems, worst first, with cause and next step; then the servers, the leader and the clusters.
     #[command(after_help = examples::STATUS)]
     Status(StatusArgs),
-    /// Explain a problem by its code: what it means, and how to solve it. No server is asked.
+    /// Explain a problem code: what it means, and how to fix it. Works offline.
     #[command(after_help = problem::HELP, args = unused_globals::but_output())]
     Problem {
         /// The code, as `sealane status` shows it.
@@ -118,7 +119,7 @@ pub enum Command {
     Clusters {
         /// Show only this cluster, with all details.
         name: Option<ClusterName>,
-        /// Whether to ask again and again.
+        /// The watch options.
         #[command(flatten)]
         watch: Watch,
     },
@@ -128,56 +129,54 @@ pub enum Command {
         /// Show only this service, with all details.
         #[arg(value_name = "NAMESPACE/NAME")]
         service: Option<ServiceKey>,
-        /// Whether to ask again and again.
+        /// The watch options.
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show where connections from one cluster to a service can go.
+    /// Show the endpoints and gateways that one cluster uses to call a service.
     #[command(after_help = examples::ENDPOINTS)]
     Endpoints {
-        /// The service, and who calls it.
+        /// The service, and the calling cluster.
         #[command(flatten)]
         asked: ServiceFrom,
-        /// Whether to ask again and again.
+        /// The watch options.
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show why connections from one cluster to a service go where they go: every endpoint and gateway, used or not,
-    /// with the reason.
+    /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason.
     #[command(after_help = examples::EXPLAIN)]
     Explain {
-        /// The service, and who calls it.
+        /// The service, and the calling cluster.
         #[command(flatten)]
         asked: ServiceFrom,
-        /// Whether to ask again and again.
+        /// The watch options.
         #[command(flatten)]
         watch: Watch,
     },
-    /// Check the servers, clusters, services and certificates; test a call from one cluster to a service; or check a machine
-    /// or a cluster before Sealane is installed there.
+    /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; or run
+    /// preflight checks on a machine or cluster.
     #[command(after_help = check::HELP)]
     Check(Box<CheckArgs>),
-    /// Collect the state, the metrics and the recent logs of all parts of the federation in one file, to find a fault or to
-    /// ask for help.
+    /// Create a support bundle: one file with the state, metrics and recent logs of all federation components.
     #[command(after_help = diagnose::HELP)]
     Diagnose(DiagnoseArgs),
     /// Show what changed in the federation, when, and by whom.
     #[command(after_help = examples::HISTORY)]
     History(HistoryArgs),
-    /// Show where callers would go if clusters were gone, or if exports, gateways or endpoints were different. Nothing is changed.
+    /// Simulate how calls would be routed if clusters were down, or if exports, gateways or endpoints changed. Changes
+    /// nothing.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
-    /// Show the sidecars and gateways of a Kubernetes cluster with their versions, and which of them are older than those
-    /// that new pods get.
+    /// List the sidecars and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
-    /// Show the federation in a browser: problems, clusters, services, certificates and changes.
+    /// Open the web UI: problems, clusters, services, certificates and changes.
     #[command(after_help = ui::HELP)]
     Ui(UiArgs),
     /// Create join tokens for clusters and servers.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Create contexts for people who may read and change nothing.
+    /// Create contexts for read-only users.
     #[command(subcommand)]
     Reader(ReaderCommand),
     /// Add and remove clusters.
@@ -186,16 +185,16 @@ pub enum Command {
     /// Remove servers, and complete an upgrade.
     #[command(subcommand)]
     Server(ServerCommand),
-    /// Write everything that the federation knows into one file, or into a bucket.
+    /// Write the federation's whole state to a file or a bucket.
     #[command(after_help = backup::HELP)]
     Backup(BackupArgs),
-    /// Create the first server of a federation that was lost, from a backup.
+    /// Restore the first server of a lost federation from a backup.
     #[command(after_help = backup::RESTORE_HELP, args = unused_globals::none())]
     Restore(Box<RestoreFromArgs>),
-    /// Show which versions the servers and the clusters run, and in which order to upgrade them.
+    /// Show the versions of servers and clusters, and the order in which to upgrade them.
     #[command(after_help = examples::UPGRADE)]
     Upgrade(UpgradeArgs),
-    /// Make names of `clusterset.local` resolve in a Kubernetes cluster.
+    /// Configure a Kubernetes cluster's DNS to resolve `clusterset.local` names.
     #[command(subcommand, args = unused_globals::but_output())]
     Dns(DnsCommand),
     /// Install federation servers on Kubernetes; or create, join and run them.
@@ -203,59 +202,60 @@ pub enum Command {
     Federation(FederationArgs),
     /// Run a cluster's agent.
     ///
-    /// It tells the federation what the cluster exports, brings imported services into the cluster, and configures the
+    /// It publishes the cluster's exports to the federation, brings imported services into the cluster, and configures the
     /// cluster's proxies.
     #[command(args = unused_globals::none())]
     Agent(sealane_agent::Args),
     /// Run a proxy: a sidecar or a gateway.
     ///
-    /// As a sidecar, it encrypts and admits the connections of one pod. As a gateway, it passes on connections from other
-    /// networks to its cluster.
+    /// A sidecar encrypts and authorizes the connections of one pod. A gateway forwards connections from other networks into
+    /// its cluster.
     #[command(args = unused_globals::none())]
     Proxy(Box<sealane_proxy::Args>),
-    /// Remove everything that Sealane's agents wrote into a Kubernetes cluster. The chart does this by itself when it
-    /// is uninstalled.
+    /// Remove all objects that Sealane's agents created in a Kubernetes cluster. Uninstalling the chart runs this
+    /// automatically.
     #[command(after_help = crate::uninstall::HELP, args = unused_globals::none())]
     Uninstall(UninstallArgs),
     /// Commands that the Helm charts run.
     #[command(subcommand, args = unused_globals::none())]
     Kubernetes(KubernetesCommand),
-    /// Print the script that completes commands, options and names in a shell.
+    /// Print a shell completion script.
     #[command(after_help = completion::HELP, args = unused_globals::none())]
     Completion {
-        /// The shell.
+        /// The shell to print the script for.
         #[arg(value_enum)]
         shell: Shell,
     },
-    /// Say what the last word of a command line may become, for the scripts of `sealane completion`.
+    /// Print the completions for the last word of a command line, for the scripts of `sealane completion`.
     #[command(name = "__complete", hide = true, args = unused_globals::none())]
     Complete {
         /// The words up to the cursor, without the program's name.
         #[arg(last = true)]
         words: Vec<String>,
     },
-    /// Have the kernel lead a pod's outbound connections to its sidecar. An init container of the pod runs this command.
+    /// Install the nftables rules that redirect a pod's connections to its sidecar. An init container of the pod runs this
+    /// command.
     #[command(hide = true)]
     Capture(CaptureArgs),
-    /// The demo's application.
+    /// Run the demo's sample application.
     #[command(hide = true)]
     App(AppArgs),
     /// Call the demo's application.
     #[command(hide = true)]
     Call(CallArgs),
-    /// Stand before a gateway, and look for a text in what passes.
+    /// Relay traffic to a gateway, and search it for a text.
     #[command(hide = true)]
     Overhear(OverhearArgs),
-    /// Remove the directory of a demo when the demo is gone.
+    /// Remove the directory of a demo after the demo has exited.
     #[command(hide = true)]
     Guard {
-        /// The directory.
+        /// The run directory to remove when the parent process exits.
         directory: PathBuf,
     },
 }
 
 impl Command {
-    /// Whether it prints an answer in a format, though it asks no servers by an administrator's context.
+    /// Whether the command supports `--output`, although it uses no administrator's context.
     #[must_use]
     pub fn has_format(&self) -> bool {
         match self {
@@ -265,7 +265,7 @@ impl Command {
         }
     }
 
-    /// Whether it asks the servers, by an administrator's context; else the global options say nothing to it.
+    /// Whether the command queries the servers with an administrator's context. Otherwise the global options do not apply.
     #[must_use]
     pub fn asks_servers(&self) -> bool {
         if let Command::Check(args) = self {
@@ -291,7 +291,7 @@ impl Command {
         )
     }
 
-    /// Whether the answer of a command that reads is shown again and again.
+    /// The watch options of a read command.
     #[must_use]
     pub fn watch(&self) -> Watch {
         match self {
@@ -305,62 +305,63 @@ impl Command {
     }
 }
 
-/// `sealane federation`.
+/// Arguments of `sealane federation`.
 #[derive(Debug, ClapArgs)]
 #[command(version)]
 pub struct FederationArgs {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: FederationCommand,
-    /// What it logs.
+    /// Logging options.
     #[command(flatten)]
     pub log: LogArgs,
 }
 
-/// What to do with federation servers.
+/// The subcommands for federation servers.
 #[derive(Debug, Subcommand)]
 pub enum FederationCommand {
-    /// Install the servers of a new federation in a Kubernetes cluster, and wait until they answer.
+    /// Install the servers of a new federation in a Kubernetes cluster, and wait until they respond.
     #[command(after_help = install::SERVERS_HELP)]
     Install(InstallArgs),
-    /// What `sealane-federation` does.
+    /// The subcommands of `sealane-federation`.
     #[command(flatten)]
     Server(sealane_federation::args::Command),
 }
 
-/// `sealane cluster`.
+/// Subcommands of `sealane cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Allow a cluster to join with ServiceAccount tokens of its own issuer, so that no secret has to be copied; and
-    /// install Sealane in it.
+    /// Allow a cluster to join with its own ServiceAccount tokens, so that no secret has to be copied; and install Sealane
+    /// in it.
     ///
-    /// Without --kube-context, the command installs nothing. It prints what the cluster's agent must know, as values for
-    /// the chart sealane-cluster. If the cluster was added before, the command changes its issuer and subject. `sealane
-    /// cluster remove` takes the permission back.
+    /// Without --kube-context, the command installs nothing, and prints the agent's join settings as values for the chart
+    /// sealane-cluster. If the cluster was added before, the command updates its issuer and subject.
+    /// `sealane cluster remove` revokes the permission.
     #[command(after_help = crate::install::cluster_add::HELP)]
     Add(Box<AddArgs>),
-    /// Confirm that clusters really are gone after most of them fell silent at once, so that their leases expire.
+    /// Confirm that clusters really are gone after most of them stopped sending heartbeats at once, so that their leases
+    /// expire.
     #[command(alias = "confirm-lapses", after_help = examples::EXPIRE_LEASES)]
     ExpireLeases,
     /// Remove a cluster from the federation: its agent is disconnected, and other clusters no longer see its services
     /// or trust its certificates.
     #[command(after_help = examples::REMOVE_CLUSTER)]
     Remove {
-        /// The cluster.
+        /// The cluster to remove.
         name: ClusterName,
-        /// Do not ask. Without this option, the command asks first if the cluster is live and you run it in a terminal.
+        /// Skip the confirmation prompt, which appears if the cluster is live and the command runs in a terminal.
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// `sealane server`.
+/// Subcommands of `sealane server`.
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
     /// Complete an upgrade: allow the federation to use the features of the new version.
     #[command(after_help = examples::RAISE_VERSION)]
     RaiseVersion,
-    /// Remove a server from the federation for good.
+    /// Remove a server from the federation permanently.
     #[command(after_help = examples::REMOVE_SERVER)]
     Remove {
         /// The server's id, as `sealane status` shows it.
@@ -460,7 +461,7 @@ mod tests {
             shown.filter(|id| ["context", "output", "consistent"].contains(id)).count()
         };
         assert_eq!((globals(&["status"]), globals(&["cluster", "add"])), (3, 3));
-        // It has a format of its own.
+        // `federation install` has its own --output option.
         assert_eq!((globals(&["federation", "install"]), globals(&["problem"])), (1, 1));
         let line = ["sealane", "federation", "install", "--kube-context", "hub", "-o", "json"];
         let args = Args::try_parse_from(line).unwrap();

@@ -1,6 +1,7 @@
 //! `sealane backup` and `sealane restore`.
 //!
-//! Law: a backup is there under its name only once all of it was found whole, and a restored server begins only with one that is.
+//! Invariant: a backup appears under its name only after it was verified as complete, and a server is restored only from a
+//! complete one.
 
 mod bucket;
 mod credentials;
@@ -52,46 +53,46 @@ Examples:
 Then start the server with `sealane federation run --dir s1`. Agents find it if it has the address of a former server. \
 Never start a former server again.";
 
-/// `sealane backup`.
+/// Arguments of `sealane backup`.
 #[derive(Debug, Clone, Args)]
 pub struct BackupArgs {
-    /// Where the backup goes: a file, `-` for standard output, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or
-    /// azblob://ACCOUNT/CONTAINER/FOLDER. In a folder of a bucket, each backup gets a name of its own.
+    /// The destination: a file, `-` for standard output, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or
+    /// azblob://ACCOUNT/CONTAINER/FOLDER. In a folder of a bucket, each backup gets its own name.
     #[arg(value_name = "DESTINATION")]
     pub to: Place,
-    /// How many backups of this federation stay in the folder of the bucket: older ones are deleted [default: all].
+    /// How many backups of this federation to keep in the bucket's folder; older ones are deleted [default: all].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Who gives the credentials.
+    /// The source of the bucket credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
 }
 
-/// `sealane restore`.
+/// Arguments of `sealane restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreFromArgs {
-    /// The backup: a file, `-` for standard input, or a backup in a bucket, as `sealane backup` names it. Of a folder in a
-    /// bucket, the newest backup is taken.
+    /// The backup: a file, `-` for standard input, or a backup in a bucket, as `sealane backup` names it. For a folder in a
+    /// bucket, the newest backup is used.
     #[arg(value_name = "BACKUP")]
     pub from: Place,
-    /// Who gives the credentials.
+    /// The source of the bucket credentials.
     #[command(flatten)]
     pub credentials: CredentialArgs,
-    /// The server that begins with it.
+    /// The server to restore.
     #[command(flatten)]
     pub server: sealane_federation::args::RestoreArgs,
 }
 
-/// Who gives the credentials for a bucket.
+/// The source of the credentials for a bucket.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct CredentialArgs {
-    /// If the environment has no credentials for the bucket, ask the metadata service of this machine for them. Use this
-    /// option only on a machine of that cloud.
+    /// If the environment has no credentials for the bucket, get them from this machine's instance metadata service. Use
+    /// this option only on a machine in that cloud.
     #[arg(long)]
     pub metadata_credentials: bool,
 }
 
-/// What is printed about a backup.
+/// The output of `sealane backup`.
 #[derive(Debug, Serialize)]
 struct Saved {
     backup: String,
@@ -99,10 +100,10 @@ struct Saved {
     deleted: Vec<String>,
 }
 
-/// Makes a backup.
+/// Runs `sealane backup`.
 ///
 /// # Errors
-/// When no server gives a whole one, or it can not be written.
+/// Fails if no server sends a complete backup, or it cannot be written.
 pub async fn backup(context: &AdminContext, args: &BackupArgs, format: Format) -> Result<()> {
     let keep = args.keep.map(|keep| keep as usize);
     ensure!(
@@ -128,7 +129,7 @@ pub async fn backup(context: &AdminContext, args: &BackupArgs, format: Format) -
     })
 }
 
-/// Passes a backup on, and gives its length; an error where it is not whole.
+/// Copies a backup to its destination, and returns its length. Fails if it is incomplete.
 async fn pass(coming: &mut Coming, saving: &mut Saving) -> Result<u64> {
     let (mut passing, mut bytes) = (Passing::default(), 0);
     while let Some(piece) = coming.piece().await.context("the backup broke off: try again")? {
@@ -146,16 +147,16 @@ async fn pass(coming: &mut Coming, saving: &mut Saving) -> Result<u64> {
 /// Restores the first server of a federation.
 ///
 /// # Errors
-/// When the backup is not whole, or the server can not be made.
+/// Fails if the backup is incomplete, or the server cannot be created.
 pub async fn restore(args: RestoreFromArgs) -> Result<()> {
     let backup = read(&args.from, args.credentials, None).await?;
     app::restore(args.server, backup).await
 }
 
-/// Reads a backup to its end. If a folder has backups of several federations, the caller says of which one it is to be.
+/// Reads a whole backup. `federation` selects one if a folder has backups of several federations.
 ///
 /// # Errors
-/// When it can not be read, is not whole, or was not made when the name says by which it was chosen.
+/// Fails if the backup is unreadable or incomplete, or if it was chosen by a name that does not match its time.
 pub async fn read(
     from: &Place,
     credentials: CredentialArgs,

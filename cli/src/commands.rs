@@ -1,4 +1,4 @@
-//! The operator's commands, one subject a file.
+//! The operator commands, one per file.
 
 pub mod check;
 pub mod clusters;
@@ -19,7 +19,7 @@ pub mod upgrade;
 pub mod watch;
 pub mod what_if;
 
-/// A value of the API that is one word, as the JSON spells it.
+/// The text of an API enum value, from its JSON name.
 fn word<T: serde::Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word.replace('_', " "),

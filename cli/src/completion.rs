@@ -1,8 +1,8 @@
-//! `sealane completion`: what a shell offers while somebody types a command.
+//! `sealane completion`: shell completion.
 //!
-//! The scripts for the shells are small: they hand the words to this program, which knows its commands. [`next`] finds what may
-//! come, and is pure; here names are looked up that only a file or the servers know. When they can not be had soon, nothing is
-//! offered: there is no place for an error in the middle of a command line.
+//! The shell scripts are small: they pass the words to this program, which knows its commands. [`next`] finds the kind of
+//! the next word, and is pure. This file looks up names from the kubeconfig and the servers. If they are not available
+//! quickly, nothing is offered, since a completion cannot show errors.
 
 mod candidates;
 
@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a shell waits for names that servers know.
+/// How long a completion waits for names from the servers.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The examples of `--help`.
+/// The examples of `sealane completion --help`.
 pub const HELP: &str = "\
 Examples:
   sealane completion bash > /etc/bash_completion.d/sealane
@@ -32,7 +32,7 @@ Examples:
 In bash, `source <(sealane completion bash)` is enough for the current shell. The completion also offers the names of your \
 clusters and services, and the contexts of your kubeconfig.";
 
-/// A shell.
+/// A shell that has a completion script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Shell {
     /// GNU Bash.
@@ -43,10 +43,10 @@ pub enum Shell {
     Fish,
 }
 
-/// Prints the script of a shell.
+/// Prints the completion script for a shell.
 ///
 /// # Errors
-/// When standard output can not be written.
+/// Fails if standard output cannot be written.
 pub fn script(shell: Shell) -> Result<()> {
     let text = match shell {
         Shell::Bash => include_str!("completion/sealane.bash"),
@@ -56,11 +56,11 @@ pub fn script(shell: Shell) -> Result<()> {
     output::write(text).map(drop)
 }
 
-/// Prints what the last of the words may become, a line each: the word, a tab and what it means. The single line `:path` stands
-/// for the names of files.
+/// Prints the completions of the last word, one per line: the word, a tab and its description. The single line `:path`
+/// requests file names.
 ///
 /// # Errors
-/// When standard output can not be written.
+/// Fails if standard output cannot be written.
 pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
     let Next { before, typed, what } = next(root, words);
     let names = match what {
@@ -75,13 +75,13 @@ pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
     output::write(&lines.collect::<String>()).map(drop)
 }
 
-/// Names without a meaning. Others chose them: only what means nothing else to a shell is offered.
+/// Names without descriptions. They are untrusted, so those with shell metacharacters are dropped.
 fn bare(names: Vec<String>) -> Vec<(String, String)> {
     let is_plain = |name: &String| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c));
     names.into_iter().filter(is_plain).map(|name| (name, String::new())).collect()
 }
 
-/// The contexts of the kubeconfig; none where it can not be read.
+/// The contexts of the kubeconfig; empty if it is unreadable.
 fn kube_contexts() -> Vec<String> {
     let files =
         crate::transcode::kubeconfig_paths().into_iter().filter_map(|path| kubeconfig::read(&path).ok());
@@ -89,7 +89,7 @@ fn kube_contexts() -> Vec<String> {
     merged.unwrap_or_default().contexts.into_iter().map(|context| context.name).collect()
 }
 
-/// The names of all services or clusters; none where the servers do not say them soon.
+/// The names of all services or clusters; empty if the servers do not respond in time.
 async fn asked(words: &[String], services: bool) -> Vec<String> {
     let is_flag = |word: &String| ["--credentials", "--context"].contains(&word.as_str());
     let directory = credentials_dir(words.iter().skip_while(|word| !is_flag(word)).nth(1).map(PathBuf::from));

@@ -1,8 +1,8 @@
-//! What the charts run beside the components.
+//! The commands that the charts run next to the components.
 //!
-//! `enter` is what a federation server's pod does before it serves: it founds the federation, joins it, restores it from a
-//! backup, or goes on with its disk. `attend` runs beside the server and keeps objects up to date. `crds` installs
-//! CustomResourceDefinitions where Helm can ask no cluster.
+//! `enter` bootstraps a federation server's pod: it creates the federation, joins it, restores it from a backup, or keeps
+//! its disk. `attend` is the controller that runs next to the server. `crds` installs CustomResourceDefinitions when Helm
+//! has no cluster access.
 //!
 //! Law of `enter`: a federation is founded once. Which one it is stands in a Secret, written by the server that founded it at the
 //! version that it had read; where one is recorded, an empty disk only joins, and another federation's disk is refused.
@@ -26,7 +26,7 @@ use sealane_agent_k8s::REQUEST;
 use sealane_core::name::TrustDomain;
 use std::path::PathBuf;
 
-/// `sealane kubernetes`.
+/// Subcommands of `sealane kubernetes`.
 #[derive(Debug, Subcommand)]
 pub enum KubernetesCommand {
     /// Prepare this pod's disk before its federation server starts. The charts run this command.
@@ -35,10 +35,11 @@ pub enum KubernetesCommand {
     /// If one is recorded and the disk is empty, the server joins it. Otherwise the disk stays as it is.
     #[command(after_help = ENTER)]
     Enter(EnterArgs),
-    /// Keep objects of this cluster up to date while this pod's federation server leads. The charts run this command.
+    /// Reconcile this cluster's Admissions and backup identity while this pod's federation server is the leader. The charts
+    /// run this command.
     #[command(after_help = ATTEND)]
     Attend(AttendArgs),
-    /// Install CustomResourceDefinitions, but neither over a newer schema nor over what somebody else installed. The chart
+    /// Install CustomResourceDefinitions, without overwriting a newer schema or another product's CRDs. The chart
     /// sealane-crds runs it when Helm has no access to the cluster.
     #[command(after_help = CRDS)]
     Crds(CrdsArgs),
@@ -59,26 +60,26 @@ Example:
   sealane kubernetes enter --dir /var/lib/sealane/server --secret sealane-federation --pod sealane-federation-0 \\
       --server sealane-federation-0=s0.example.org:7443,s0.example.org:7444 --admin-out /run/sealane/admin";
 
-/// `sealane kubernetes enter`.
+/// Arguments of `sealane kubernetes enter`.
 #[derive(Debug, Args)]
 pub struct EnterArgs {
     /// The server's directory, the same as for `sealane federation run --dir`.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Which server this is.
+    /// This pod's server.
     #[command(flatten)]
     pub at: PodArgs,
     /// The trust domain of servers, agents and administrators. It is used only when the federation is created.
     #[arg(long, default_value = "sealane.local")]
     pub trust_domain: TrustDomain,
-    /// The directory for an administrator's context. Whatever is in it is deleted first.
+    /// The directory to write an administrator's context to. Its contents are deleted first.
     #[arg(long, value_name = "CONTEXT-DIR")]
     pub admin_out: PathBuf,
-    /// A backup from which the first server restores the federation that the Secret records, if no server of it is left. This
-    /// happens once for each value of the option. Write the backup as for `sealane restore`.
+    /// A backup from which the first server restores the federation recorded in the Secret, if none of its servers is left.
+    /// This happens once for each value of the option. The format is the same as for `sealane restore`.
     #[arg(long, value_name = "BACKUP")]
     pub restore: Option<Place>,
-    /// Who gives the credentials for the backup.
+    /// The source of the credentials for the backup.
     #[command(flatten)]
     pub credentials: CredentialArgs,
 }

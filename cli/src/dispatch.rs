@@ -1,4 +1,4 @@
-//! From the command line to whoever does it, each on the runtime that suits it.
+//! Dispatches the command line to its command, on a suitable runtime.
 
 mod remote;
 
@@ -19,7 +19,7 @@ use std::future::Future;
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
-/// Does what the command line says.
+/// Runs the command.
 ///
 /// # Errors
 /// When it fails; [`sealane_client::exit::code`] gives the exit code.
@@ -35,7 +35,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         );
         if !is_for_here(&command) {
             let hub = Hub::new(context);
-            // The command in the pod has no terminal.
+            // Ask for confirmation locally: the command in the server's pod has no terminal.
             if let Command::Cluster(ClusterCommand::Remove { name, yes: false }) = &command {
                 operator(commands::remove::ask(Servers::Kubernetes(&hub), name))?;
             }
@@ -78,8 +78,8 @@ pub fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether a command has to do with this machine, and not only with the servers: it reads or writes files here, compares with the
-/// version of this program, or opens a browser.
+/// Whether a command must run on this machine: it reads or writes local files, compares with this program's version, or
+/// opens a browser.
 fn is_for_here(command: &Command) -> bool {
     match command {
         Command::Cluster(ClusterCommand::Add(_))
@@ -91,8 +91,8 @@ fn is_for_here(command: &Command) -> bool {
     }
 }
 
-/// Global options before a command that asks no server. Who gives kubectl's --context means another cluster than the one
-/// that would be taken.
+/// Rejects global options before a command that queries no server. A user who means kubectl's --context would otherwise act
+/// on the wrong cluster.
 fn refuse(global: &GlobalArgs, has_format: bool) -> Result<()> {
     ensure!(
         !names_directory(global) && global.federation_context.is_none(),
@@ -143,7 +143,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
                 return commands::reader::create(servers, args, global.output).await;
             }
             Command::Ui(args) => return commands::ui::run_through(&hub, *args, global.output).await,
-            // It was run in a server's pod.
+            // Other commands were already run in a server's pod.
             _ => {}
         }
     }
@@ -183,17 +183,17 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
         command => return show(client.consistent(global.consistent), command, format).await,
     };
-    // Afterwards, because the command may have changed the members.
+    // Refresh afterwards, because the command may have changed the members.
     if !matches!(result.as_ref().map_err(anyhow::Error::downcast_ref), Err(Some(Failure::Unreachable(_)))) {
         client.refresh_members().await;
     }
     result
 }
 
-/// A command that only reads.
+/// Runs a read-only command.
 ///
 /// # Errors
-/// When nobody answers or what was asked about does not exist.
+/// Fails if no server responds, or the requested object does not exist.
 async fn show(mut client: StatusClient, command: Command, format: Format) -> Result<()> {
     let watch = command.watch();
     let show = async || {
@@ -226,7 +226,7 @@ fn several() -> Result<Runtime> {
     Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")
 }
 
-/// One thread is enough for a command; warnings go to standard error.
+/// Runs a command on one thread, with warnings logged to standard error.
 fn operator<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     operator_logged("warn", work)
 }

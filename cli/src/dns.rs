@@ -1,7 +1,7 @@
-//! `sealane dns`: makes the names of `clusterset.local` resolve in a cluster, and takes that back.
+//! `sealane dns`: configures a cluster's DNS for `clusterset.local`, and undoes that.
 //!
-//! Law: what is to be done is a function of what the cluster tells ([`plan`]), and `plan` prints what `apply` does. Other people
-//! configure the same DNS server: what they wrote stays, before and after.
+//! Invariant: the changes are a function of the observed cluster state, and `plan` prints what `apply` does. Other people
+//! configure the same DNS server, and their configuration is always preserved.
 
 mod cluster;
 mod corefile;
@@ -21,29 +21,29 @@ use plan::Part;
 use sealane_client::output::{self, Format};
 use sealane_core::name::Namespace;
 
-/// `sealane dns`.
+/// Subcommands of `sealane dns`.
 #[derive(Debug, Subcommand)]
 pub enum DnsCommand {
-    /// Show what `sealane dns apply` would change, and what you have to set yourself. Nothing is changed.
+    /// Show what `sealane dns apply` would change, and what you must configure manually. Changes nothing.
     #[command(after_help = PLAN)]
     Plan(PlanArgs),
-    /// Let the cluster's DNS server answer for `clusterset.local`.
+    /// Configure the cluster's DNS server to resolve `clusterset.local`.
     ///
-    /// CoreDNS 1.12.2 or newer gets a block that answers from ServiceImports, and the right to read them. Other DNS servers
-    /// forward the names to the Service `sealane-dns`. You may run the command again at any time.
+    /// CoreDNS 1.12.2 or newer gets a server block that answers from ServiceImports, and the permission to read them. Other
+    /// DNS servers forward the names to the Service `sealane-dns`. You may run the command again at any time.
     #[command(after_help = APPLY)]
     Apply {
-        /// What to do, and where.
+        /// The cluster and the method.
         #[command(flatten)]
         args: PlanArgs,
         /// Only show the changes, as `sealane dns plan` does.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Remove what `sealane dns apply` added. Everything else in the configuration of the DNS server stays.
+    /// Remove what `sealane dns apply` added, and keep the rest of the DNS server's configuration.
     #[command(after_help = UNDO)]
     Undo {
-        /// Where.
+        /// The cluster.
         #[command(flatten)]
         cluster: ClusterArgs,
         /// Only show the changes.
@@ -67,21 +67,21 @@ Examples:
   sealane dns undo --kube-context east --dry-run
   sealane dns undo --kube-context east";
 
-/// What is to be done, and where.
+/// The cluster and the method of a DNS plan.
 #[derive(Debug, Clone, Args)]
 pub struct PlanArgs {
-    /// The cluster.
+    /// The Kubernetes cluster to inspect.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// How the DNS server learns the names [default: `multicluster` where it can, else `stub-domain`].
+    /// How the DNS server resolves the names [default: `multicluster` if supported, else `stub-domain`].
     #[arg(long, value_enum)]
     pub method: Option<Method>,
 }
 
-/// A cluster, and where Sealane is in it.
+/// A cluster, and Sealane's namespace in it.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// The way to it.
+    /// The kubeconfig options.
     #[command(flatten)]
     pub access: Access,
     /// The namespace where the agents run.
@@ -98,7 +98,7 @@ impl ClusterArgs {
 /// Runs `sealane dns`.
 ///
 /// # Errors
-/// When the API server refuses something, or the cluster's DNS server can not do it.
+/// Fails if the API server refuses a request, or the cluster's DNS server is not supported.
 pub async fn run(command: DnsCommand, format: Format) -> Result<()> {
     let (plan, made) = match command {
         DnsCommand::Plan(args) | DnsCommand::Apply { args, dry_run: true } => {
@@ -111,7 +111,7 @@ pub async fn run(command: DnsCommand, format: Format) -> Result<()> {
     output::print(format, &plan, |plan| told(plan, made))
 }
 
-/// A plan for people. `made` says whether its changes were made.
+/// Formats a plan as text. `applied` says whether its changes were made.
 #[must_use]
 pub fn told(plan: &Plan, made: bool) -> String {
     let mut parts = vec![format!("cluster: {}\nDNS server: {}", plan.cluster, plan.server)];
@@ -150,7 +150,7 @@ fn change(change: &Change) -> String {
     }
 }
 
-/// For a terminal, which obeys neither tabs nor the line ends of Windows here.
+/// Indents a text for the terminal, and replaces tabs and CRLF line ends.
 fn indented(text: &str) -> String {
     let lines = text.lines().map(|line| format!("    {}", line.replace('\t', "    ")));
     lines.collect::<Vec<_>>().join("\n")

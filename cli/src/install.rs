@@ -1,7 +1,7 @@
-//! Sealane in clusters that people have, installed from outside by the charts that are built into the program.
+//! Installs Sealane in existing clusters, with the charts that are built into the program.
 //!
-//! Law: every step can be done again, and then changes nothing. The steps run helm and kubectl, as people would; what they
-//! are told is a function of what the cluster says. No secret leaves the cluster that it belongs to.
+//! Invariant: every step is idempotent. The steps run helm and kubectl, as a user would, with arguments that are a function
+//! of the cluster's state. No secret leaves the cluster that it belongs to.
 
 mod admission;
 mod aws;
@@ -37,28 +37,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
-/// How something is installed.
+/// The options that all installations share.
 #[derive(Debug, Default, Args)]
 pub struct Common {
-    /// How clusters elsewhere reach what is installed [default: load-balancer if the cluster runs in a cloud, else
+    /// How other clusters reach the installed programs [default: load-balancer if the cluster runs in a cloud, else
     /// node-port].
     #[arg(long, value_enum, value_name = "HOW", requires = "kube_context")]
     pub expose: Option<Expose>,
-    /// A file with values for the chart, which win over those of this command. Repeat the option for several files.
+    /// A file with values for the chart, which override those of this command. Repeat the option for several files.
     #[arg(long, value_name = "FILE", requires = "kube_context")]
     pub values: Vec<PathBuf>,
     /// Change nothing, and print what would be installed: the chart's values as comments, and the manifests.
     #[arg(long)]
     pub dry_run: bool,
-    /// Install also on a platform that is not supported, such as EKS Fargate or AKS Automatic, or that cannot be detected.
+    /// Install even if the platform is unsupported (such as EKS Fargate or AKS Automatic) or cannot be detected.
     #[arg(long, requires = "kube_context")]
     pub skip_platform_check: bool,
 }
 
 impl Common {
-    /// Refuses files that Helm could not read either, before anything changes.
+    /// Rejects unreadable values files before anything changes.
     fn ensure_readable(&self) -> Result<()> {
-        // Helm takes URLs too.
+        // Helm also accepts URLs.
         let files = self.values.iter().filter(|path| !path.to_string_lossy().contains("://"));
         for path in files {
             readable(path).with_context(|| format!("--values {}", path.display()))?;
@@ -66,12 +66,12 @@ impl Common {
         Ok(())
     }
 
-    /// Whether there are values files, and Helm can read them twice: what comes through a pipe comes once.
+    /// Whether there are values files that Helm can read twice. A pipe can be read only once.
     fn can_be_checked(&self) -> bool {
         !self.values.is_empty() && self.values.iter().all(|path| path.is_file())
     }
 
-    /// Refuses to plan with addresses that load balancers have yet to give.
+    /// Rejects a dry run that needs the addresses of load balancers that do not exist yet.
     fn ensure_balanced(&self, value: &str) -> Result<()> {
         ensure!(
             !self.dry_run,
@@ -82,7 +82,7 @@ impl Common {
     }
 }
 
-/// Reads nothing: what comes through a pipe comes once.
+/// Checks a file without reading it, since a pipe can be read only once.
 fn readable(path: &Path) -> Result<()> {
     let metadata = std::fs::metadata(path)?;
     ensure!(!metadata.is_dir(), "it is a directory");
@@ -92,13 +92,13 @@ fn readable(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Does a step, and names it on standard error, and in the error where it fails.
+/// Runs a step. Its name goes to standard error, and into the error if it fails.
 async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     say(what);
     work.await.with_context(|| format!("cannot {what}"))
 }
 
-/// Makes the namespace where there is none.
+/// Creates the namespace if it is missing.
 async fn prepare(cluster: &Cluster) -> Result<()> {
     let namespace = format!("namespace/{NAMESPACE}");
     let words = ["get", &namespace, "--ignore-not-found", "--output=name"];
@@ -107,25 +107,25 @@ async fn prepare(cluster: &Cluster) -> Result<()> {
     }
     let is_there = |refused: &Refused| refused.said.contains("(AlreadyExists)");
     match cluster.kubectl(&["create", "namespace", NAMESPACE], b"").await {
-        // Another command was first.
+        // Another command created it first.
         Err(error) if error.downcast_ref().is_some_and(is_there) => Ok(()),
         made => made.map(drop),
     }
 }
 
-/// A chart as it would be installed.
+/// A rendered chart, for `--dry-run`.
 #[derive(Debug, Serialize)]
 struct Planned {
     chart: &'static str,
     values: Value,
     manifests: String,
-    /// What lets the cluster join, if it is applied in the cluster of the servers.
+    /// The Admission to apply in the servers' cluster, which lets the cluster join.
     #[serde(skip_serializing_if = "Option::is_none")]
     admission: Option<Value>,
     /// The labels that the namespace needs.
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     namespace_labels: Metadata,
-    /// The values, for people.
+    /// The values as YAML, for text output.
     #[serde(skip)]
     yaml: String,
 }
@@ -139,7 +139,7 @@ async fn plan(
     admission: Option<Value>,
     namespace_labels: Metadata,
 ) -> Result<()> {
-    // Where Helm only renders, a Job installs the CRDs, by the image that the files name.
+    // When Helm only renders, a Job installs the CRDs, with the image from the values files.
     let files: &[PathBuf] = if common.can_be_checked() { release.files } else { &[] };
     let crds = Release { files, ..crds::beside(&release) };
     let elsewhere = admission.as_ref().map(serde_saphyr::to_string).transpose();
@@ -158,7 +158,7 @@ async fn plan(
     output::print(format, &planned, |planned| manifests(planned, elsewhere.as_deref()))
 }
 
-/// One text that `kubectl apply` takes as it is. What belongs into the cluster of the servers is a comment.
+/// One text that `kubectl apply` accepts. The object for the servers' cluster is commented out.
 fn manifests(planned: &[Planned], elsewhere: Option<&str>) -> String {
     let comment = |yaml: &str| -> String { yaml.lines().map(|line| format!("#   {line}\n")).collect() };
     let mut text = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n");

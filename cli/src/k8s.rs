@@ -10,17 +10,17 @@ use anyhow::{Context, Result};
 use sealane_agent_k8s::REQUEST;
 use tokio::time::timeout;
 
-/// What the API server answers to a request.
+/// Awaits a request to the API server, with a timeout.
 ///
 /// # Errors
-/// When it does not answer in time.
+/// Fails on a timeout.
 pub(crate) async fn in_time<T>(
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> anyhow::Result<Result<T, kube::Error>> {
     timeout(REQUEST, request).await.context("the API server did not answer in time")
 }
 
-/// What the API server answers; nothing where somebody else was faster.
+/// Awaits an API request; `None` on a conflict.
 pub(crate) async fn ask<T>(
     what: &str,
     request: impl Future<Output = Result<T, kube::Error>>,

@@ -1,7 +1,7 @@
-//! The command of operators, and the composition root of the demo.
+//! The operator CLI, and the composition root of the demo.
 //!
-//! Law: what it shows is what the servers answer, and what it changes it changes by their administration calls; it
-//! decides nothing about the federation itself. Not here: any component, only their entry points.
+//! Invariant: it shows what the servers respond, and makes changes only through their admin API. It decides nothing about
+//! the federation itself. It has only the entry points of the components.
 
 pub mod args;
 pub mod backup;

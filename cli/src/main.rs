@@ -6,8 +6,8 @@ use sealane_runtime::error_text::complain;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Nearly every command holds a private key. This turns off core dumps, and keeps other processes of the same user from
-    // reading it by ptrace or through /proc/PID.
+    // Nearly every command holds a private key. Clearing the dumpable flag disables core dumps, and keeps other processes of
+    // the same user from reading the key by ptrace or through /proc/PID.
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         return complain(
             "sealane",

@@ -12,22 +12,22 @@ const CREDENTIALS_ENV: &str = "SEALANE_CREDENTIALS";
 /// The released name of [`CREDENTIALS_ENV`]. It still works, but the help does not show it.
 const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 
-/// What every operator command takes.
+/// The options of every operator command.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct GlobalArgs {
-    /// The administrator's context: a directory with a certificate, its key and the addresses of the servers [default:
+    /// The administrator's context: a directory with a client certificate, its key and the server addresses [default:
     /// ~/.sealane].
     // `--context` is the released name. Charts and scripts still use it.
     #[arg(long = "credentials", alias = "context", global = true, env = CREDENTIALS_ENV, value_name = "DIR")]
     pub context: Option<PathBuf>,
-    /// Ask the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
+    /// Query the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
     /// server's pod, so it needs `kubectl`, and no administrator's context.
     #[arg(long, global = true, value_name = "CONTEXT")]
     pub federation_context: Option<String>,
-    /// The format of the output.
+    /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub output: Format,
-    /// Wait until the server has everything that was acknowledged before this command, so that the answer is not old.
+    /// Wait until the server has every change that was acknowledged before this command, so that the answer is not stale.
     #[arg(long, global = true)]
     pub consistent: bool,
 }
@@ -52,18 +52,18 @@ pub(crate) fn credentials_from_env(
     values.filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-/// A service, as one cluster sees it.
+/// Arguments that select a service and the calling cluster.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct ServiceFrom {
-    /// The service that is called.
+    /// The target service.
     #[arg(value_name = "NAMESPACE/NAME")]
     pub service: ServiceKey,
-    /// The cluster where the caller is.
+    /// The calling cluster.
     #[arg(long, value_name = "CLUSTER")]
     pub from: ClusterName,
 }
 
-/// One pattern. What else it may be, the servers say.
+/// Parses one namespace pattern. The servers validate it further.
 pub(crate) fn pattern(text: &str) -> Result<String, String> {
     match text.contains([',', ' ']) {
         true => {

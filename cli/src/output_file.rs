@@ -1,13 +1,13 @@
-//! The file that a command is to write: looked at before the work begins whose result it holds.
+//! Checks a command's output file before the work begins.
 
 use anyhow::{Context, Result, ensure};
 use sealane_runtime::file::parent;
 use std::path::{Path, PathBuf};
 
-/// The file that may be replaced or made for this path. A symbolic link stays: what it leads to is replaced.
+/// The file to create or replace for this path. A symbolic link is kept, and its target is replaced.
 ///
 /// # Errors
-/// When there is something else than a file, or no folder for it.
+/// Fails if the path is not a regular file, or its directory is missing.
 pub(crate) fn file(path: &Path) -> Result<PathBuf> {
     ensure!(
         !path.exists() || path.is_file(),

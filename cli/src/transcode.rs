@@ -1,4 +1,5 @@
-//! UTF-8 copies of users' files, for programs and libraries that open a file themselves and accept fewer encodings than we do.
+//! UTF-8 copies of users' files, for programs and libraries that open a file themselves and accept fewer encodings than
+//! Sealane.
 //!
 //! The user's file is never changed. A file that the other program can read is passed on as it is.
 
@@ -40,7 +41,8 @@ pub(crate) fn kubeconfig_paths() -> Vec<PathBuf> {
     }
 }
 
-/// The kubeconfig itself or a copy. A pipe can be read only once, and kubectl reports a damaged file: both are passed on.
+/// The kubeconfig path for kubectl: the file itself, or a UTF-8 copy. A pipe (readable only once) and a damaged file (which
+/// kubectl reports) are passed on unchanged.
 fn kubeconfig_for_kubectl(path: &Path) -> PathBuf {
     let decoded = path.is_file().then(|| kubeconfig::read(path).ok()).flatten();
     let Some(decoded) = decoded.filter(|decoded| !decoded.is_readable_by_kubectl) else {
@@ -86,8 +88,8 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A file that never reaches a disk, that only this user can open, and that ends with this process. Child processes
-/// inherit the descriptor: they may not open /proc/PID/fd of this process, which is not dumpable.
+/// Creates an in-memory file (memfd) that only this user can open, and that ends with this process. Child processes inherit
+/// the descriptor, because they cannot open /proc/PID/fd of this non-dumpable process.
 fn memory_file(content: &[u8]) -> io::Result<PathBuf> {
     let mut file = File::from(memfd_create("sealane", MemfdFlags::empty())?);
     file.write_all(content)?;

@@ -1,9 +1,9 @@
-//! `sealane uninstall`: takes out of a cluster what its agents wrote there.
+//! `sealane uninstall`: removes what a cluster's agents wrote there.
 //!
-//! Law: only what is ours is touched, and both must say so: our label, and our entry in the object's `managedFields`. Of what
-//! has its name from us in our own namespace the label says it, because people may restore those objects from a copy. What
-//! people made (ServiceExports, AccessPolicies, the join token) stays. It can be repeated, and needs no agent that works: the
-//! agents are stopped first, because they would make everything anew.
+//! Invariant: only objects that we manage are touched, which needs both our label and our entry in `managedFields`. For
+//! objects with fixed names in our own namespace the label is enough, because people may restore them from a copy. Users'
+//! objects (ServiceExports, AccessPolicies, the join token) stay. The command is idempotent and needs no working agent. The
+//! agents are stopped first, because they would recreate everything.
 
 mod kinds;
 mod ownership;
@@ -28,12 +28,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the agents may take to end, which is longer than the chart lets them linger.
+/// How long the agents may take to stop. This exceeds the longest linger time that the chart allows.
 const ENDING: Duration = Duration::from_secs(90);
-/// How often they are looked at.
+/// The interval between checks for that.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// `sealane uninstall`.
+/// Arguments of `sealane uninstall`.
 #[derive(Debug, Args)]
 pub struct UninstallArgs {
     /// The namespace where the agents run.
@@ -50,16 +50,16 @@ pub struct UninstallArgs {
     pub yes: bool,
 }
 
-/// Examples, for `--help`.
+/// The examples of `sealane uninstall --help`.
 pub const HELP: &str = "\
 Examples:
   sealane uninstall --kubeconfig ~/.kube/config --kube-context east         list what would be removed
   sealane uninstall --kubeconfig ~/.kube/config --kube-context east --yes   remove it";
 
-/// Cleans a cluster.
+/// Removes the agents' objects from a cluster.
 ///
 /// # Errors
-/// When the API server refuses something, or the agents do not end.
+/// Fails if the API server refuses a request, or the agents do not stop.
 pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     let far = args.kubeconfig.is_some();
     let kubernetes = Kubernetes {
@@ -71,7 +71,8 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     let client = sealane_agent_k8s::client(&kubernetes).await?;
     let cleaner = Cleaner { client, namespace: args.namespace };
     if far {
-        // A pod of the chart is beside the agents; elsewhere anybody may have pods that are labelled like them.
+        // Check only with a kubeconfig. The chart's pod is in the agents' namespace, and anyone could label pods elsewhere
+        // like them.
         cleaner.agents_are_here().await?;
         if !args.yes {
             return cleaner.tell().await;
@@ -94,7 +95,7 @@ struct Cleaner {
 }
 
 impl Cleaner {
-    /// Refuses where the agents are in another namespace: they would make everything anew meanwhile.
+    /// Fails if the agents run in another namespace, where they would recreate everything.
     async fn agents_are_here(&self) -> Result<()> {
         let resource = kinds::POD.resource(kinds::POD.versions[0]);
         let pods: Api<Object> = Api::all_with(self.client.clone(), &resource);
@@ -110,7 +111,7 @@ impl Cleaner {
         }
     }
 
-    /// Tells what would be taken out.
+    /// Prints what would be removed.
     async fn tell(&self) -> Result<()> {
         println!("nothing was removed; with --yes, the command removes these objects:");
         for (kind, label) in &LABELLED {
@@ -152,7 +153,7 @@ impl Cleaner {
         }
     }
 
-    /// Deletes what the agents made, wherever it is.
+    /// Deletes the agents' objects of one kind in all namespaces.
     async fn delete_labelled(&self, kind: &Kind, label: &str) -> Result<()> {
         let Some(resource) = kind.served(&self.client).await? else { return Ok(()) };
         let all: Api<Object> = Api::all_with(self.client.clone(), &resource);
@@ -177,7 +178,7 @@ impl Cleaner {
         Ok(())
     }
 
-    /// Takes our conditions off exports and policies, which are their owners'.
+    /// Removes our conditions from exports and policies, which belong to users.
     async fn take_back_conditions(&self) -> Result<()> {
         for kind in &JUDGED {
             let Some(resource) = kind.served(&self.client).await? else { continue };
@@ -194,7 +195,7 @@ impl Cleaner {
 
     async fn take_back(&self, resource: &ApiResource, object: &ObjectMeta) -> Result<()> {
         let (Some(namespace), Some(name)) = (&object.namespace, &object.name) else { return Ok(()) };
-        // To apply nothing is to give up everything that was applied before.
+        // Applying an empty object releases all fields that we applied before.
         let nothing = json!({
             "apiVersion": resource.api_version,
             "kind": resource.kind,
@@ -209,7 +210,7 @@ impl Cleaner {
         Ok(())
     }
 
-    /// Deletes an object that has its name from us.
+    /// Deletes one of our objects with a fixed name.
     async fn delete_own(&self, kind: &Kind, name: &str, proof: Proof) -> Result<()> {
         let Some((api, object)) = self.own(kind, name).await? else { return Ok(()) };
         if !proof.holds(&object) {
@@ -219,7 +220,7 @@ impl Cleaner {
         delete(&api, kind, &object).await
     }
 
-    /// An object that has its name from us, in our namespace or, for a ClusterProperty, cluster-wide.
+    /// Gets one of our objects with a fixed name, in our namespace or, for a ClusterProperty, cluster-wide.
     async fn own(&self, kind: &Kind, name: &str) -> Result<Option<(Api<Object>, ObjectMeta)>> {
         let Some(resource) = kind.served(&self.client).await? else { return Ok(None) };
         let api: Api<Object> = match kind.kind == CLUSTER_PROPERTY.kind {
@@ -235,14 +236,14 @@ impl Cleaner {
     }
 }
 
-/// Deletes this very object: one that was made anew under its name stays.
+/// Deletes an object with a UID precondition, so that a recreated one of the same name stays.
 async fn delete(api: &Api<Object>, kind: &Kind, object: &ObjectMeta) -> Result<()> {
     let name = named(object);
     let this = Preconditions { uid: object.uid.clone(), resource_version: None };
     let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
     match in_time(api.delete(object.name.as_deref().unwrap_or_default(), &params)).await? {
         Ok(_) => tracing::info!(kind = kind.kind, name, "deleted"),
-        // What is not there is as good as deleted.
+        // Already deleted.
         Err(kube::Error::Api(status)) if status.code == 404 => {}
         Err(error) => return Err(error).with_context(|| format!("cannot delete {} {name}", kind.kind)),
     }

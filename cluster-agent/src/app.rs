@@ -1,4 +1,4 @@
-//! The composition root: what exists, in which order it begins, and how it ends.
+//! The composition root: the agent's components, their startup order and shutdown.
 
 mod bootstrap;
 mod channels;
@@ -71,13 +71,12 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long everything may take to end.
 const ENDING: Duration = Duration::from_secs(8);
 
-/// Runs what the command line says.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// When it can not be done; the error says what to do about it.
+/// Fails if the subcommand fails. The error includes advice.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     match args.command {
@@ -122,16 +121,16 @@ async fn run_agent(args: RunArgs) -> anyhow::Result<()> {
     let ending = Ending::on_signal(args.linger)?;
     let state = StateDir::create(&args.dir)?;
     let _lock = state.lock()?;
-    // Who waits to join answers already.
+    // Serve the admin endpoints while waiting to join.
     let waiting = Waiting::new(&args.projected);
     let (tasks, admin) = (Tasks::new(ending.stop.clone()), Admin::new(waiting.clone()));
     let listener = bind("--admin-listen", args.admin_listen)?;
     tasks.spawn(admin::serve(listener, admin.clone(), ending.stop.clone()));
-    // All that may be wrong here is found before the join token is used up.
+    // Detect local misconfiguration before the join token is consumed.
     let ground = Ground::take(&args, source).await?;
     let begun = Begun::reach(&state, &args, &ground.place, &waiting);
     let begun = ending.asked.run_until_cancelled(begun).await.transpose()?;
-    // Proxies are not served yet, so that nobody sends anything here.
+    // No proxy is served yet, so there is nothing to drain.
     let Some(begun) = begun else { return Ok(()) };
     let agent = Agent::new(args, state, begun, ending.asked)?;
     admin.run(admin::Running { reporter: agent.reporter.clone(), metrics: agent.metrics.clone() });
@@ -142,7 +141,7 @@ fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
     acceptor::bind(address).with_context(|| format!("{flag}: cannot listen on {address}"))
 }
 
-/// What the agent takes from the machine: its ports and its output directory.
+/// The host resources that the agent acquires at startup: its ports and its output directory.
 struct Ground {
     listener: TcpListener,
     dns: Vec<dns::Sockets>,
@@ -169,7 +168,7 @@ impl Ground {
     }
 }
 
-/// Everything that does not move.
+/// The long-lived state of a running agent.
 struct Agent {
     args: RunArgs,
     uid: Option<ClusterUid>,
@@ -186,10 +185,10 @@ struct Agent {
     channels: Channels,
 }
 
-/// What the sink is made of.
+/// The inputs of the sink.
 struct SinkParts {
     place: Place,
-    /// Where it tells the addresses that the API server gave to imports.
+    /// Publishes the addresses that the API server assigned to imports.
     assigned: watch::Sender<ImportAddresses>,
     leadership: Leadership,
     index: Arc<RwLock<Index>>,
@@ -223,7 +222,7 @@ impl Agent {
             parts: channels.parts(),
             store: store.clone(),
             serving: serving.clone(),
-            // Of the process and not of the directory: a copied directory must not be taken for this agent.
+            // Per process, not per directory: an agent with a copied directory must not pass for this one.
             instance: InstanceId(sealane_trust::random()?),
             held: channels.held.subscribe(),
             catalog: channels.catalog.subscribe(),
@@ -255,7 +254,7 @@ impl Agent {
         let root = self.ca.root_pem();
         let api_server = place.api_server()?;
         self.state.set_serving(&Serving { agent: vec![advertised], trust_domain, root, api_server })?;
-        // What the API server gives imports: told by the sink, taken in by what proxies run by.
+        // Import addresses assigned by the API server: the sink publishes them for the proxy configuration.
         let assigned = watch::Sender::new(ImportAddresses::new());
         let addressing = match &place {
             Place::Files { .. } => {
@@ -318,7 +317,7 @@ impl Agent {
         tasks.outcome()
     }
 
-    /// The loops that turn what is known into what proxies and people get.
+    /// Spawns the loop that builds the shared proxy configuration.
     fn spawn_local(&self, tasks: &Tasks, stop: &CancellationToken, addressing: Addressing) {
         let c = &self.channels;
         tasks.spawn(loops::make_common(
@@ -338,7 +337,7 @@ impl Agent {
         ));
     }
 
-    /// The loops that keep the output directory.
+    /// Spawns the loops that write the output directory.
     fn spawn_output(&self, tasks: &Tasks, stop: &CancellationToken, out: &Path, writer: Writer) {
         let c = &self.channels;
         tasks.spawn(loops::write_output(
@@ -422,7 +421,7 @@ impl Agent {
         tasks.spawn(enroll::keep_renewed(renewal, stop.clone()));
     }
 
-    /// The loops that write what was imported. Those that write under the Lease end before it is given back.
+    /// Spawns the loops that write imports. Loops that write under the Lease stop before it is released.
     fn spawn_sink(&self, tasks: &Tasks, writers: &TaskTracker, stop: &CancellationToken, parts: SinkParts) {
         let c = &self.channels;
         match parts.place {
@@ -474,7 +473,7 @@ impl Agent {
         }
     }
 
-    /// The loops that write Events of what proxies report. They need no Lease: a proxy reports to one replica alone.
+    /// Spawns the loops that record Events from proxy reports. They need no Lease: each proxy reports to one replica.
     fn spawn_reports(
         &self,
         tasks: &Tasks,
@@ -526,7 +525,7 @@ impl Agent {
         Ok(index)
     }
 
-    /// The loops that find out where other clusters reach the gateways, at which doors these listen, and whom they refuse there.
+    /// Spawns the loops that track the gateways' external addresses, their open ports, and the callers they deny.
     fn spawn_gateways(
         &self,
         tasks: &Tasks,
@@ -547,7 +546,7 @@ impl Agent {
         tasks.spawn(gateways::keep_telling_refused(c.proxies.subscribe(), place.bell(), stop.clone()));
     }
 
-    /// The loop that follows the cluster's roots, and exchanges them.
+    /// Spawns the loop that tracks and rotates the cluster's root certificates.
     fn spawn_roots(
         &self,
         tasks: &Tasks,
@@ -625,7 +624,7 @@ impl Agent {
     }
 }
 
-/// The view that a former run kept. A damaged one is moved aside and said so: the store has it.
+/// Loads the view saved by the previous run. A corrupt file is moved aside and logged; the servers resend the view.
 fn last_view(state: &StateDir, membership: &Membership) -> Held {
     match view::load(&state.view(), membership.federation) {
         Ok(Some(held)) => {

@@ -1,4 +1,4 @@
-//! The command line, and the plain values that it becomes.
+//! Command-line arguments and their validated forms.
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use sealane_agent_identity::ca::Given;
@@ -41,15 +41,15 @@ use std::time::Duration;
                   --service-account cart --out cart.token"
 )]
 pub struct Args {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
-    /// What it logs.
+    /// Logging options.
     #[command(flatten)]
     pub log: LogArgs,
 }
 
-/// What the agent's binary does.
+/// The agent's subcommands.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
     /// Run the agent.
@@ -58,12 +58,12 @@ pub enum Command {
     /// Create a token with which one proxy gets its first certificate. The agent may be running.
     #[command(after_help = WORKLOAD_TOKEN)]
     WorkloadToken(WorkloadTokenArgs),
-    /// Exchange the root certificate of the agent's cluster. The agent must be running.
+    /// Rotate the root certificate of the agent's cluster. The agent must be running.
     ///
-    /// The agent makes a new root certificate, which signs all certificates of proxies from then on. No connection fails: the
-    /// former root certificate stays trusted until the last certificate that it signed has expired and every connected
-    /// cluster has the new one. If the agent is stopped meanwhile, it continues when it starts again. While an exchange is
-    /// under way, the command says how far it is and starts no other one.
+    /// The agent creates a new root certificate, which signs all proxy certificates from then on. No connection fails: the
+    /// previous root stays trusted until the last certificate it signed has expired and every connected cluster has the new
+    /// one. A restarted agent resumes the rotation. If a rotation is in progress, the command prints its status and does not
+    /// start another.
     #[command(after_help = ROTATE_ROOT)]
     RotateRoot(RotateRootArgs),
 }
@@ -85,21 +85,21 @@ Examples:
   sealane agent rotate-root --dir /var/lib/sealane
   sealane agent rotate-root --dir /var/lib/sealane --now";
 
-/// `sealane agent run`.
+/// The arguments of `sealane agent run`.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct RunArgs {
     /// The directory for keys, certificates, the last view and the addresses of imports. It is created with mode 0700.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Say that --dir is lost with this pod, as with an emptyDir. Then /status reports that the last view is not kept.
+    /// Declare that --dir is lost with this pod, as with an emptyDir. /status then reports that the last view is not
+    /// persisted.
     #[arg(long)]
     pub ephemeral: bool,
     /// The file with a join token from `sealane token create`; `-` reads standard input. The agent waits until the file
-    /// exists. Once the cluster has joined, the token is needed only to come back after the agent's certificate has
-    /// expired.
+    /// exists. Once the cluster has joined, the token is needed only to rejoin after the agent's certificate has expired.
     #[arg(long, conflicts_with = "join_token_projected")]
     pub join_token_file: Option<PathBuf>,
-    /// How a cluster joins that was added by `sealane cluster add`.
+    /// Join options for a cluster that was added with `sealane cluster add`.
     #[command(flatten)]
     pub projected: ProjectedArgs,
     /// Where the agent reads the cluster's objects and writes its imports.
@@ -109,7 +109,7 @@ pub struct RunArgs {
     /// objects each. Only for --source manifests.
     #[arg(long)]
     pub manifests: Option<PathBuf>,
-    /// Also read the folders in the directory of --manifests, except hidden ones. Only for --source manifests.
+    /// Also read the subdirectories of --manifests, except hidden ones. Only for --source manifests.
     #[arg(long)]
     pub recursive: bool,
     /// The directory where the agent writes ServiceImports, EndpointSlices, the conditions of ServiceExports, and
@@ -127,19 +127,19 @@ pub struct RunArgs {
     /// --source kubernetes.
     #[arg(long, env = "POD_NAMESPACE", default_value = "sealane-system")]
     pub namespace: Namespace,
-    /// The name of this replica in the Lease; the agent adds a part that is different for each process. Only for
-    /// --source kubernetes [default: the host's name].
+    /// The name of this replica in the Lease; the agent appends a suffix that is unique to each process. Only for --source
+    /// kubernetes [default: the host's name].
     #[arg(long, env = "POD_NAME")]
     pub replica: Option<String>,
     /// The address to listen on for this cluster's proxies (gRPC over TLS).
     #[arg(long, value_parser = sealane_runtime::acceptor::address)]
     pub listen: SocketAddr,
-    /// The address (HOST:PORT) at which the proxies reach --listen, if it is another one.
+    /// The address (HOST:PORT) at which proxies reach the agent, if it differs from --listen.
     #[arg(long)]
     pub advertise: Option<String>,
-    /// The network of this cluster's endpoints. Clusters in the same network connect to each other's endpoints
-    /// directly, without a gateway. The annotation `sealane.dev/network` of a Pod or a Node sets another network for
-    /// its endpoints; that of the Pod comes first [default: the cluster's name].
+    /// The network of this cluster's endpoints. Clusters in the same network connect to each other's endpoints directly,
+    /// without a gateway. The annotation `sealane.dev/network` on a Pod or a Node overrides the network of its endpoints;
+    /// the Pod's annotation takes precedence [default: the cluster's name].
     #[arg(long)]
     pub network: Option<NetworkName>,
     /// The region of endpoints whose Node has no region.
@@ -152,8 +152,8 @@ pub struct RunArgs {
     /// several gateways. On Kubernetes, the agent takes it from the Service `sealane-gateway` if you do not give it.
     #[arg(long = "gateway", value_parser = parse_gateway)]
     pub gateways: Vec<GatewayAddress>,
-    /// A range of addresses (CIDR) to which this cluster's gateways may connect although no pod has them, such as those of
-    /// databases outside the cluster. Repeat the option for several ranges. It never allows a loopback address.
+    /// An address range (CIDR) that this cluster's gateways may connect to although it holds no pods, such as that of
+    /// databases outside the cluster. Repeat the option for several ranges. Loopback addresses are never allowed.
     #[arg(long = "allow-endpoints", value_name = "CIDR", value_parser = parse_allowed)]
     pub allowed: Vec<Cidr>,
     /// The address range from which every import gets its own address.
@@ -163,33 +163,33 @@ pub struct RunArgs {
     /// (plain HTTP).
     #[arg(long, default_value = "127.0.0.1:7451", value_parser = sealane_runtime::acceptor::address)]
     pub admin_listen: SocketAddr,
-    /// The address to listen on for DNS questions about clusterset.local, over UDP and TCP. Repeat the option for
-    /// several addresses. On a host with several addresses, give each of them instead of 0.0.0.0: otherwise an answer
-    /// may come from another address than the one that was asked.
+    /// The address to listen on for DNS queries for clusterset.local, over UDP and TCP. Repeat the option for several
+    /// addresses. On a host with several addresses, list each instead of 0.0.0.0: otherwise a response may come from a
+    /// different address than the query went to.
     #[arg(long = "dns-listen", value_parser = sealane_runtime::acceptor::address)]
     pub dns_listen: Vec<SocketAddr>,
     /// Import services only into namespaces with these labels: `key=value` or `key`, separated by commas.
     #[arg(long, default_value = "")]
     pub interest_selector: Selector,
-    /// Where callers in this cluster go first, for services whose owner did not choose by the annotation sealane.dev/traffic of
-    /// the ServiceExport: `local`, to this cluster; `spread`, evenly to all clusters; `zone`, to their own zone.
+    /// The default traffic policy, for services whose ServiceExport has no annotation sealane.dev/traffic: `local` prefers
+    /// this cluster; `spread` balances evenly over all clusters; `zone` prefers the caller's zone.
     #[arg(long, default_value_t, value_parser = parse_traffic)]
     pub traffic: Traffic,
-    /// A label (KEY=VALUE) for every Service that the agent creates for an import, such as one that a policy of the cluster
-    /// demands. Repeat the option for several labels. Only for --source kubernetes.
+    /// A label (KEY=VALUE) for every Service that the agent creates for an import, such as one that a cluster policy
+    /// requires. Repeat the option for several labels. Only for --source kubernetes.
     #[arg(long = "service-label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub service_labels: Vec<(String, String)>,
     /// An annotation (KEY=VALUE) for every Service that the agent creates for an import. Repeat the option for several
     /// annotations. Only for --source kubernetes.
     #[arg(long = "service-annotation", value_name = "KEY=VALUE", value_parser = parse_annotation)]
     pub service_annotations: Vec<(String, String)>,
-    /// How long the certificates of proxies, and the agent's own certificate for them, are valid, from 2s to 24h. They
-    /// are renewed after half of that time.
+    /// The lifetime of proxy certificates and of the agent's serving certificate, from 2s to 24h. They are renewed after
+    /// half of their lifetime.
     #[arg(long, default_value = "24h", value_parser = parse_ttl)]
     pub svid_ttl: Duration,
-    /// A directory with an authority of your own in the files tls.crt and tls.key, as cert-manager writes them into a Secret. It
-    /// signs the certificates of the cluster's proxies, instead of a root certificate that the agent makes. Only the first
-    /// certificate in tls.crt counts. When the files change, the agent exchanges the root certificate by itself.
+    /// A directory with your own CA in the files tls.crt and tls.key, as cert-manager writes them into a Secret. It signs
+    /// the certificates of the cluster's proxies instead of a root that the agent generates. Only the first certificate in
+    /// tls.crt is used. When the files change, the agent rotates the root automatically.
     #[arg(long, value_name = "DIR")]
     pub root_dir: Option<PathBuf>,
     /// How long the agent continues to work after SIGTERM. Meanwhile /readyz reports that it is not ready, so that
@@ -197,24 +197,24 @@ pub struct RunArgs {
     /// once].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     pub linger: Option<Duration>,
-    /// How sidecars are added to pods.
+    /// Sidecar injection options.
     #[command(flatten)]
     pub inject: InjectArgs,
 }
 
-/// What `sealane cluster add` printed, and the token by which the cluster proves itself.
+/// The values that `sealane cluster add` printed, and the token that authenticates the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, ClapArgs)]
 pub struct ProjectedArgs {
-    /// The file with a ServiceAccount token of this cluster, with which the agent joins now, and again if its identity
-    /// is lost. The token's audience must be the federation's id, and the file must stay up to date, as the kubelet
-    /// does it for a projected token.
+    /// The file with a ServiceAccount token of this cluster. The agent uses it to join, and to rejoin if its identity is
+    /// lost. The token's audience must be the federation's id, and the file must be kept current, as the kubelet does for a
+    /// projected token.
     #[arg(
         long,
         value_name = "FILE",
         requires_all = ["join_cluster", "join_federation", "join_root", "join_servers"]
     )]
     pub join_token_projected: Option<PathBuf>,
-    /// The name that was given to `sealane cluster add`.
+    /// The cluster name that was given to `sealane cluster add`.
     #[arg(long, value_name = "NAME", requires = "join_token_projected")]
     pub join_cluster: Option<ClusterName>,
     /// The federation's id.
@@ -229,7 +229,7 @@ pub struct ProjectedArgs {
 }
 
 impl ProjectedArgs {
-    /// By what the cluster joins, whichever Kubernetes cluster it is; `None` where it joins by a single-use token.
+    /// The projected-token join settings; `None` if the cluster joins with a single-use token.
     #[must_use]
     pub fn projected(&self, uid: Option<ClusterUid>) -> Option<Projected> {
         Some(Projected {
@@ -243,7 +243,7 @@ impl ProjectedArgs {
     }
 }
 
-/// Where a cluster is read from.
+/// The source of the cluster's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum SourceKind {
     /// A directory of Kubernetes YAML.
@@ -252,50 +252,50 @@ pub enum SourceKind {
     Kubernetes,
 }
 
-/// What --source and the arguments that belong to it say together.
+/// The validated form of --source and its related arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// A directory in, a directory out.
+    /// Reads one directory and writes another.
     Manifests {
-        /// What describes the cluster.
+        /// The directory that describes the cluster.
         manifests: PathBuf,
-        /// Whether the folders in it do as well.
+        /// Whether subdirectories are read too.
         recursive: bool,
-        /// Where its imports are written.
+        /// The output directory for imports.
         out: PathBuf,
     },
-    /// An API server.
+    /// Read the cluster's objects from a Kubernetes API server.
     Kubernetes(Kubernetes),
 }
 
-/// Arguments of one source were given with, or missed by, another.
+/// The arguments do not match the selected source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
-    /// One is missing.
+    /// A required argument is missing.
     #[error("{argument} is missing: {why}")]
     Missing {
-        /// The argument.
+        /// The missing flag.
         argument: &'static str,
-        /// The reason, or what to give.
+        /// The reason why the flag is required, or the value to pass.
         why: &'static str,
     },
-    /// One is too many.
+    /// An argument belongs to the other source.
     #[error("{argument} is not for --source {of}: {why}")]
     Foreign {
-        /// The source.
+        /// The selected `--source`.
         of: &'static str,
-        /// The argument.
+        /// The flag that does not apply to the selected source.
         argument: &'static str,
-        /// What to do.
+        /// Advice for the user.
         why: &'static str,
     },
 }
 
 impl RunArgs {
-    /// The source with all that belongs to it.
+    /// Validates and returns the source configuration.
     ///
     /// # Errors
-    /// When something is missing, or belongs to the other source.
+    /// Fails if an argument is missing or belongs to the other source.
     pub fn source(&self) -> Result<Source, SourceError> {
         match self.source {
             SourceKind::Manifests => self.manifests_source(),
@@ -305,7 +305,7 @@ impl RunArgs {
 
     fn manifests_source(&self) -> Result<Source, SourceError> {
         let missing = |argument, why| SourceError::Missing { argument, why };
-        // Who gives no --source may not know that this is one.
+        // A user who omitted --source may not know that it defaults to manifests.
         let other = |why| Err(missing("--source kubernetes", why));
         if self.kubeconfig.is_some() {
             return other("--kubeconfig is only for that source");
@@ -349,13 +349,13 @@ impl RunArgs {
         }))
     }
 
-    /// Where the cluster's owner gives it a root.
+    /// The external CA from --root-dir, if set.
     #[must_use]
     pub fn given_root(&self) -> Option<Given> {
         self.root_dir.as_deref().map(Given::in_directory)
     }
 
-    /// What the Services of imports bear beside what they need.
+    /// Extra labels and annotations for the Services of imports.
     #[must_use]
     pub fn marks(&self) -> Marks {
         Marks {
@@ -364,16 +364,16 @@ impl RunArgs {
         }
     }
 
-    /// The locality of endpoints that have none of their own.
+    /// The default locality for endpoints without a region or zone.
     #[must_use]
     pub fn locality(&self) -> Locality {
-        // A variable that is not set comes as an empty text.
+        // An unset environment variable arrives as an empty string.
         let given = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
         Locality { region: given(&self.region), zone: given(&self.zone) }
     }
 }
 
-/// `sealane agent workload-token`.
+/// The arguments of `sealane agent workload-token`.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct WorkloadTokenArgs {
     /// The --dir of the running agent.
@@ -396,22 +396,22 @@ pub struct WorkloadTokenArgs {
     pub out: PathBuf,
 }
 
-/// `sealane agent rotate-root`.
+/// The arguments of `sealane agent rotate-root`.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct RotateRootArgs {
     /// The --dir of the running agent.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Trust nothing any more that was signed before, because the key was stolen. The command says who is cut off. Every
-    /// proxy of the cluster needs a new token, unless it uses the ServiceAccount of its pod.
+    /// Immediately distrust everything signed before, for example after a key compromise. The command lists what is cut off.
+    /// Every proxy of the cluster needs a new token, unless it uses the ServiceAccount of its pod.
     #[arg(long)]
     pub now: bool,
-    /// Only say how far an exchange is, and start none.
+    /// Print the status of the rotation without starting one.
     #[arg(long, conflicts_with = "now")]
     pub status: bool,
 }
 
-/// The longest life of a workload certificate.
+/// The maximum lifetime of a workload certificate.
 const MAX_SVID_TTL: Duration = Duration::from_secs(24 * 3600);
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
@@ -434,7 +434,7 @@ fn parse_annotation(text: &str) -> Result<(String, String), String> {
     parse_mark(text, flaw_of_annotation)
 }
 
-/// Parses KEY=VALUE, of which nothing is wrong with the key and the value.
+/// Parses KEY=VALUE and validates it with `flaw`.
 fn parse_mark(text: &str, flaw: fn(&str, &str) -> Option<&'static str>) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or_else(|| format!("{text:?} has no value: write KEY=VALUE"))?;
@@ -462,7 +462,7 @@ fn parse_allowed(text: &str) -> Result<Cidr, String> {
     Ok(range)
 }
 
-/// An address of a gateway, from `HOST:PORT`.
+/// Parses a gateway address from `HOST:PORT`.
 pub(crate) fn parse_gateway(text: &str) -> Result<GatewayAddress, String> {
     let refusal = || format!("{text:?} is not an address: write HOST:PORT");
     let (host, port) = text.rsplit_once(':').ok_or_else(refusal)?;

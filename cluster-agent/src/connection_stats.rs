@@ -1,7 +1,7 @@
-//! What the proxies of this replica experience, for the people of the federation: each proxy tells its counts every five seconds,
-//! and the agent sums them up for the server that it is connected to.
+//! Connection stats of this replica's proxies. Each proxy reports its counters every five seconds, and the agent summarizes
+//! them for the server it is connected to.
 //!
-//! [`Window`] and [`sum_up`] are pure. Law: none of this influences what proxies run by.
+//! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
 mod summary;
 mod window;
@@ -28,18 +28,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
-/// How often a server is told.
+/// How often a summary is sent.
 const EVERY: Duration = Duration::from_secs(10);
-/// The same, while new failures begin. Mistakes in manifests wait as long: a file that is being written has some for a moment.
+/// How soon a summary is sent after a new failure. Manifest errors wait as long, because a half-written file has transient
+/// ones.
 const SOON: Duration = Duration::from_secs(1);
 
-/// What proxies told lately. A clone shares it.
+/// Collects the proxies' recent stats. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct Experiences {
     window: Arc<Mutex<Window>>,
-    /// What they told since this process began, which is a metric.
+    /// The totals since process start, for metrics.
     totals: Arc<Mutex<Totals>>,
-    /// How often something began to fail.
+    /// Incremented when a new failure appears.
     began: watch::Sender<u64>,
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
@@ -47,21 +48,21 @@ pub struct Experiences {
 
 impl Experiences {
     fn window(&self) -> MutexGuard<'_, Window> {
-        // After a panic at most one report is missing.
+        // Ignore lock poisoning: after a panic, at most one report is missing.
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The proxy of this connection runs in a pod that it does not name.
+    /// Records the pod of a proxy that does not report one.
     pub(crate) fn runs_in(&self, proxy: u64, pod: String) {
         self.window().runs_in(proxy, pod);
     }
 
-    /// The connection of a proxy has ended.
+    /// Records that a proxy has disconnected.
     pub(crate) fn gone(&self, proxy: u64) {
         self.window().gone(proxy, now_ms());
     }
 
-    /// The connection of a proxy has ended because the proxy did not answer. Servers are told as soon as it is missed.
+    /// Records that a proxy stopped responding, and schedules a summary for the end of its grace period.
     pub(crate) fn fell_silent(&self, proxy: u64) {
         self.window().fell_silent(proxy, now_ms());
         let began = self.began.clone();
@@ -76,7 +77,7 @@ impl Experiences {
         self.sidecar_faults.send_replace(faults);
     }
 
-    /// All counts since this process began.
+    /// The totals since process start.
     pub(crate) fn totals(&self) -> Arc<Mutex<Totals>> {
         Arc::clone(&self.totals)
     }
@@ -87,7 +88,7 @@ impl Experiences {
         said.failures.iter().for_each(|failure| totals.failed(failure));
     }
 
-    /// The proxy of this connection told its counts. The index has the pods of the cluster.
+    /// Records a proxy's stats. `index` resolves addresses to pods.
     pub(crate) fn hear(&self, proxy: u64, said: wire::Experience, index: &RwLock<Index>) {
         match Experience::from_wire(said) {
             Ok(mut said) => {
@@ -102,7 +103,7 @@ impl Experiences {
     }
 }
 
-/// Adds the pod to each address where the called side failed: a proxy knows the address alone.
+/// Adds the pod name to the address of each inbound failure, since a proxy knows only the address.
 fn name_pods(failures: &mut [Failure], index: &Index) {
     for failure in failures.iter_mut().filter(|failure| failure.side == Side::Called) {
         let Ok(address) = failure.place.parse::<SocketAddr>() else { continue };
@@ -112,32 +113,32 @@ fn name_pods(failures: &mut [Failure], index: &Index) {
     }
 }
 
-/// All that a summary is made of.
+/// The inputs of a summary.
 #[derive(Debug, Clone)]
 pub struct Sources {
-    /// What proxies told.
+    /// The proxies' stats.
     pub experiences: Experiences,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// What the agent can not read.
+    /// The source's read errors.
     pub reading: watch::Receiver<Reading>,
-    /// The names that DNS was asked for.
+    /// The DNS metrics, with the queried unknown names.
     pub dns: Arc<DnsMetrics>,
-    /// The pods of the cluster.
+    /// The cluster index, for looking up pods.
     pub index: Arc<RwLock<Index>>,
-    /// The network that they are in, unless they or their nodes name another.
+    /// The pods' default network.
     pub network: NetworkName,
 }
 
 impl Sources {
-    /// The summary as of now. Of several replicas one tells what all of them see.
+    /// Builds the current summary. Only the leader includes what all replicas see.
     #[must_use]
     pub fn summary(&self, held: &Held, leads: bool) -> Summary {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
         let unread = if leads { self.reading.borrow().unread() } else { Vec::new() };
         let mut unknown = self.dns.absent.told(now);
-        // It may have come since, and a headless one without endpoints has no name.
+        // Skip existing imports: one may have appeared since, and a headless one without endpoints has no name.
         unknown.retain(|asked| held.import(&asked.service).is_none());
         let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
         let sidecar_faults = self.experiences.sidecar_faults.borrow().clone();
@@ -146,7 +147,7 @@ impl Sources {
         sum_up(&mut window, Besides { clock: clock::now(), unread, unknown, pod_ranges, sidecar_faults }, now)
     }
 
-    /// Whether the pod of a proxy is gone, as far as the agent sees: then nobody misses the proxy.
+    /// Whether a proxy's pod was deleted, in which case the proxy is not reported as lost.
     fn has_ended(&self, proxy: &ProxyStatus) -> bool {
         let Some((namespace, name)) = proxy.pod.as_deref().and_then(|pod| pod.split_once('/')) else {
             return false;
@@ -156,16 +157,17 @@ impl Sources {
         !index.pods.contains_key(&PodKey { namespace, name: name.to_owned() })
     }
 
-    /// When a server that begins to listen is told.
+    /// The summary schedule for a newly connected server.
     pub(crate) fn pace(&self) -> Pace {
         Pace::new(&self.experiences, self.reading.clone())
     }
 }
 
-/// When one server is told: at once, and then seldom, but soon when something begins to fail or the mistakes are others.
+/// Schedules summaries to one server: immediately, then periodically, and early after a new failure or changed source
+/// errors.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When it was told last, and when it is told next unless there is news.
+    /// The time of the last summary and of the next scheduled one.
     times: Option<(tokio::time::Instant, tokio::time::Instant)>,
     began: watch::Receiver<u64>,
     reading: watch::Receiver<Reading>,
@@ -176,7 +178,7 @@ impl Pace {
         Pace { times: None, began: experiences.began.subscribe(), reading }
     }
 
-    /// Waits until it is time. Cancel-safe.
+    /// Waits until the next summary is due. Cancel-safe.
     pub(crate) async fn due(&mut self) {
         let Some((last, next)) = &mut self.times else { return };
         loop {
@@ -189,7 +191,7 @@ impl Pace {
         }
     }
 
-    /// The server is told now what is wrong so far.
+    /// Records that a summary is being sent now.
     pub(crate) fn tells(&mut self) {
         let now = tokio::time::Instant::now();
         self.times = Some((now, now + EVERY));

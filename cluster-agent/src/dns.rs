@@ -1,12 +1,12 @@
-//! DNS for `clusterset.local`, as the Multi-Cluster Services API specifies it (schema 1.0.0), by the agent itself.
+//! The agent's DNS server for `clusterset.local`, as the Multi-Cluster Services API specifies it (schema 1.0.0).
 //!
-//! [`Zone`] is what the names answer: a pure value, made from what the agent knows and following its changes. Around
-//! it, [`respond`] turns a packet into a packet, and [`serve`] moves packets.
+//! [`DnsZone`] holds the records: a pure value, updated incrementally from the agent's state. [`respond`] turns a query
+//! packet into a response, and [`serve`] does the I/O.
 //!
-//! Law: what is not known to be absent is never said to be absent, and what is known to be absent is said to be. Before a
-//! view is known, and for the address of an import that was given none yet, the answer is SERVFAIL, which resolvers take
-//! elsewhere and do not keep; for a family that the import will never have an address of it is that there is none. What is
-//! not of this zone is REFUSED. Nothing that a stranger sends makes the server hold more than the bounds in [`server`] say.
+//! Invariant: a negative answer is given exactly when the record is known not to exist. Before the view is loaded, and for
+//! an import whose address is pending, the answer is SERVFAIL, which resolvers retry elsewhere and do not cache. An IP
+//! family that the import will never have gets NODATA. Names outside the zone get REFUSED. No client can make the server
+//! exceed the limits in [`server`].
 
 mod answer;
 #[cfg(any(test, fuzzing))]
@@ -33,28 +33,28 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What the zone is made of, as it changes.
+/// The inputs of the zone.
 #[derive(Debug)]
 pub struct Inputs {
-    /// What proxies run by, with the addresses of imports, whoever gives them; `None` until a view is known.
+    /// The shared proxy configuration, with the addresses of imports; `None` until the view is loaded.
     pub common: watch::Receiver<Option<Arc<Common>>>,
-    /// The addresses of the name servers themselves, as far as they are known.
+    /// The known addresses of the name servers.
     pub nameservers: Vec<IpAddr>,
 }
 
 /// DNS for `clusterset.local`, as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DnsReport {
-    /// Where it is answered, by UDP and TCP.
+    /// The listen addresses, for UDP and TCP.
     pub listen: Vec<String>,
-    /// Whether the names are known; until then every answer is SERVFAIL.
+    /// Whether the DNS zone is loaded; until then every response is SERVFAIL.
     pub known: bool,
-    /// How many imports have names.
+    /// The number of imports with DNS records.
     pub imports: usize,
 }
 
 impl DnsReport {
-    /// DNS answers for so many imports. The result says whether that is news.
+    /// Records the number of imports in the zone. Returns whether the report changed.
     fn answers(&mut self, imports: usize) -> bool {
         let news = !self.known || self.imports != imports;
         (self.known, self.imports) = (true, imports);
@@ -62,7 +62,7 @@ impl DnsReport {
     }
 }
 
-/// Keeps the zone as its inputs are, until stopped. `told` gets the state of DNS, for `/status`.
+/// Keeps the zone up to date until stopped. `report` receives the DNS state for `/status`.
 pub async fn follow(
     mut inputs: Inputs,
     zone: watch::Sender<Option<Arc<Zone>>>,

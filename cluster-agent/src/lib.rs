@@ -22,7 +22,7 @@ pub use args::Args;
 pub mod fuzz {
     use crate::dns::{Zone, check::check};
 
-    /// A packet for the name server, before it knows its zone and when no service is imported.
+    /// Checks a DNS packet against a server without a zone, and against one with an empty zone.
     pub fn dns_request(bytes: &[u8]) {
         check(None, bytes);
         check(Some(&Zone::new(std::sync::Arc::default(), &[])), bytes);

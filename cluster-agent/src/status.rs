@@ -1,7 +1,7 @@
 //! The agent's status as one document, for `/status`, `status.json` and `/readyz`.
 //!
-//! Each part of the agent has channels by which it tells its own state. This file only puts the states together. The status
-//! tells the present: a lost connection shows as lost, and since when, even if everything was synced before.
+//! Each component publishes its state on its own channels; this file only combines them. The status shows the present: a
+//! lost connection shows as lost, with the time, even if everything was synced before.
 
 pub mod admin;
 pub mod metrics;
@@ -36,81 +36,81 @@ use tokio_util::sync::CancellationToken;
 /// The agent's status.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// This cluster.
+    /// This cluster's name.
     pub cluster: String,
-    /// Its id.
+    /// This cluster's id.
     pub cluster_id: u64,
-    /// Its trust domain.
+    /// This cluster's trust domain.
     pub trust_domain: String,
-    /// The federation.
+    /// The federation's id.
     pub federation: String,
-    /// This process.
+    /// The instance id of this agent process.
     pub instance: String,
-    /// Why nothing new may be sent here; null when it may.
+    /// Why the agent is not ready; null if it is.
     pub not_ready: Option<String>,
-    /// The store removed this cluster: what to do about it.
+    /// Advice, if the servers removed this cluster.
     pub removed: Option<String>,
-    /// The certificate towards the store has expired: what becomes of it, or what to do about it.
+    /// If the federation certificate has expired: what happens next, or what to do.
     pub expired: Option<String>,
-    /// The catalog stream.
+    /// The state of the catalog stream.
     pub session: SessionReport,
-    /// The view stream.
+    /// The state of the view and its stream.
     pub view: ViewReport,
-    /// The manifests, or the API server.
+    /// The state of the source: manifests or API server.
     pub source: SourceReport,
-    /// The replicas, where there may be several.
+    /// The leader election, if there may be several replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseStatus>,
-    /// Every export, why the store refused it, and what was left out of it.
+    /// Every export, with the servers' rejection and any omitted parts.
     pub exports: BTreeMap<String, ExportReport>,
-    /// Changes that the store refused and that are about no service.
+    /// Rejected changes that belong to no service.
     pub refused: Vec<String>,
-    /// The lanes.
+    /// The health of each lane, by target cluster.
     pub lanes: BTreeMap<String, LaneReport>,
-    /// When certificates end.
+    /// When the agent's certificates expire.
     pub certificates: BTreeMap<&'static str, CertificateReport>,
-    /// The cluster's own root.
+    /// The state of the cluster's root certificate.
     pub root: RootReport,
     /// The connected proxies.
     pub proxies: Vec<ProxyStatus>,
-    /// The output directory.
+    /// The state of the sink's output.
     pub output: OutputReport,
-    /// DNS, where it is answered.
+    /// The DNS server, if enabled.
     pub dns: Option<DnsReport>,
 }
 
-/// The channels by which the parts of the agent tell their states.
+/// The channels on which the agent's components publish their state.
 #[derive(Debug, Clone)]
 pub struct Parts {
-    /// The catalog stream.
+    /// The state of the catalog stream.
     pub catalog_stream: watch::Receiver<CatalogStream>,
-    /// Whether the store removed this cluster: what to do about it.
+    /// Advice, if the servers removed this cluster.
     pub removal: watch::Receiver<Option<String>>,
-    /// Whether the store takes the agent's certificate.
+    /// Whether the servers accept the agent's certificate.
     pub standing: watch::Receiver<Standing>,
-    /// The view stream.
+    /// The state of the view stream.
     pub view_stream: watch::Receiver<ViewStream>,
-    /// The view on disk.
+    /// The state of the cached view on disk.
     pub on_disk: watch::Receiver<OnDisk>,
-    /// The source.
+    /// The source's sync state.
     pub reading: watch::Receiver<Reading>,
-    /// The replicas, where there may be several.
+    /// The leader election, if there may be several replicas.
     pub lease: watch::Receiver<Option<LeaseStatus>>,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// The output.
+    /// The sink's status.
     pub outcome: watch::Receiver<Outcome>,
-    /// DNS, where it is answered.
+    /// The DNS server, if enabled.
     pub dns: watch::Receiver<Option<DnsReport>>,
-    /// The cluster's own root.
+    /// The state of the cluster's root certificate.
     pub root: watch::Receiver<RootReport>,
-    /// Why new pods do not get their sidecars yet; `None` when they do, and where no sidecars are added.
+    /// Why sidecar injection does not work yet; `None` if it works or is disabled.
     pub injection: watch::Receiver<Option<String>>,
 }
 
 impl Parts {
-    /// Waits until a part tells something new. Whoever makes a report then sees what all parts have told so far. So the
-    /// next call waits for what comes later. Cancel-safe.
+    /// Waits until any component's state changes. It marks all channels as seen, because the next report covers them all.
+    /// Cancel-safe.
     pub async fn changed(&mut self) {
         let Parts {
             catalog_stream,
@@ -155,44 +155,44 @@ impl Parts {
     }
 }
 
-/// Everything that a report is made of.
+/// The inputs of the status report.
 #[derive(Debug, Clone)]
 pub struct Reporter {
-    /// The states of the parts.
+    /// The components' states.
     pub parts: Parts,
-    /// The way to the store.
+    /// The federation client.
     pub store: Arc<Store>,
-    /// The agent's identity towards its proxies.
+    /// The serving identity that the agent presents to its proxies.
     pub serving: Identity,
-    /// This process.
+    /// The instance id of this agent process.
     pub instance: InstanceId,
-    /// The view.
+    /// The cluster's current view.
     pub held: watch::Receiver<Arc<Held>>,
-    /// The catalog.
+    /// The cluster's current catalog.
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    /// Exports that the store refused.
+    /// Exports that the servers rejected.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    /// The lanes.
+    /// The health of this cluster's lanes.
     pub lanes: watch::Receiver<Arc<Lanes>>,
-    /// What is wrong with services, as the cluster's objects show it.
+    /// Service errors found in the cluster's objects.
     pub troubles: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
-    /// Cancelled once this process was asked to end.
+    /// Cancelled once shutdown is requested.
     pub ending: CancellationToken,
 }
 
-/// Reads what a part has told last. The channel is locked only meanwhile, so no part waits until a whole report is made.
+/// Reads a channel's current value. It is locked only briefly, so no component waits for a whole report.
 fn read<T, R>(told: &watch::Receiver<T>, read: impl FnOnce(&T) -> R) -> R {
     read(&told.borrow())
 }
 
 impl Reporter {
-    /// The status now.
+    /// The current status.
     #[must_use]
     pub fn report(&self) -> Report {
         Report { exports: self.exports(), ..self.without_exports() }
     }
 
-    /// The same, but as if there were no exports.
+    /// The current status without the exports.
     fn without_exports(&self) -> Report {
         let membership = self.store.membership();
         let (held, troubles) = (read(&self.held, Arc::clone), read(&self.troubles, Arc::clone));
@@ -240,7 +240,7 @@ impl Reporter {
         [("agent", CertificateReport::of(&agent)), ("serving", CertificateReport::of(&serving))].into()
     }
 
-    /// Why nothing new may be sent here; `None` when it may.
+    /// Why the agent is not ready; `None` if it is.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.ending.is_cancelled() {
@@ -249,7 +249,7 @@ impl Reporter {
         if let Some(removed) = read(&self.parts.removal, Option::clone) {
             return Some(removed);
         }
-        // One that renews itself may still serve what it has on disk, as while the servers are away.
+        // An agent that can renew by itself stays ready and serves its stored view, as during a server outage.
         if let Standing::Over(said) = read(&self.parts.standing, Standing::clone) {
             return Some(said);
         }
@@ -261,7 +261,7 @@ impl Reporter {
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Some(format!("no federation server has sent a view yet, and there is none on disk{why}"));
         }
-        // Where they can not be read, that is said elsewhere, and exports and headless imports are served all the same.
+        // If the addresses cannot be read, that is reported elsewhere, and exports and headless imports are still served.
         if read(&self.parts.outcome, Outcome::is_awaited) {
             return Some("the agent has not read the addresses of imports yet".to_owned());
         }

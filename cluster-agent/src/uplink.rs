@@ -1,6 +1,7 @@
-//! The agent's two streams to the store: its catalog upwards, its view downwards. It only ever dials out.
+//! The agent's two streams to the federation servers: it sends its catalog and receives its view. The agent always dials
+//! out.
 //!
-//! Each stream is one loop: connect to any server, go on until something ends it, say so, wait, begin again.
+//! Each stream is one loop: connect to any server, run until the stream ends, report it, back off and reconnect.
 
 mod access_report;
 mod catalog_diff;
@@ -28,69 +29,67 @@ use sealane_core::time::Millis;
 use sealane_runtime::grpc::ChannelError;
 use std::time::Duration;
 
-/// The shortest bound of a wait between tries.
 const FIRST: Duration = Duration::from_millis(100);
-/// The longest wait between tries.
 const MOST: Duration = Duration::from_secs(5);
 /// How long a server may take to answer the first message of a stream.
 const OPENING: Duration = Duration::from_secs(5);
-/// The largest message that is taken from a server. One delta has 256 KiB or one large item.
+/// The largest message accepted from a server. One delta has 256 KiB or one large item.
 const MAX_MESSAGE: usize = 16 * 1024 * 1024;
-/// The life of a lease: after being shut out by another instance we stay away for this long.
+/// The lifetime of a cluster's lease. After being fenced by another instance, the agent waits this long.
 const TTL: Duration = Duration::from_secs(5);
 
-/// Why a stream ended.
+/// The error that ended a stream to a federation server.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The store ended it or could not be reached.
+    /// The server ended the stream or could not be reached.
     #[error("{}", sealane_runtime::error_text::causes(&**.0))]
     Call(Box<tonic::Status>),
-    /// No server takes the agent's certificate any more.
+    /// The agent's certificate has expired, so no server accepts it.
     #[error("the certificate of this cluster's agent expired on {}", rfc3339(*.0))]
     Expired(Millis),
     /// The known servers' addresses are unusable.
     #[error(transparent)]
     Channel(#[from] ChannelError),
-    /// Another instance of this cluster's agent shut us out.
+    /// Another instance of this cluster's agent fenced this one.
     #[error("{0}")]
     Fenced(String),
     /// Another instance of this cluster's agent holds the session.
     #[error("{0}")]
     Held(String),
-    /// The member of this name is another Kubernetes cluster.
+    /// A different Kubernetes cluster is a member under this name.
     #[error("{0}")]
     OtherCluster(String),
-    /// The store does not know this cluster any more.
+    /// The cluster was removed from the federation.
     #[error("{said}")]
     Removed {
-        /// What it said.
+        /// The server's message.
         said: String,
-        /// Its goodbye, as it came; empty where it said none.
+        /// The server's raw goodbye (the proof of removal); empty if it sent none.
         goodbye: Vec<u8>,
     },
-    /// The view was refused.
+    /// The view was rejected.
     #[error(transparent)]
     View(#[from] sealane_agent_model::view::ViewError),
-    /// A message is not a domain value.
+    /// A message failed validation.
     #[error(transparent)]
     Invalid(#[from] sealane_proto::Invalid),
-    /// The server broke the protocol.
+    /// The server violated the protocol.
     #[error("the server broke the protocol: {0}")]
     Protocol(String),
-    /// The server went silent.
+    /// The server stopped responding.
     #[error("the server has not answered for {0:?}")]
     Silent(Duration),
-    /// The server ended the stream in order.
+    /// The server ended the stream cleanly.
     #[error("the server ended the stream")]
     Ended,
-    /// No random bytes for a session id.
+    /// The random number generator failed to produce a session id.
     #[error(transparent)]
     Random(#[from] sealane_trust::RandomError),
 }
 
 impl From<tonic::Status> for StreamError {
     fn from(status: tonic::Status) -> Self {
-        // The store says so in these words: at the opening, and to a session that another one replaced.
+        // The servers send these prefixes when a session is opened, and to a session that was replaced.
         match (status.code(), status.message().split_once(": ")) {
             (tonic::Code::FailedPrecondition, Some(("held", by))) => StreamError::Held(by.to_owned()),
             (tonic::Code::FailedPrecondition, Some(("fenced", by))) => StreamError::Fenced(by.to_owned()),
@@ -106,7 +105,7 @@ impl From<tonic::Status> for StreamError {
 }
 
 impl StreamError {
-    /// The same, but for an agent whose certificate has expired: servers end its connections without a word.
+    /// Attributes a connection error to an expired certificate, since servers close such connections without a reason.
     fn of(self, store: &Store) -> Self {
         match (self, store.expired()) {
             (StreamError::Call(_) | StreamError::Silent(_) | StreamError::Ended, Some(end)) => {

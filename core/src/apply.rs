@@ -1,9 +1,9 @@
-//! `apply`: the only way that the state changes. Total, and the same on every replica.
+//! `apply` is the only way to change the replicated state. It is total and deterministic on every replica.
 //!
-//! Law: the change is worked out on a draft and then committed, so a refusal changes nothing; only the revision and
-//! the time of the log always move on. A replica that can not understand a command stops with a sentence
-//! ([`Fatal`]): going on would make it another state than its peers'. Authority is checked here too, so that no
-//! server's mistake lets one cluster write another's catalog.
+//! Invariant: a command changes a draft that is then committed, so a refusal changes nothing except the revision and the log
+//! time, which always advance. A replica that cannot understand a command stops with a [`FatalApplyError`], because
+//! continuing would diverge from its peers. Authorization is checked here too, so that a server bug cannot let one cluster
+//! write another's catalog.
 
 mod admin;
 mod authorization;
@@ -33,18 +33,18 @@ use draft::Draft;
 use events::Events;
 use std::collections::BTreeSet;
 
-/// What one command did.
+/// The result of applying one command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied {
-    /// What its proposer is answered.
+    /// The reply to the proposer.
     pub reply: Reply,
-    /// The records to write again, or to delete where [`State::record`] has none any more.
+    /// The records to rewrite, or to delete if [`State::record`] no longer has them.
     pub dirty: BTreeSet<RecordKey>,
-    /// What changed in meaning.
+    /// The change events that views depend on.
     pub events: Events,
 }
 
-/// Why this replica must stop: going on would part it from its peers.
+/// An error that stops this replica, because continuing would diverge from its peers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
     /// The command is newer than this build.
@@ -53,50 +53,51 @@ pub enum Fatal {
          install a newer version of Sealane"
     )]
     TooNew {
-        /// The entry.
+        /// The log index.
         index: u64,
-        /// What it needs.
+        /// The required command version.
         needs: u32,
     },
-    /// The command is above the version that the servers agreed on, so an older server may be stranded.
+    /// The command's version is higher than the version that the servers agreed on, so an older server may be unable to
+    /// apply it.
     #[error(
         "entry {index} of the log needs command version {needs}, but the federation is at version {at}: this is a \
          defect in Sealane, please report it"
     )]
     AboveClusterVersion {
-        /// The entry.
+        /// The log index.
         index: u64,
-        /// What it needs.
+        /// The required command version.
         needs: u32,
-        /// The version that the servers agreed on.
+        /// The command version that the servers agreed on.
         at: u32,
     },
-    /// The log founds the federation a second time.
+    /// The log creates the federation a second time.
     #[error(
         "entry {index} of the log creates a federation, but this state already belongs to one: the log is from another \
          federation"
     )]
     FoundedTwice {
-        /// The entry.
+        /// The log index.
         index: u64,
     },
-    /// The log does not begin by founding the federation.
+    /// The log does not start with the entry that creates the federation.
     #[error(
         "entry {index} of the log comes before the entry that creates the federation: the beginning of the log is missing"
     )]
     NotFounded {
-        /// The entry.
+        /// The log index.
         index: u64,
     },
-    /// The log went back.
+    /// The log index did not increase.
     #[error(
         "entry {index} of the log came again after entry {applied} was applied: the log and the state do not belong \
          together"
     )]
     OutOfOrder {
-        /// The entry.
+        /// The log index.
         index: u64,
-        /// The last applied one.
+        /// The last applied index.
         applied: u64,
     },
 }
@@ -105,7 +106,7 @@ impl State {
     /// Applies the command of one log entry.
     ///
     /// # Errors
-    /// When this replica must stop; the state is then unchanged.
+    /// Fails if this replica must stop. The state is then unchanged.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Applied, Fatal> {
         self.admit(index, command)?;
         self.meta.revision.index = index;
@@ -125,11 +126,11 @@ impl State {
         Ok(applied)
     }
 
-    /// Whether this state could apply a command next. What it could not must stay out of the log: every replica would
-    /// stop there.
+    /// Checks that a command could be applied next. A command that fails this check must not enter the log, because every
+    /// replica would stop at it.
     ///
     /// # Errors
-    /// Why a replica would have to stop.
+    /// Returns the error that would stop a replica.
     pub fn fits(&self, command: &Command) -> Result<(), Fatal> {
         self.admit(self.meta.revision.index + 1, command)
     }
@@ -168,9 +169,9 @@ fn act(draft: &mut Draft, command: &Command) -> Result<Reply, Refusal> {
             meta.federation = *federation;
             meta.trust_domain = trust_domain.clone();
             meta.limits = *limits;
-            // From the command and not from this build: every replica must come to the same version.
+            // Take the version from the command, not from this build: every replica must reach the same version.
             meta.cluster_version = command.min_version.max(1);
-            // The first one, but where a recovery began another from before the founding.
+            // This is generation 1, unless a recovery before the founding already set a generation.
             meta.revision.generation += 1;
             Ok(Reply::Done)
         }

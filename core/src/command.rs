@@ -13,99 +13,100 @@ use std::collections::BTreeSet;
 
 /// The version of the command set that this build understands.
 ///
-/// 2: clusters join by tokens of their issuers ([`AdminAction::AddCluster`], [`Action::JoinByIssuer`]) and state which
-/// Kubernetes cluster they are.
+/// 2: clusters join with tokens of their issuers ([`AdminAction::AddCluster`], [`Action::JoinByIssuer`]) and state their
+/// Kubernetes cluster UID.
 ///
-/// 3: the exports of one cluster have a weight that they can not pass; a removed cluster's other tokens go with it; an agent's
-/// lanes outlast its connection.
+/// 3: each cluster's exports have a size limit; removing a cluster revokes its other tokens; an agent's lanes survive a
+/// reconnect.
 ///
-/// 4: the names of clusters have up to 63 characters; a join token admits a member again ([`Action::Readmit`]); endpoints say
-/// whether they drain, and whether they are stray; servers say how much state they can hold ([`Action::PutCapacity`]); roots
-/// whose number is far ahead of the time keep no later ones out.
+/// 4: cluster names have up to 63 characters; a join token can readmit a member ([`Action::Readmit`]); endpoints have
+/// `draining` and `stray` flags; servers report their state capacity ([`Action::PutCapacity`]); a bundle whose sequence
+/// number is far in the future does not block later bundles.
 ///
-/// 5: admissions follow objects, and end with them ([`AdminAction::EndAdmission`]); after a restore, the keys of new clusters are
-/// of its generation.
+/// 5: admissions can be declared by Admission objects and end with them ([`AdminAction::EndAdmission`]); after a restore,
+/// the keys of new clusters start at the restore's generation.
 pub const VERSION: u32 = 5;
-/// The version from which on names of clusters may be [long](ClusterName::is_long).
+/// First command version with [long](ClusterName::is_long) cluster names.
 pub const LONG_NAMES: u32 = 4;
-/// The version from which on a join token admits a member again.
+/// First command version in which a join token can readmit a member.
 const READMISSION: u32 = 4;
-/// The version from which on an endpoint may say that it [drains](Endpoint::draining) or is [stray](Endpoint::stray).
+/// First command version with the endpoint flags [draining](Endpoint::draining) and [stray](Endpoint::stray).
 const DRAINING: u32 = 4;
-/// The version from which on gateways keep away from stray endpoints of new exports.
+/// First command version in which gateways skip stray endpoints of new exports.
 pub(crate) const STRICT: u32 = 4;
 
-/// The version from which on an admission may [follow an object](AddCluster::declared).
+/// First command version with [declared admissions](AddCluster::declared).
 pub const DECLARED: u32 = 5;
 
-/// The version from which on the keys of new clusters are of the generation of the latest restore.
+/// First command version in which the keys of new clusters start at the generation of the latest restore.
 pub(crate) const ANEW: u32 = 5;
 
-/// The version from which on servers say how much state they can hold.
+/// First command version in which servers report their state capacity.
 pub const CAPACITY: u32 = 4;
 
-/// The most changes in one catalog write.
+/// Maximum number of changes in one catalog write.
 pub const CATALOG_CHANGES: usize = 1_000;
 
-/// One entry of the log.
+/// One entry of the replicated log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Command {
-    /// The lowest command version that understands this. A replica below it stops with a message.
+    /// The lowest command version that supports this command. An older replica stops with an error.
     pub min_version: u32,
-    /// The proposer's clock; made monotone by `apply`.
+    /// The proposer's timestamp. `apply` makes it monotonic.
     pub at: Millis,
-    /// Who asked for it, as the receiving server authenticated them; `None` for the server's own decisions.
+    /// The requester, as authenticated by the receiving server. `None` for the server's own decisions.
     pub principal: Option<Principal>,
-    /// What to do.
+    /// The state change to apply.
     pub action: Action,
 }
 
-/// What a command does.
+/// The state change that a command requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Makes the federation; the first command of every log.
+    /// Creates the federation. This is the first command of every log.
     Found {
-        /// Its id.
+        /// The federation id.
         federation: FederationId,
-        /// Its trust domain.
+        /// The federation's trust domain.
         trust_domain: TrustDomain,
-        /// Bounds for members.
+        /// Per-cluster limits.
         limits: Limits,
     },
     /// Records or updates a server's addresses.
     PutServer {
-        /// Its raft id.
+        /// The server's raft id.
         id: ServerId,
-        /// Where peers, agents and administrators dial it.
+        /// The address that peers, agents and administrators dial.
         address: String,
-        /// Where its status API answers.
+        /// The address of the status API.
         status_address: String,
     },
     /// Records how much state a server can hold.
     PutCapacity {
-        /// Its raft id.
+        /// The server's raft id.
         id: ServerId,
-        /// In bytes of memory, about.
+        /// Approximate bytes of memory.
         bytes: u64,
     },
-    /// Raises the version that gates commands; a lower one than holds changes nothing.
+    /// Raises the federation's command version. A lower version is ignored.
     RaiseVersion {
-        /// The version that every server was found to understand.
+        /// The version that every server supports.
         version: u32,
     },
-    /// Forgets a server that left the raft group.
+    /// Removes the record of a server that left the raft group.
     RemoveServer {
-        /// Its raft id.
+        /// The server's raft id.
         id: ServerId,
     },
-    /// An administrator's command, retried under the same key without a second effect.
+    /// An admin command. Retries with the same idempotency key have no further effect.
     Admin {
-        /// Chosen by the caller, unique per intent, by [`admin_key`]. Another administrator's is another key.
+        /// The idempotency key, built by the caller with [`admin_key`] and unique per intent. Keys are scoped per
+        /// administrator.
         key: [u8; 16],
-        /// The command.
+        /// The admin action to apply.
         action: AdminAction,
     },
-    /// Consumes a join token. The same key may retry; another is refused.
+    /// Consumes a join token. A retry with the same key succeeds; a different key is refused.
     Join {
         /// The SHA-256 of the token's secret.
         token: Hash,
@@ -114,20 +115,20 @@ pub enum Action {
         /// The expiry of the certificate that will be issued.
         not_after: Millis,
     },
-    /// Admits a member again by a join token that was made for it. Ends its former keys.
+    /// Readmits a member with a join token made for it, and revokes its previous keys.
     Readmit {
         /// The SHA-256 of the token's secret.
         token: Hash,
-        /// By which key the joiner proved who it is.
+        /// The previous key with which the agent proved its identity.
         former: FormerKey,
         /// SHA-256 of the public key in the certificate request.
         key: Hash,
         /// The expiry of the certificate that will be issued.
         not_after: Millis,
     },
-    /// Takes a cluster in by a token of its issuer, which the proposing server verified by the cluster's admission.
+    /// Joins a cluster with a token of its issuer. The proposing server verified the token against the cluster's admission.
     JoinByIssuer {
-        /// What was proved.
+        /// The verified token claims.
         proof: Proof,
         /// SHA-256 of the public key in the certificate request.
         key: Hash,
@@ -136,91 +137,91 @@ pub enum Action {
     },
     /// Records that a cluster's agent renewed its certificate.
     Renew {
-        /// The cluster.
+        /// The cluster whose agent renewed its certificate.
         cluster: ClusterId,
         /// SHA-256 of the public key of the new certificate.
         key: Hash,
-        /// Its expiry.
+        /// The new certificate's expiry.
         not_after: Millis,
     },
-    /// Opens a session: revives the lease, fences the older session, clears lanes. Refused while another instance
-    /// holds an open session under a live lease.
+    /// Opens a session: revives the lease, fences the previous session and clears the lanes. Refused while another agent
+    /// instance has an open session with a live lease.
     OpenSession {
-        /// The cluster.
+        /// The cluster that opens the session.
         cluster: ClusterId,
-        /// The new session.
+        /// The ID of the new session.
         session: SessionId,
-        /// The agent's process.
+        /// The agent instance that opens the session.
         instance: InstanceId,
-        /// Which Kubernetes cluster this is; `None` where the agent's source has no such thing.
+        /// The Kubernetes cluster UID. `None` if the agent's source has none.
         uid: Option<ClusterUid>,
     },
     /// A write to a cluster's own catalog.
     Catalog {
-        /// The cluster.
+        /// The cluster whose catalog is written.
         cluster: ClusterId,
-        /// The session; another than the current one is answered [`CatalogError::Fenced`].
+        /// The writing session. Any session but the current one gets [`CatalogError::Fenced`].
         session: SessionId,
-        /// 1 more than the last; the same number again is answered again without effect.
+        /// The previous sequence number plus 1. Repeating the last number returns the cached result without effect.
         sequence: u64,
-        /// The changes, applied in order; one that is refused leaves the others in effect.
+        /// The changes, applied in order. A refused change does not affect the others.
         changes: Vec<CatalogChange>,
     },
-    /// The lease of this session lapsed. Ignored for another session.
+    /// Records that a session's lease expired. Ignored unless that session is the current one.
     Lapse {
-        /// The cluster.
+        /// The cluster whose lease expired.
         cluster: ClusterId,
-        /// The session that was silent.
+        /// The session whose heartbeats stopped.
         session: SessionId,
     },
-    /// The stream of this session ended, or nothing is heard of it: another instance may take over. Nothing else
-    /// changes. Ignored for another session.
+    /// The session's stream ended or went silent, so another instance may take over. Nothing else changes. Ignored if the
+    /// session is not current.
     Close {
-        /// The cluster.
+        /// The cluster that owns the session.
         cluster: ClusterId,
         /// The session whose stream ended.
         session: SessionId,
     },
-    /// A heartbeat came from a lapsed session. Ignored for another session.
+    /// Revives an expired lease after a heartbeat from its session. Ignored unless that session is the current one.
     Revive {
-        /// The cluster.
+        /// The cluster whose lease is revived.
         cluster: ClusterId,
-        /// The session that was heard.
+        /// The session that sent the heartbeat.
         session: SessionId,
     },
 }
 
-/// What a token of an issuer proves, as the server that verified it says.
+/// The claims of an issuer token, as attested by the server that verified it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proof {
-    /// The cluster that it lets join.
+    /// The cluster that may join.
     pub cluster: ClusterName,
-    /// The admission by which it was verified: [`crate::state::Admission::put`].
+    /// The version of the admission used for verification: [`crate::state::Admission::put`].
     pub admission: u64,
-    /// The SHA-256 of what the issuer signed.
+    /// The SHA-256 of the token's signed content.
     pub token: Hash,
-    /// When the token runs out.
+    /// The token's expiry.
     pub expires: Millis,
-    /// Which Kubernetes cluster the joiner says that it is.
+    /// The Kubernetes cluster UID that the joining agent states.
     pub uid: Option<ClusterUid>,
 }
 
-/// A key that a cluster's agent had, as the server that verified its signature and certificate says. The certificate may have
+/// An agent's previous key, as attested by the server that verified its signature and certificate. The certificate may have
 /// expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormerKey {
-    /// Whose it was.
+    /// The cluster that owned the key.
     pub cluster: ClusterId,
-    /// Its generation: [`crate::state::Cluster::generation`].
+    /// The key's generation: [`crate::state::Cluster::generation`].
     pub generation: u32,
 }
 
 impl Action {
-    /// The lowest command version that has all of it.
+    /// The lowest command version that supports this action in full.
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            // A new federation begins with all that its first server understands.
+            // A new federation starts at the version of its first server.
             Action::Found { .. } => VERSION,
             Action::Admin {
                 action:
@@ -242,7 +243,7 @@ impl Action {
         }
     }
 
-    /// Whether a cluster is named in it in a way that older servers refuse.
+    /// Whether the action has a cluster name too long for older servers.
     fn has_long_name(&self) -> bool {
         match self {
             Action::Admin { action, .. } => match action {
@@ -260,8 +261,8 @@ impl Action {
 }
 
 impl CatalogChange {
-    /// The change as a federation of this version knows it: agents may be newer. An endpoint that drains is not ready there, and
-    /// none is stray.
+    /// Downgrades the change for a federation at `version`, because agents may be newer. There, a draining endpoint is
+    /// simply not ready, and no endpoint is stray.
     #[must_use]
     pub fn within(mut self, version: u32) -> Self {
         if let CatalogChange::PutEndpoints { endpoints, .. } = &mut self
@@ -274,7 +275,7 @@ impl CatalogChange {
         self
     }
 
-    /// Whether it says something of endpoints that older servers do not know.
+    /// Whether the change sets endpoint flags that older servers do not support.
     fn tells_more(&self) -> bool {
         let tells_more = |endpoint: &Endpoint| endpoint.draining || endpoint.stray;
         matches!(self, CatalogChange::PutEndpoints { endpoints, .. } if endpoints.iter().any(tells_more))
@@ -295,8 +296,8 @@ impl CatalogChange {
 /// How far an administrator's clock may be ahead of the servers'.
 pub const ADMIN_SKEW_MS: u64 = 600_000;
 
-/// The key of an administrator's command: when it was issued, by the caller's clock, and bytes that are no other
-/// command's. What was issued so long ago that its answer is not kept is known by its key, and never run again.
+/// Builds an admin idempotency key from the issue time (caller's clock) and unique bytes. The time identifies commands so
+/// old that their reply is no longer cached; these are never run again.
 #[must_use]
 pub fn admin_key(issued: Millis, unique: [u8; 10]) -> [u8; 16] {
     let mut key = [0; 16];
@@ -305,128 +306,128 @@ pub fn admin_key(issued: Millis, unique: [u8; 10]) -> [u8; 16] {
     key
 }
 
-/// When the command of a key was issued.
+/// Extracts the issue time from an admin idempotency key.
 #[must_use]
 pub fn issued(key: &[u8; 16]) -> Millis {
     Millis(key[..6].iter().fold(0, |ms, byte| ms << 8 | u64::from(*byte)))
 }
 
-/// What administrators do.
+/// An administrator's operation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AdminAction {
-    /// Makes a join token.
+    /// Creates a join token.
     CreateToken {
-        /// The SHA-256 of its secret.
+        /// The SHA-256 of the token's secret.
         hash: Hash,
-        /// What it admits; a server's id is given by `apply` when 0.
+        /// What the token admits. `apply` assigns a server id if it is 0.
         scope: TokenScope,
-        /// When it stops working.
+        /// The token's expiry.
         expires: Millis,
     },
-    /// Removes a cluster: revokes, drops exports and bundle from every view, and takes back that it may join.
+    /// Removes a cluster: revokes its keys, drops its exports and bundle from every view, and deletes its admission.
     RemoveCluster {
-        /// Its name.
+        /// The cluster's name.
         name: ClusterName,
     },
-    /// Lets a cluster join by tokens of its issuer, or changes by which.
+    /// Creates or updates an admission, which lets a cluster join with tokens of its issuer.
     AddCluster(AddCluster),
-    /// Takes back that a cluster may join, where that followed an object which is gone. A member stays one.
+    /// Deletes a declared admission after its Admission object is gone. The cluster stays a member.
     EndAdmission {
-        /// Its name.
+        /// The cluster's name.
         name: ClusterName,
     },
 }
 
-/// What an administrator says of a cluster that joins by tokens of its issuer.
+/// The admission settings of a cluster that joins with tokens of its issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddCluster {
-    /// Its name.
+    /// The cluster's name.
     pub name: ClusterName,
-    /// Its trust domain; `None` for the usual one, or the one that it has.
+    /// The cluster's trust domain. `None` means the default, or the member's current one.
     pub trust_domain: Option<TrustDomain>,
-    /// What it may export; `None` for the default, or what it may already.
+    /// The export grant. `None` means the default, or the member's current one.
     pub exports: Option<Grant>,
-    /// What it may import; the same.
+    /// The import grant. `None` means the default, or the member's current one.
     pub imports: Option<Grant>,
-    /// Whose tokens.
+    /// The issuer that must sign the tokens.
     pub issuer: Issuer,
-    /// Whom they must speak for.
+    /// The subject that the tokens must have.
     pub subject: Subject,
-    /// Whether this follows an object of the servers' cluster, and ends with it.
+    /// Whether an Admission object in the servers' cluster declares this admission, which then ends with the object.
     pub declared: bool,
 }
 
 /// One change to a cluster's own catalog.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CatalogChange {
-    /// The cluster's default network and locality, and where its liveness is probed.
+    /// Sets the cluster's default network, default locality and probe endpoints.
     PutProfile {
-        /// The default network of its endpoints.
+        /// The default network of the cluster's endpoints.
         network: NetworkName,
-        /// Its default locality.
+        /// The default locality of its endpoints.
         locality: Locality,
-        /// Probe endpoints.
+        /// The addresses at which other clusters probe this cluster.
         probes: Vec<GatewayAddress>,
     },
-    /// Creates or replaces an export; its endpoints stay.
+    /// Creates or replaces an export, and keeps its endpoints.
     PutExport {
-        /// The service.
+        /// The exported service.
         service: ServiceKey,
-        /// The export.
+        /// The new export.
         export: Export,
     },
     /// Removes an export with its endpoints.
     RemoveExport {
-        /// The service.
+        /// The service whose export is removed.
         service: ServiceKey,
     },
-    /// Creates or replaces endpoints, at most 100 a change.
+    /// Creates or replaces endpoints, at most 100 per change.
     PutEndpoints {
-        /// The service.
+        /// The service that the endpoints belong to.
         service: ServiceKey,
-        /// The endpoints.
+        /// The endpoints to create or replace.
         endpoints: Vec<Endpoint>,
     },
-    /// Removes endpoints.
+    /// Removes endpoints of a service.
     RemoveEndpoints {
-        /// The service.
+        /// The service that the endpoints belong to.
         service: ServiceKey,
-        /// Their ids.
+        /// The endpoint ids.
         ids: BTreeSet<EndpointId>,
     },
-    /// Removes every endpoint but these (the end of a shard's resync).
+    /// Removes all endpoints of a service except the listed ones. Ends a shard's resync.
     RetainEndpoints {
-        /// The service.
+        /// The service that the endpoints belong to.
         service: ServiceKey,
-        /// The ids that stay.
+        /// The IDs of the endpoints to keep.
         ids: BTreeSet<EndpointId>,
     },
-    /// Replaces the gateways.
+    /// Replaces the cluster's gateways.
     PutGateways {
-        /// The gateways.
+        /// The complete new list of gateways.
         gateways: Vec<Gateway>,
     },
-    /// Replaces the trust bundle.
+    /// Replaces the cluster's trust bundle.
     PutBundle {
-        /// The bundle.
+        /// The new trust bundle.
         bundle: Bundle,
     },
-    /// Replaces the interest.
+    /// Replaces the cluster's interest: the namespaces that it imports into.
     PutInterest {
-        /// The namespaces.
+        /// The namespaces that the cluster imports into.
         namespaces: BTreeSet<Namespace>,
     },
-    /// Lane transitions, or the whole lane state at session start.
+    /// Reports lane transitions, or the state of all lanes at the start of a session.
     PutLanes {
         /// The lanes: probed cluster, verdict, round-trip time in microseconds.
         lanes: Vec<(ClusterName, LaneVerdict, Option<u32>)>,
     },
-    /// Takes back what was said of these clusters: nobody here probes them now.
+    /// Removes the lanes to clusters that this cluster no longer probes.
     RemoveLanes {
         /// The clusters that were probed.
         targets: BTreeSet<ClusterName>,
     },
-    /// The session's catalog is complete: exports not named here are dropped.
+    /// Marks the session's catalog as complete. Exports that are not listed are removed.
     Synced {
         /// Every service that the cluster exports.
         services: BTreeSet<ServiceKey>,

@@ -1,7 +1,7 @@
-//! `compute`: from the state, what one cluster receives, and why. Pure.
+//! Pure computation of a cluster's view and report from the state.
 //!
-//! A view is a map of independent items, each computed on its own; `explain`, the view and the incremental path run
-//! the same weighing, so that an explanation can not disagree with what the data plane does.
+//! A view is a map of items, each computed independently. `explain`, the full view and the incremental path share the same
+//! candidate selection, so an explanation cannot disagree with the data plane.
 
 mod candidates;
 mod conflicts;
@@ -37,9 +37,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Computations over one state, which remember the verdicts and relations that many items share.
+/// Computes views over one state, and caches the standings and import relations that many items share.
 ///
-/// Make one for each batch of items of one revision; it lives as long as the state is borrowed.
+/// Create one for each batch of view items of one revision. It lives as long as it borrows the state.
 #[derive(Debug)]
 pub struct Computation<'a> {
     state: &'a State,
@@ -48,24 +48,24 @@ pub struct Computation<'a> {
 }
 
 impl<'a> Computation<'a> {
-    /// Over this state.
+    /// Creates a computation over `state`.
     #[must_use]
     pub fn new(state: &'a State) -> Self {
         Computation { state, standings: RefCell::default(), relations: RefCell::default() }
     }
 
-    /// Over this state, where these clusters have these standings whatever follows from it.
+    /// Creates a computation in which `standings` override the standings derived from the state.
     pub(crate) fn with_standings(state: &'a State, standings: BTreeMap<ClusterId, Standing>) -> Self {
         Computation { standings: RefCell::new(standings), ..Computation::new(state) }
     }
 
-    /// The state.
+    /// The state from which views are computed.
     #[must_use]
     pub fn state(&self) -> &'a State {
         self.state
     }
 
-    /// The whole view of a cluster; empty for a stranger.
+    /// The whole view of a cluster. Empty for a non-member.
     #[must_use]
     pub fn view(&self, cluster: ClusterId) -> View {
         let items = self.keys(cluster).into_iter();
@@ -85,14 +85,14 @@ impl<'a> Computation<'a> {
         })
     }
 
-    /// Whether the view of a cluster has an import of this service. Costs far less than the import.
+    /// Whether a cluster's view has an import of this service. Much cheaper than computing the import.
     #[must_use]
     pub fn imports(&self, cluster: ClusterId, service: &ServiceKey) -> bool {
         let cluster = self.state.clusters.get(&cluster);
         cluster.is_some_and(|cluster| importable::imports(self.state, cluster, service))
     }
 
-    /// Why a cluster does not import a service; `None` when it does, and for a stranger. Costs far less than the explanation.
+    /// Why a cluster does not import a service. `None` if it does, or is not a member. Much cheaper than `explain`.
     #[must_use]
     pub fn not_imported(&self, importer: ClusterId, service: &ServiceKey) -> Option<NotImported> {
         let importer = self.state.clusters.get(&importer)?;
@@ -101,19 +101,19 @@ impl<'a> Computation<'a> {
         candidates::not_imported(importer, service, exported)
     }
 
-    /// What all valid exports of a service merge to, whoever may import it; `None` where there is none.
+    /// Merges all valid exports of a service, ignoring importer lists. `None` if there are none.
     #[must_use]
     pub fn merged(&self, service: &ServiceKey) -> Option<Merged> {
         imports::merge_all(self.state, service, |_, _| true)
     }
 
-    /// Why a service reaches a cluster as it does; `None` when the cluster is not a member.
+    /// Explains a cluster's candidates for a service. `None` if the cluster is not a member.
     #[must_use]
     pub fn explain(&self, importer: ClusterId, service: &ServiceKey) -> Option<ServiceReport> {
         Some(candidates::report(self, self.state.clusters.get(&importer)?, service))
     }
 
-    /// The reports on every service that anybody exports; empty for a stranger.
+    /// The reports on every exported service. Empty for a non-member.
     #[must_use]
     pub fn report(&self, importer: ClusterId) -> Report {
         let services = self.state.services().into_iter();
@@ -122,8 +122,8 @@ impl<'a> Computation<'a> {
         Report { services: reports.collect() }
     }
 
-    /// The clusters that callers in a cluster go to first for a service, where some client gets there. Where callers prefer
-    /// their own zone, each of them may be the nearest.
+    /// The clusters that the importer's callers try first for a service, among those that some client can reach. With zone
+    /// preference, any of them may be the nearest.
     pub(crate) fn called(&self, importer: &Cluster, service: &ServiceKey) -> BTreeSet<ClusterName> {
         let Some(import) = candidates::import(self, importer, service) else { return BTreeSet::new() };
         let ground = candidates::ground(self.state, importer, &import);
@@ -145,7 +145,7 @@ impl<'a> Computation<'a> {
         first.1
     }
 
-    /// Every key that the view of a cluster may have.
+    /// All keys that a cluster's view may contain.
     fn keys(&self, cluster: ClusterId) -> BTreeSet<ViewKey> {
         let Some(own) = self.state.clusters.get(&cluster) else { return BTreeSet::new() };
         let namespaces = own.interest.iter().filter(|namespace| wants(own, namespace));
@@ -155,7 +155,7 @@ impl<'a> Computation<'a> {
         imports.chain(exports).chain(peers).collect()
     }
 
-    /// The store's verdict on a cluster.
+    /// A cluster's standing, cached for this computation.
     #[must_use]
     pub fn standing(&self, cluster: ClusterId) -> Standing {
         if let Some(known) = self.standings.borrow().get(&cluster) {
@@ -178,20 +178,20 @@ impl<'a> Computation<'a> {
     }
 }
 
-/// The whole view of a cluster, with the report on every exported service. Empty for a stranger.
+/// The whole view of a cluster, with the report on every exported service. Empty for a non-member.
 #[must_use]
 pub fn compute(state: &State, cluster: ClusterId) -> (View, Report) {
     let computation = Computation::new(state);
     (computation.view(cluster), computation.report(cluster))
 }
 
-/// One item of a cluster's view. For many items of one state use [`Computation`].
+/// One item of a cluster's view. For many items of one state use [`ViewComputation`].
 #[must_use]
 pub fn compute_item(state: &State, cluster: ClusterId, key: &ViewKey) -> Option<ViewItem> {
     Computation::new(state).item(cluster, key)
 }
 
-/// Why a service reaches a cluster as it does; `None` when the importer is not a member.
+/// Explains a cluster's candidates for a service. `None` if the importer is not a member.
 #[must_use]
 pub fn explain(state: &State, importer: ClusterId, service: &ServiceKey) -> Option<ServiceReport> {
     Computation::new(state).explain(importer, service)

@@ -1,11 +1,11 @@
-//! Who is who: ids that are never reused, and SPIFFE IDs as this federation writes them.
+//! Identities: ids that are never reused, and the federation's SPIFFE IDs.
 
 use crate::name::{ClusterName, NameError, Namespace, ServiceAccount, TrustDomain};
 use std::fmt;
 use std::str::FromStr;
 
-/// A cluster's id: given once by the log and never again, so that a certificate of a removed cluster can not
-/// speak for a later one of the same name. Only servers that were restored may give one again, to keys of a later
+/// A cluster's id. The log assigns each id once, so a removed cluster's certificate cannot impersonate a later cluster of
+/// the same name. Only restored servers may reuse an id, for keys of a later
 /// [generation](crate::state::Cluster::generation).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
@@ -16,7 +16,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The raft id of a federation server; never 0, never reused after its disk was lost.
+/// The raft ID of a federation server. Never 0, and never reused, even after the server's disk is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(pub u64);
 
@@ -65,20 +65,20 @@ macro_rules! id128 {
 }
 
 id128!(
-    /// The federation's id, made by `init` and pinned by everyone who joins.
+    /// The federation's ID. `init` creates it, and every member pins it when joining.
     FederationId,
     "federation id"
 );
 id128!(
-    /// One run of an agent's uplink: writes carry it, and a newer session shuts an older one out. The sessions of one
-    /// instance are ordered, so that a late copy of an older opening is known for what it is.
+    /// Identifies one run of an agent's uplink. Writes carry it, and a newer session fences an older one. The sessions of
+    /// one instance are ordered, so a delayed duplicate of an older open request is recognized.
     SessionId,
     "session id"
 );
 
 impl SessionId {
-    /// The session of an instance with this number; later ones must have higher numbers. The tail tells sessions of
-    /// different instances apart.
+    /// Builds a session id. An instance's later sessions need higher numbers. `tail` distinguishes the sessions of different
+    /// instances.
     #[must_use]
     pub fn numbered(number: u64, tail: [u8; 8]) -> Self {
         let mut id = [0; 16];
@@ -88,12 +88,12 @@ impl SessionId {
     }
 }
 id128!(
-    /// One installation of an agent (its disk), so that two agents with a cloned disk are told apart by their run.
+    /// Identifies one agent instance, so that two agents with a cloned disk can be told apart.
     InstanceId,
     "instance id"
 );
 
-/// How the path of a gateway's identity begins that names the workload for which it calls.
+/// The path prefix of a delegated identity, with which a gateway calls for a workload.
 const FOR: &str = "sealane/gateway/";
 
 /// A SPIFFE ID (SPIFFE-ID section 2) with a non-empty path.
@@ -107,8 +107,8 @@ impl SpiffeId {
     /// Parses `spiffe://<trust domain>/<path>`.
     ///
     /// # Errors
-    /// When the scheme, the trust domain or a path segment is not as SPIFFE-ID section 2 demands (no query, no
-    /// fragment, no empty or dot segment), or the whole is longer than 2048 bytes.
+    /// Fails if the scheme, trust domain or a path segment violates SPIFFE-ID section 2 (no query, no fragment, no empty or
+    /// dot segment), or the ID is longer than 2048 bytes.
     pub fn parse(s: &str) -> Result<Self, NameError> {
         let refuse = |rule| NameError::new("SPIFFE ID", s, rule);
         if s.len() > 2048 {
@@ -140,7 +140,7 @@ impl SpiffeId {
         Self::made(federation, format!("server/{id}"))
     }
 
-    /// The identity of a cluster's agent towards the store.
+    /// The identity with which a cluster's agent authenticates to the federation servers.
     #[must_use]
     pub fn agent(federation: &TrustDomain, cluster: &ClusterName) -> Self {
         Self::made(federation, format!("agent/{cluster}"))
@@ -170,25 +170,25 @@ impl SpiffeId {
         Self::made(domain, "sealane/gateway".to_owned())
     }
 
-    /// The identity under which a cluster's gateway calls for a workload that has no proxy.
+    /// The identity that a cluster's gateway uses for calls on behalf of a workload without a sidecar.
     #[must_use]
     pub fn gateway_for(domain: &TrustDomain, namespace: &Namespace, account: &ServiceAccount) -> Self {
         Self::made(domain, format!("{FOR}ns/{namespace}/sa/{account}"))
     }
 
-    /// Whether it is the identity of a gateway that calls for a workload.
+    /// Whether this is a delegated identity, with which a gateway calls for a workload.
     #[must_use]
     pub fn is_on_behalf(&self) -> bool {
         self.path.starts_with(FOR)
     }
 
-    /// The identity under which a cluster's agent serves its own proxies.
+    /// The identity that a cluster's agent presents to its own proxies.
     #[must_use]
     pub fn cluster_agent(domain: &TrustDomain) -> Self {
         Self::made(domain, "sealane/agent".to_owned())
     }
 
-    /// The trust domain.
+    /// The trust domain of the SPIFFE ID.
     #[must_use]
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
@@ -200,8 +200,8 @@ impl SpiffeId {
         &self.path
     }
 
-    /// The workload that calls under this id: its own, or that of a gateway which calls for a workload and says for which
-    /// (`sealane/gateway/ns/…/sa/…`). `None` for everybody else: a gateway itself and an agent call nobody's application.
+    /// The calling workload: from a workload ID, or from a gateway's delegated ID (`sealane/gateway/ns/…/sa/…`). `None` for
+    /// other IDs, because gateways and agents do not call applications as themselves.
     #[must_use]
     pub fn caller(&self) -> Option<(Namespace, ServiceAccount)> {
         let workload = self.path.strip_prefix(FOR).unwrap_or(&self.path);
@@ -209,7 +209,7 @@ impl SpiffeId {
         Some((Namespace::parse(namespace).ok()?, ServiceAccount::parse(account).ok()?))
     }
 
-    /// The role that this id has in a federation of the given trust domain, or `None` for a stranger's.
+    /// The role of this ID in the federation with the given trust domain, or `None` for a foreign ID.
     #[must_use]
     pub fn principal(&self, federation: &TrustDomain) -> Option<Principal> {
         if self.trust_domain != *federation {
@@ -229,7 +229,7 @@ impl SpiffeId {
     }
 }
 
-/// Who a certificate of the federation's trust domain speaks for.
+/// The authenticated role of a certificate in the federation's trust domain.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Principal {
     /// A federation server.

@@ -1,7 +1,7 @@
-//! The pure domain of Sealane: state, commands, views and every decision, without I/O.
+//! Sealane's domain logic, without I/O: state, commands, views and all decisions.
 //!
-//! Law: no clock, no randomness, no async, no serialisation. Time, ids and evidence enter as fields of a
-//! [`command::Command`]. Every replica therefore computes the same thing, and a test can replay any history.
+//! Invariant: no clock, no randomness, no async, no serialisation. Time, IDs and evidence enter as fields of a
+//! [`command::Command`]. Every replica therefore computes the same result, and a test can replay any history.
 
 pub mod apply;
 pub mod command;
@@ -20,10 +20,10 @@ pub mod text;
 pub mod time;
 pub mod view;
 
-/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
+/// Exports the property test checks to the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
-    /// A server name.
+    /// Checks the parsing of a TLS server name (SNI).
     pub fn server_name(bytes: &[u8]) {
         crate::net::sni::check(&String::from_utf8_lossy(bytes));
     }

@@ -1,20 +1,20 @@
-//! Names: made by parsing, so that a value of one of these types is always well formed.
+//! Validated name types. They are built only by parsing, so every value is well formed.
 //!
-//! Every name is cheap to clone (a shared string) because views and state hold the same one many times.
+//! Names are shared strings and cheap to clone, because views and the state hold the same name many times.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A name that was refused, with the input and the rule that it broke.
+/// An invalid name, with the input and the violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {kind} {input:?}: {rule}")]
 pub struct NameError {
-    /// What the text was meant to be, such as `cluster name`.
+    /// The expected kind of name, such as `cluster name`.
     pub kind: &'static str,
-    /// The refused text, cut to 80 characters.
+    /// The invalid input, truncated to 80 characters.
     pub input: String,
-    /// The rule that it broke, as a sentence for its author.
+    /// The violated rule, as a user-facing sentence.
     pub rule: &'static str,
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn is_label(s: &str, max: usize) -> bool {
         && !s.ends_with('-')
 }
 
-/// Whether `s` is a UID as Kubernetes gives it.
+/// Whether `s` is a valid Kubernetes UID.
 fn is_uid(s: &str) -> bool {
     !s.is_empty() && s.len() <= 64 && s.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
@@ -52,7 +52,7 @@ macro_rules! name {
             /// Parses the name.
             ///
             /// # Errors
-            /// When the text breaks the rule of this kind of name; the error states the rule.
+            /// Fails if the text breaks this name type's rule. The error states the rule.
             pub fn parse(s: &str) -> Result<Self, NameError> {
                 let check: fn(&str) -> bool = $check;
                 if check(s) { Ok($name(s.into())) } else { Err(NameError::new($kind, s, $rule)) }
@@ -101,28 +101,28 @@ name!(
     |s| is_label(s, 63)
 );
 name!(
-    /// The UID of a cluster's namespace `kube-system`: what tells one Kubernetes cluster from another of the same name.
+    /// The UID of a cluster's `kube-system` namespace. It distinguishes Kubernetes clusters with the same name.
     ClusterUid,
     "cluster UID",
     "must have 1 to 64 characters, only a-z, A-Z, 0-9 and '-'",
     is_uid
 );
 name!(
-    /// The UID of a pod: what tells it from another one of the same name.
+    /// The UID of a pod. It distinguishes pods with the same name.
     PodUid,
     "pod UID",
     "must have 1 to 64 characters, only a-z, A-Z, 0-9 and '-'",
     is_uid
 );
 name!(
-    /// The issuer of tokens, as they name it (`iss`). One whose keys are fetched is an https URL.
+    /// A token issuer (`iss` claim). It is an https URL if the issuer's keys are fetched.
     IssuerName,
     "issuer",
     "must have 1 to 512 visible ASCII characters",
     |s| is_visible(s, 512)
 );
 name!(
-    /// Who a token speaks for (`sub`), such as `system:serviceaccount:sealane-system:sealane-agent`.
+    /// A token subject (`sub` claim), such as `system:serviceaccount:sealane-system:sealane-agent`.
     Subject,
     "subject",
     "must have 1 to 512 visible ASCII characters",
@@ -185,7 +185,7 @@ name!(
     |s| is_label(s, 63)
 );
 name!(
-    /// The address of a gateway that a cloud gives as a DNS name (RFC 1123 subdomain, lower case).
+    /// A gateway's DNS name, as assigned by a cloud provider (RFC 1123 subdomain, lower case).
     DnsName,
     "DNS name",
     "must have 1 to 253 characters, only a-z, 0-9, '-' and '.', and each part between dots must have at most 63 and \
@@ -193,8 +193,8 @@ name!(
     |s| s.len() <= 253 && s.split('.').all(|l| is_label(l, 63))
 );
 name!(
-    /// The id of one endpoint, stable for the life of its pod: `e-` and 13 base32 characters, issued by the
-    /// exporting agent. It is also the leading SNI label that asks for this endpoint and no other.
+    /// The ID of one endpoint, stable for the lifetime of its pod: `e-` and 13 base32 characters, issued by the exporting
+    /// agent. As the leading SNI label, it selects exactly this endpoint.
     EndpointId,
     "endpoint id",
     "must be 'e-' followed by 13 characters of a-z and 2-7",
@@ -213,10 +213,10 @@ name!(
 );
 
 impl ClusterName {
-    /// The most characters that the first version takes. Longer names need command version 4.
+    /// Maximum name length in the first command version. Longer names need command version 4.
     pub const SHORT: usize = 40;
 
-    /// Whether the first version would refuse it.
+    /// Whether the name is too long for command versions before 4.
     #[must_use]
     pub fn is_long(&self) -> bool {
         self.0.len() > Self::SHORT
@@ -224,27 +224,27 @@ impl ClusterName {
 }
 
 impl NetworkName {
-    /// A cluster's default network: one of its own, which is the safe guess.
+    /// A cluster's default network. It is named after the cluster, because assuming a separate network is safe.
     #[must_use]
     pub fn of_cluster(cluster: &ClusterName) -> Self {
-        // Every cluster name is a network name, which may have other characters too.
+        // Every cluster name is a valid network name; network names allow more characters.
         NetworkName(cluster.0.clone())
     }
 }
 
 impl TrustDomain {
-    /// What stands in a state before its federation is founded; no certificate is ever issued under it.
+    /// The placeholder trust domain before the federation is created. No certificate is ever issued under it.
     pub(crate) fn unfounded() -> Self {
         TrustDomain("unfounded".into())
     }
 }
 
-/// A service's identity in the federation, by namespace sameness (KEP-1645): one namespaced name, everywhere.
+/// A service's namespace and name. By namespace sameness (KEP-1645), they identify the same service in every cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceKey {
     /// The namespace, the same in every cluster.
     pub namespace: Namespace,
-    /// The name within the namespace.
+    /// The service's name within its namespace.
     pub name: ServiceName,
 }
 
@@ -252,7 +252,7 @@ impl ServiceKey {
     /// Parses `namespace/name`.
     ///
     /// # Errors
-    /// When the slash is missing or either part is not a valid name.
+    /// Fails if the slash is missing or either part is not a valid name.
     pub fn parse(s: &str) -> Result<Self, NameError> {
         let (namespace, name) = s
             .split_once('/')
@@ -260,14 +260,14 @@ impl ServiceKey {
         Ok(ServiceKey { namespace: Namespace::parse(namespace)?, name: ServiceName::parse(name)? })
     }
 
-    /// The least key that a namespace can hold: where a range over the namespace begins.
+    /// The smallest key in a namespace: the lower bound for a range scan.
     #[must_use]
     pub fn first_of(namespace: &Namespace) -> Self {
-        // "0" is the least label: a label begins with a digit or a letter, and "0" is a prefix of no smaller one.
+        // "0" sorts before all other labels, because a label begins with a digit or a letter.
         ServiceKey { namespace: namespace.clone(), name: ServiceName("0".into()) }
     }
 
-    /// The least key of all: where a range over every service begins.
+    /// The smallest key of all: the lower bound for a scan of every service.
     #[must_use]
     pub fn first() -> Self {
         ServiceKey { namespace: Namespace("0".into()), name: ServiceName("0".into()) }
@@ -293,12 +293,12 @@ impl fmt::Debug for ServiceKey {
     }
 }
 
-/// Which pod.
+/// A pod's namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodKey {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: Namespace,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
 }
 

@@ -3,108 +3,107 @@
 use crate::identity::{ClusterId, InstanceId, ServerId};
 use crate::name::{ClusterName, ClusterUid, TrustDomain};
 
-/// What a command is answered.
+/// The reply to a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// Done, with nothing to say.
+    /// Success, with no result.
     Done,
-    /// A token was made; for a server, the id that it will have.
+    /// A join token was created. For a server token, includes the future server ID.
     TokenCreated {
-        /// The id of the server to be.
+        /// The id of the new server.
         server: Option<ServerId>,
     },
-    /// A join was admitted.
+    /// A join succeeded.
     Joined(Joined),
     /// A session was opened or refused.
     Session(Result<(), SessionError>),
     /// A catalog write was applied or refused.
     Catalog(Result<CatalogResult, CatalogError>),
-    /// Refused, with the reason and the way out as a sentence.
+    /// The command was refused. The message gives the cause and the fix.
     Refused(Refusal),
 }
 
-/// What a joiner becomes.
+/// The identity that a joining cluster or server receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Joined {
-    /// A member.
+    /// A member cluster.
     Cluster {
         /// Its id.
         id: ClusterId,
-        /// Its name.
+        /// The pod's name.
         name: ClusterName,
-        /// Its trust domain.
+        /// The peer cluster's trust domain.
         trust_domain: TrustDomain,
-        /// The generation of its keys, which its certificate is to state.
+        /// The key generation to put in its certificate.
         generation: u32,
     },
-    /// A federation server.
+    /// A federation server joined.
     Server {
         /// Its raft id.
         id: ServerId,
     },
 }
 
-/// Why a command was refused: a stable code for programs and a sentence for people.
+/// The reason why a command was refused: a stable code and a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// The stable code.
+    /// The stable, machine-readable refusal code.
     pub code: RefusalCode,
-    /// Names the input and the way out.
+    /// Names the offending input and the fix.
     pub message: String,
 }
 
 impl Refusal {
-    /// A refusal with its code and its sentence.
+    /// Creates a refusal from a code and a message.
     #[must_use]
     pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
         Refusal { code, message: message.into() }
     }
 }
 
-/// Codes of refusals.
+/// Machine-readable reasons for refusing a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RefusalCode {
-    /// The named thing does not exist.
+    /// The named resource does not exist.
     NotFound,
-    /// The named thing exists already.
+    /// The named resource already exists.
     Exists,
-    /// The principal may not do this.
+    /// The principal is not authorized for this command.
     Forbidden,
-    /// The token or certificate ran out.
+    /// The token or certificate expired.
     Expired,
-    /// The token was consumed by another key.
+    /// The token was already used with another key.
     Consumed,
-    /// The input breaks a rule or a limit.
+    /// The input violates a rule or a limit.
     Invalid,
-    /// The outcome of so old a command is no longer kept.
+    /// The command is so old that its result is no longer cached.
     Forgotten,
 }
 
 /// Why a session was not opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// Removed, or never joined.
+    /// The cluster was removed or never joined.
     #[error("the cluster is not a member of this federation")]
     NotMember,
-    /// Another instance holds the session, or took it from this one less than one TTL ago: two agents share one
-    /// identity.
+    /// Another agent instance holds the session, or took it over less than one lease TTL ago. Two agents share one identity.
     #[error(
         "another agent, instance {by}, opened a session for this cluster {since_ms} ms ago: two agents run with the \
          same identity, so stop one of them"
     )]
     Fenced {
-        /// The instance that holds the session now.
+        /// The agent instance that currently holds the session.
         by: InstanceId,
-        /// How long ago it opened it.
+        /// The age of that session.
         since_ms: u64,
     },
-    /// The agent runs in another Kubernetes cluster than the member of this name.
+    /// The agent runs in a different Kubernetes cluster than the member with this name.
     #[error("{0}")]
     OtherCluster(OtherCluster),
 }
 
-/// Two Kubernetes clusters under one name.
+/// Two different Kubernetes clusters use the same cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the name {name} already belongs to another Kubernetes cluster: its kube-system namespace has the UID {known}, and \
@@ -112,39 +111,39 @@ pub enum SessionError {
      one join again; if it still exists, let this one join under another name"
 )]
 pub struct OtherCluster {
-    /// The name.
+    /// The cluster name that both Kubernetes clusters claim.
     pub name: ClusterName,
-    /// The UID of the member.
+    /// The cluster UID recorded for the member.
     pub known: ClusterUid,
-    /// The UID of who came under its name.
+    /// The UID stated by the agent that uses the member's name.
     pub stated: ClusterUid,
 }
 
 /// The result of a catalog write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CatalogResult {
-    /// Changes that were refused, by their place in the write; the others are in effect.
+    /// The refused changes, by index in the write. The others were applied.
     pub refused: Vec<(u32, Refusal)>,
 }
 
-/// Why a whole catalog write had no effect.
+/// The reason why a whole catalog write was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// The cluster is not a member.
     #[error("the cluster is not a member of this federation")]
     NotMember,
-    /// A newer session writes this catalog.
+    /// A newer session has taken over this catalog.
     #[error("a newer session of the same cluster has replaced this one")]
     Fenced,
-    /// A write in between is missing.
+    /// The write's sequence number skips an earlier write.
     #[error("write {expected} was expected, but write {got} came")]
     Gap {
-        /// The next expected sequence.
+        /// The expected sequence number.
         expected: u64,
-        /// What came.
+        /// The received sequence number.
         got: u64,
     },
-    /// The write is older than the last, whose result alone is kept.
+    /// The write is older than the last one, and only the last result is cached.
     #[error("this write is so old that its result is no longer stored")]
     Expired,
 }

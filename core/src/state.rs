@@ -1,8 +1,8 @@
-//! The replicated state: ground facts only. A view is derived from it and never stored.
+//! The replicated state. It holds only source facts; views are derived from it and never stored.
 //!
-//! Maps share structure (`imbl`), so a clone is cheap: readers take a snapshot without a lock, and a slow watcher
-//! pins no writer. The state is a set of records ([`RecordKey`] to [`Record`]); the store persists and snapshots
-//! just those, so there is one format for disk, snapshot and backup.
+//! The maps share structure (`imbl`), so a clone is cheap: readers take a snapshot without a lock, and a slow watcher blocks
+//! no writer. The state is a set of records ([`RecordKey`] to [`Record`]). The store persists only these records, so disk,
+//! snapshots and backups share one format.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, ServerId, SessionId};
 use crate::model::endpoint::{Endpoint, Gateway, Locality};
@@ -33,24 +33,25 @@ pub use records::RecordError;
 /// The SHA-256 of a secret or of a key; never the secret itself.
 pub type Hash = [u8; 32];
 
-/// Everything that the federation agreed on.
+/// The federation's replicated state.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
-    /// Facts about the federation itself.
+    /// The federation's metadata.
     pub meta: Meta,
-    /// The servers, by id.
+    /// The federation servers, by ID.
     pub servers: OrdMap<ServerId, Arc<Server>>,
-    /// Join tokens that were not consumed or that may still be retried by the key that consumed them.
+    /// Join tokens that are unused, or that the key that used them may still retry.
     pub tokens: OrdMap<Hash, Arc<Token>>,
-    /// Clusters that may join by tokens of their own issuers, members or not.
+    /// The clusters, members or not, that may join with tokens from their own issuers.
     pub admissions: OrdMap<ClusterName, Arc<Admission>>,
-    /// The members.
+    /// The member clusters, by ID.
     pub clusters: OrdMap<ClusterId, Arc<Cluster>>,
-    /// The catalogs, one shard for each (service, exporting cluster); ordered so that a service's shards are a range.
+    /// The catalogs, as one shard per (service, exporting cluster). The key order makes a service's shards a contiguous
+    /// range.
     pub shards: OrdMap<(ServiceKey, ClusterId), Arc<Shard>>,
-    /// Results of the latest administrative commands, so that a retry is not a second write.
+    /// The results of recent admin commands, which make retries idempotent.
     pub admin_results: OrdMap<AdminKey, Arc<AdminResult>>,
-    /// Index: the id now bound to a name. Derived from `clusters`.
+    /// Index: the current cluster ID for each name. Derived from `clusters`.
     pub by_name: OrdMap<ClusterName, ClusterId>,
     /// Index: the cluster bound to a trust domain. Derived from `clusters`.
     pub by_trust_domain: OrdMap<TrustDomain, ClusterId>,
@@ -58,52 +59,53 @@ pub struct State {
     pub interested: OrdSet<(Namespace, ClusterId)>,
     /// Index: the services that each cluster exports. Derived from `shards`.
     pub exported: OrdSet<(ClusterId, ServiceKey)>,
-    /// Index: how much each cluster exports. Derived from `shards`.
+    /// Index: the number and size of each cluster's exports. Derived from `shards`.
     pub tallies: OrdMap<ClusterId, Tally>,
-    /// Index: what all exports weigh together. Derived from `tallies`.
+    /// Index: the estimated size of all exports. Derived from `tallies`.
     pub exports_weight: u64,
 }
 
-/// Facts about the federation itself.
+/// The federation's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
-    /// Its id.
+    /// The federation's ID.
     pub federation: FederationId,
-    /// Its trust domain, of servers, agents and administrators.
+    /// The federation's trust domain, for servers, agents and administrators.
     pub trust_domain: TrustDomain,
     /// The generation and the raft index of the last applied command.
     pub revision: Revision,
-    /// The version that gates commands; see [`crate::command::Command::min_version`].
+    /// The command version that the servers agreed on. Newer commands are not allowed; see
+    /// [`crate::command::Command::min_version`].
     pub cluster_version: u32,
-    /// The next cluster id to give.
+    /// The next cluster id to assign.
     pub next_cluster: u64,
-    /// The next server id to give; ids are never reused.
+    /// The next server id to assign. Ids are never reused.
     pub next_server: u64,
-    /// The next number in "first observed" order.
+    /// The next sequence number for ordering exports by when they were first observed.
     pub next_observed: u64,
-    /// The greatest time that any command carried.
+    /// The log time: the latest timestamp of any command.
     pub now: Millis,
     /// Administrators' commands issued before are answered [`crate::reply::RefusalCode::Forgotten`]: a result of
     /// that age was evicted.
     pub admin_floor: Millis,
-    /// What one cluster may put here.
+    /// Per-cluster catalog limits.
     pub limits: Limits,
 }
 
-/// Bounds on what one cluster may publish. Above them: refused with the reason, the rest untouched.
+/// Limits on what one cluster may publish. A change above a limit is refused with a reason, and the other changes apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Exports of one cluster.
+    /// The maximum number of exports per cluster.
     pub services: u32,
-    /// Endpoints of one export.
+    /// The maximum number of endpoints per export.
     pub endpoints: u32,
-    /// Ports of one export.
+    /// The maximum number of ports per export.
     pub ports: u32,
-    /// Bytes of all exported labels and annotations of one export.
+    /// The maximum total size of an export's labels and annotations, in bytes.
     pub label_bytes: u32,
-    /// Gateways of one cluster.
+    /// The maximum number of gateways per cluster.
     pub gateways: u32,
-    /// Namespaces in one cluster's interest.
+    /// The maximum number of namespaces in a cluster's interest.
     pub namespaces: u32,
 }
 
@@ -120,252 +122,253 @@ impl Default for Limits {
     }
 }
 
-/// One federation server.
+/// The state record of one federation server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
-    /// Its raft id.
+    /// The server's raft ID.
     pub id: ServerId,
-    /// Where peers, agents and administrators dial it, `host:port`.
+    /// The `host:port` that peers, agents and administrators dial.
     pub address: String,
-    /// Where its status API answers, `host:port`.
+    /// The `host:port` of the status API.
     pub status_address: String,
-    /// About how many bytes of state it can hold; 0 where it did not say.
+    /// Approximately how many bytes of state the server can hold. 0 if unreported.
     pub capacity: u64,
 }
 
-/// A single-use permission to join, as its creator stated it. Only the hash of its secret is kept.
+/// A single-use join token. Only the hash of its secret is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The SHA-256 of the secret.
+    /// The SHA-256 hash of the token's secret.
     pub hash: Hash,
-    /// What joins with it.
+    /// What the token admits.
     pub scope: TokenScope,
-    /// When it stops working.
+    /// The token's expiry.
     pub expires: Millis,
-    /// Set once it was consumed: the hash of the key that may retry.
+    /// Set once the token is used. Holds the hash of the key that may retry.
     pub consumed: Option<Consumed>,
 }
 
-/// What a token admits.
+/// The cluster or server that a join token admits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenScope {
-    /// A cluster: its name, trust domain and grants are fixed here.
+    /// The token admits a new cluster, and fixes its name, trust domain and grants.
     Cluster {
-        /// The name it will have.
+        /// The new cluster's name.
         name: ClusterName,
-        /// The trust domain it will have.
+        /// The new cluster's trust domain.
         trust_domain: TrustDomain,
-        /// What it may export.
+        /// The export grant.
         exports: Grant,
-        /// What it may import.
+        /// The import grant.
         imports: Grant,
     },
-    /// A federation server.
+    /// The token admits a federation server.
     Server {
-        /// The id it will have, given when the token was made.
+        /// The new server's ID, assigned when the token was created.
         id: ServerId,
     },
-    /// A member once more, whose agent proves by its former key that it is that member.
+    /// An existing member to readmit. Its agent must prove its identity with its previous key.
     Member {
-        /// The member.
+        /// The ID of the member cluster to readmit.
         id: ClusterId,
     },
 }
 
-/// The consumption of a token.
+/// Records the use of a join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Consumed {
     /// SHA-256 of the public key of the certificate request.
     pub key: Hash,
-    /// The cluster that came of it, for a cluster token.
+    /// The cluster that joined, for a cluster token.
     pub cluster: Option<ClusterId>,
 }
 
 /// A list of namespace patterns; `*` matches any run of characters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Grant {
-    /// The patterns; empty grants nothing.
+    /// The namespace patterns. An empty list grants nothing.
     pub namespaces: Vec<String>,
 }
 
-/// One member.
+/// One member cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cluster {
-    /// Its id, never reused.
+    /// The cluster's ID, never reused.
     pub id: ClusterId,
-    /// Its name.
+    /// The cluster's name.
     pub name: ClusterName,
-    /// Its trust domain: unique and immutable.
+    /// The cluster's trust domain, unique and immutable.
     pub trust_domain: TrustDomain,
-    /// Which Kubernetes cluster it is, once its agent has said so.
+    /// The Kubernetes cluster UID, once the agent has reported it.
     pub uid: Option<ClusterUid>,
-    /// What it may export.
+    /// The export grant.
     pub exports: Grant,
-    /// What it may import.
+    /// The import grant.
     pub imports: Grant,
-    /// When it joined.
+    /// The time when the cluster joined.
     pub joined: Millis,
     /// SHA-256 of the public key that last enrolled or renewed, and the expiry of that certificate.
     pub certificate: CertificateRecord,
-    /// The generation of its keys, which its certificates state: 0, or after a restore that of the restore; raised when a join
-    /// token admits it again. Keys of an older one count no more.
+    /// The key generation, stated in the cluster's certificates. It starts at 0, or at the restore's generation, and rises
+    /// with each readmission. Keys of older generations are revoked.
     pub generation: u32,
-    /// The agent's session; `None` before its first one.
+    /// The agent's current session, or `None` before the first one.
     pub session: Option<Session>,
-    /// Its proof of life.
+    /// The agent's liveness lease.
     pub lease: Lease,
-    /// The default network of its endpoints.
+    /// The default network of the cluster's endpoints.
     pub network: NetworkName,
-    /// Its default locality.
+    /// The cluster's default locality.
     pub locality: Locality,
-    /// Its trust bundle, once published.
+    /// The cluster's trust bundle, once published.
     pub bundle: Option<Arc<Bundle>>,
-    /// Its gateways.
+    /// The cluster's gateways.
     pub gateways: Arc<Vec<Gateway>>,
-    /// Where its liveness is probed (served under its gateway identity); in a flat network too.
+    /// The addresses at which other clusters probe this cluster, also in a flat network. They present the cluster's gateway
+    /// identity.
     pub probes: Arc<Vec<crate::model::endpoint::GatewayAddress>>,
-    /// The namespaces that exist in it and that it imports into.
+    /// The namespaces that exist in the cluster and that it imports into.
     pub interest: Arc<BTreeSet<Namespace>>,
-    /// Its lanes: what it says of the clusters that it probes, since its agent started.
+    /// The cluster's lane reports on the clusters it probes, since its agent started.
     pub lanes: BTreeMap<ClusterId, Lane>,
 }
 
 /// The certificate that a cluster's agent holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CertificateRecord {
-    /// SHA-256 of its public key (SPKI).
+    /// The SHA-256 hash of the certificate's public key (SPKI).
     pub key: Hash,
-    /// When it expires.
+    /// The certificate's expiry time.
     pub not_after: Millis,
 }
 
-/// One run of an agent's uplink.
+/// The session in which an agent publishes its cluster's catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// The session id; also the client of every write in it.
+    /// The session ID. It also identifies the client of every write in the session.
     pub id: SessionId,
-    /// The agent process that opened it.
+    /// The agent instance that opened the session.
     pub instance: InstanceId,
-    /// When it was opened.
+    /// The time when the session was opened.
     pub opened: Millis,
-    /// Whether its first full catalog was synced: before that nothing of the older catalog is dropped.
+    /// Whether the session has synced its first full catalog. Until then, nothing from the previous catalog is removed.
     pub synced: bool,
     /// The sequence of the last applied write, 0 before the first.
     pub sequence: u64,
-    /// What that write was answered.
+    /// The cached result of that write.
     pub last_result: Arc<crate::reply::CatalogResult>,
-    /// The session that this one shut out, if another instance's: (instance, when). Shown in status.
+    /// The other instance that this session fenced, and when. Shown in status.
     pub fenced: Option<(InstanceId, Millis)>,
-    /// Whether its stream ended: another instance may open the next session although the lease lives.
+    /// Whether the session's stream has ended. If so, another instance may open a session even though the lease is live.
     pub closed: bool,
-    /// The other instance that was refused last because this one holds the session: (instance, since when). Shown in status.
+    /// The last instance that was refused because this one holds the session, and since when. Shown in the status.
     pub refused: Option<(InstanceId, Millis)>,
 }
 
-/// A cluster's proof of life in the store.
+/// A cluster's liveness lease in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// It never opened a session.
+    /// The cluster never opened a session.
     Never,
-    /// Renewed, as far as the log knows.
+    /// The lease is live, according to the log.
     Live {
-        /// Since when.
+        /// When the lease became live.
         since: Millis,
     },
-    /// The leader heard nothing for a whole TTL.
+    /// The leader received no heartbeat for a whole TTL.
     Lapsed {
-        /// Since when.
+        /// When the lease expired.
         since: Millis,
     },
 }
 
-/// What a cluster says of its way to another.
+/// A cluster's report on whether it reaches another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lane {
-    /// Whether probes pass.
+    /// Whether the lane's probes succeed.
     pub verdict: LaneVerdict,
-    /// When the verdict last changed, by the log's time.
+    /// The log time of the last verdict change.
     pub since: Millis,
     /// The round-trip time of a probe at the last report, in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// The verdict of a lane.
+/// Whether a lane is up or down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LaneVerdict {
-    /// Probes pass.
+    /// The lane's probes succeed.
     Up,
-    /// Probes fail (after the debounce: 3 failures).
+    /// The lane's probes fail (debounced: after 3 failures).
     Down,
 }
 
 /// One service of one exporting cluster: its export and its endpoints.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shard {
-    /// The export.
+    /// The cluster's export of the service.
     pub export: Arc<Export>,
-    /// Its place in "first observed" order: smaller is older. Kept over resync and restore.
+    /// The export's rank in first-observed order; smaller is older. Preserved across resync and restore.
     pub observed: u64,
     /// The exporter's endpoints, by id.
     pub endpoints: OrdMap<EndpointId, Arc<Endpoint>>,
-    /// When the meaning of this shard last changed.
+    /// The revision of the last semantic change to this shard.
     pub changed: Revision,
-    /// Whether no gateway connects to its stray endpoints. Exports that were there before command version 4 go on as they were.
+    /// Whether gateways skip the export's stray endpoints. False for exports created before command version 4.
     pub strict: bool,
 }
 
-/// The key of an administrative command's result: its place in log order, so that the oldest is evicted first.
+/// The key of an admin command's result: its log index, so that the oldest is evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AdminKey(pub u64);
 
 /// The result of an administrative command, kept in a bounded ring.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdminResult {
-    /// Who asked: a key is its administrator's own.
+    /// The administrator. Idempotency keys are scoped per administrator.
     pub by: ServiceAccount,
     /// The idempotency key that the caller chose.
     pub key: [u8; 16],
-    /// What it was answered.
+    /// The cached reply.
     pub reply: crate::reply::Reply,
 }
 
-/// How many administrative results are kept.
+/// The maximum number of cached admin command results.
 pub const ADMIN_RESULTS: usize = 1024;
 
 /// The key of one record of the state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey {
-    /// [`State::meta`].
+    /// The key of [`State::meta`].
     Meta,
-    /// One of [`State::servers`].
+    /// The key of an entry in [`State::servers`].
     Server(ServerId),
-    /// One of [`State::tokens`].
+    /// The key of an entry in [`State::tokens`].
     Token(Hash),
-    /// One of [`State::clusters`].
+    /// The key of an entry in [`State::clusters`].
     Cluster(ClusterId),
-    /// One of [`State::shards`].
+    /// The key of an entry in [`State::shards`].
     Shard(ServiceKey, ClusterId),
-    /// One of [`State::admin_results`].
+    /// The key of an entry in [`State::admin_results`].
     AdminResult(AdminKey),
-    /// One of [`State::admissions`].
+    /// The key of an entry in [`State::admissions`].
     Admission(ClusterName),
 }
 
 /// One record of the state.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
-    /// The federation's facts.
+    /// The federation's metadata.
     Meta(Meta),
-    /// A server.
+    /// A federation server's record.
     Server(Arc<Server>),
-    /// A token.
+    /// A join token's record.
     Token(Arc<Token>),
-    /// A cluster.
+    /// A member cluster's record.
     Cluster(Arc<Cluster>),
     /// A shard, with its key.
     Shard(ServiceKey, ClusterId, Arc<Shard>),
-    /// An administrative result, with its key.
+    /// An admin command's result, with its key.
     AdminResult(AdminKey, Arc<AdminResult>),
-    /// An admission.
+    /// A cluster's admission record.
     Admission(Arc<Admission>),
 }

@@ -23,7 +23,7 @@ pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) at: u64,
-    /// Every command so far, with its index.
+    /// All commands applied so far, with their log indexes.
     pub(crate) log: Vec<(u64, Command)>,
     serial: u8,
 }
@@ -134,7 +134,7 @@ pub(crate) fn scope(cluster: &str) -> TokenScope {
     }
 }
 
-/// What lets a cluster join by tokens of its issuer.
+/// An admission that lets a cluster join with tokens of its issuer.
 pub(crate) fn added(cluster: &str) -> AddCluster {
     let key = IssuerKey { kid: None, algorithm: SignatureAlgorithm::Es256, key: vec![4; 65] };
     AddCluster {
@@ -167,7 +167,7 @@ pub(crate) fn lanes(lanes: &[(&str, LaneVerdict)]) -> CatalogChange {
 }
 
 impl World {
-    /// A founded federation without members.
+    /// A new federation without members.
     pub(crate) fn new() -> Self {
         let mut world = World { state: State::empty(), index: 0, at: 1_000, log: Vec::new(), serial: 0 };
         let trust_domain = TrustDomain::parse("fed").unwrap();
@@ -204,7 +204,7 @@ impl World {
         self.serial
     }
 
-    /// The key of an administrator's command that is issued now.
+    /// An idempotency key for an admin command issued now.
     pub(crate) fn admin_key(&mut self) -> [u8; 16] {
         let unique = [self.fresh(); 10];
         crate::command::admin_key(Millis(self.at), unique)
@@ -225,7 +225,7 @@ impl World {
         hash
     }
 
-    /// What a token of the cluster's issuer proves, for a minute from now.
+    /// A proof for a token of the cluster's issuer, valid for one minute.
     pub(crate) fn proof(&self, cluster: &str, token: Hash) -> Proof {
         let admission = self.state.admissions.get(&name(cluster)).map_or(0, |a| a.put);
         Proof { cluster: name(cluster), admission, token, expires: Millis(self.at + 60_000), uid: None }
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    /// A write of which nothing is refused.
+    /// Writes changes and asserts that none is refused.
     pub(crate) fn put(&mut self, cluster: &str, changes: Vec<CatalogChange>) {
         assert_eq!(self.write(cluster, changes), CatalogResult::default());
     }
@@ -296,7 +296,7 @@ impl World {
         self.run(None, Action::Lapse { cluster, session });
     }
 
-    /// The stream of `east` ended.
+    /// Closes the session stream of `east`.
     pub(crate) fn close(&mut self) {
         let member = self.state.cluster_named(&name("east")).unwrap();
         let (cluster, session) = (member.id, member.session.as_ref().unwrap().id);

@@ -1,29 +1,29 @@
-//! Text that somebody else wrote, as a terminal, a log or a condition may show it.
+//! Sanitizes untrusted text for terminals, logs and conditions.
 //!
-//! Control characters move the cursor, clear the screen or hide what stands there, and marks of direction make a text read in
-//! another order than it has. Each becomes its escape in JSON, so that a JSON text keeps its value.
+//! Control characters can move the cursor, clear the screen or hide text, and bidi marks reorder it. Each is replaced by its
+//! JSON escape, so a JSON text keeps its value.
 
 pub mod encoding;
 pub mod url;
 
 use std::fmt::Write;
 
-/// Escapes what a terminal obeys, but for the ends of lines. For whole texts that were made of parts that are [`one_line`] each.
+/// Escapes control characters except newlines. Use it for whole texts whose parts each went through [`one_line`].
 #[must_use]
 pub fn visible(text: String) -> String {
     escaped(text, |c| c != '\n' && is_obeyed(c))
 }
 
-/// Escapes what a terminal obeys, the ends of lines too: a part of somebody else's can not pass for a line of ours.
+/// Escapes control characters including newlines, so that untrusted text cannot forge a line.
 #[must_use]
 pub fn one_line(text: String) -> String {
     escaped(text, is_obeyed)
 }
 
-/// Whether two names differ by no more than people mistype: one or two letters, and at most half of them.
+/// Whether two names differ by a likely typo: an edit distance of at most two, and at most half their length.
 #[must_use]
 pub fn is_near(one: &str, other: &str) -> bool {
-    // How many letters must change to make the first ones of one name the first ones of the other.
+    // Levenshtein distances between the prefixes of the two names.
     let mut before: Vec<usize> = (0..=other.len()).collect();
     for (row, letter) in one.bytes().enumerate() {
         let (mut corner, mut left) = (row, row + 1);
@@ -39,7 +39,7 @@ pub fn is_near(one: &str, other: &str) -> bool {
 }
 
 fn is_obeyed(c: char) -> bool {
-    // Marks of direction, alone or around a text, and the separators of lines and paragraphs.
+    // Bidi marks, embeddings and isolates, and the line and paragraph separators.
     let turns =
         matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     turns || c.is_control()
@@ -54,7 +54,7 @@ fn escaped(text: String, is_obeyed: impl Fn(char) -> bool) -> String {
         match c {
             '\n' if is_obeyed(c) => shown.push_str("\\n"),
             _ if is_obeyed(c) => {
-                // Infallible: a String takes everything.
+                // Writing to a `String` cannot fail.
                 let _ = write!(shown, "\\u{:04x}", u32::from(c));
             }
             _ => shown.push(c),

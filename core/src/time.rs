@@ -1,11 +1,11 @@
-//! Time as the core sees it: a number that a command carries, never a clock.
+//! Time in the core is a number carried by commands. The core never reads a clock.
 
 use std::fmt;
 use std::time::Duration;
 
 /// Milliseconds since the Unix epoch, as proposed by the leader and made monotone by `apply`.
 ///
-/// It serves expiry and display only; order comes from the log.
+/// Used only for expiry and display. Ordering comes from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Millis(pub u64);
 
@@ -23,7 +23,7 @@ impl Millis {
     }
 }
 
-/// A span as people say it, in the largest unit of which it has two.
+/// Formats a duration in the largest unit that gives a value of at least two.
 #[must_use]
 pub fn spoken(seconds: u64) -> String {
     match seconds {
@@ -34,7 +34,7 @@ pub fn spoken(seconds: u64) -> String {
     }
 }
 
-/// A text that is not a duration.
+/// The error for text that is not a valid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a duration: write whole numbers with the units ms, s, m, h or d, as in 30s or 1h30m")]
 pub struct DurationError(String);
@@ -42,7 +42,7 @@ pub struct DurationError(String);
 /// Parses a duration such as `500ms`, `30s` or `1h30m`. All flags and API parameters use it; each checks its own range.
 ///
 /// # Errors
-/// When a number or a unit is missing or unknown, or the sum overflows.
+/// Fails if a number or unit is missing or unknown, or the sum overflows.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let parse = || {
         let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), Duration::ZERO);
@@ -73,7 +73,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 /// A restore begins a later generation, so revisions order as (generation, index).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision {
-    /// 1 from the founding on; after a restore, the second of the clock at which that was done.
+    /// 1 for a new federation. After a restore, the Unix time of the restore in seconds.
     pub generation: u64,
     /// The raft index.
     pub index: u64,

@@ -1,6 +1,7 @@
-//! What one cluster receives: its imports, its exports' standing, its peers. Computed, never typed in.
+//! The view that one cluster receives: its imports, the status of its exports, and its peers. Views are always computed,
+//! never edited.
 //!
-//! A view is a map of independent items, so that a delta is a set of items and cost follows change.
+//! A view is a map of independent items. A delta is therefore a set of items, and its cost scales with the change.
 
 mod unreached;
 
@@ -21,13 +22,13 @@ use std::sync::Arc;
 pub enum ViewKey {
     /// A service that the cluster imports.
     Import(ServiceKey),
-    /// A service that the cluster exports: how that export stands.
+    /// The status of a service that the cluster exports.
     Export(ServiceKey),
-    /// Another member.
+    /// Another member cluster.
     Peer(ClusterName),
 }
 
-/// One item of a view. Shared items compare as fast as their pointers do.
+/// One item of a view. Items that share an `Arc` compare by pointer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ViewItem {
     /// See [`ViewKey::Import`].
@@ -41,140 +42,140 @@ pub enum ViewItem {
 /// A view: every item by its key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
-    /// The items.
+    /// The view's items, by key.
     pub items: BTreeMap<ViewKey, ViewItem>,
 }
 
 /// A service that the cluster imports, merged from all its exports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Import {
-    /// The service.
+    /// The imported service.
     pub service: ServiceKey,
-    /// Headless or not, from the oldest export.
+    /// Whether the import is headless, from the oldest export.
     pub service_type: ServiceType,
-    /// The union of ports.
+    /// The union of all exports' ports.
     pub ports: Vec<Port>,
-    /// From the oldest export.
+    /// The session affinity of the oldest export.
     pub session_affinity: SessionAffinity,
-    /// From the oldest export.
+    /// The session affinity timeout of the oldest export.
     pub session_affinity_timeout_s: Option<u32>,
-    /// From the oldest export.
+    /// The internal traffic policy of the oldest export.
     pub internal_traffic_policy: InternalTrafficPolicy,
-    /// From the oldest export.
+    /// The traffic distribution of the oldest export.
     pub traffic_distribution: Option<String>,
-    /// From the oldest export that has any, in its order.
+    /// The IP families of the oldest export that has any, in its order.
     pub ip_families: Vec<IpFamily>,
     /// The exported labels of the oldest export, as a whole.
     pub labels: BTreeMap<String, String>,
     /// The exported annotations of the oldest export, as a whole.
     pub annotations: BTreeMap<String, String>,
-    /// The clusters that export it, whether or not they are withdrawn now.
+    /// The clusters that export the service, including withdrawn ones.
     pub clusters: BTreeSet<ClusterName>,
-    /// Where connections may go, best tier first, in a stable order.
+    /// The possible targets for connections, best tier first, in a stable order.
     pub candidates: Vec<Candidate>,
-    /// The exporters that have ready endpoints of which none is among the candidates, though their cluster is not withdrawn.
+    /// The exporters that are not withdrawn and have ready endpoints, but yield no candidate.
     pub unreached: BTreeMap<ClusterName, Unreached>,
 }
 
 impl Import {
-    /// The candidates that connections go to as things are: what drains is among them only while nothing else is left.
+    /// The candidates currently in use. Draining ones are included only while no other is left.
     pub fn in_use(&self) -> impl Iterator<Item = &Candidate> {
         let ready = self.candidates.iter().any(|c| !c.draining && c.tier != Tier::Avoided);
         self.candidates.iter().filter(move |c| !(ready && c.draining))
     }
 }
 
-/// The weight of one endpoint in the `milli_weights` of a [`Path::Gateway`].
+/// The weight of one endpoint in the `milli_weights` of a [`CandidateRoute::Gateway`].
 pub const MILLI: u32 = 1_000;
 
-/// One place that a connection to an import may go to. In their order the best tier is first, and whatever drains is last.
+/// One possible target for connections to an import. Candidates sort best tier first, with draining ones last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {
-    /// Whether its pods or its gateway are terminating: it is used while no other is left.
+    /// Whether the candidate's pods or gateway are terminating. It is used only if no other candidate is left.
     pub draining: bool,
-    /// Its tier.
+    /// The candidate's tier.
     pub tier: Tier,
-    /// The cluster that serves it.
+    /// The candidate's cluster.
     pub cluster: ClusterName,
-    /// How it is reached.
+    /// The route to the candidate.
     pub path: Path,
 }
 
-/// How a candidate is reached.
+/// The route to a candidate: direct or through a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Path {
-    /// The endpoint itself: same cluster or same network.
+    /// A direct connection to an endpoint in the same cluster or network.
     Direct {
-        /// The endpoint.
+        /// The endpoint's ID.
         id: EndpointId,
-        /// Its address.
+        /// The endpoint's IP address.
         address: IpAddr,
         /// The target port for each Service port name.
         ports: BTreeMap<PortName, u16>,
-        /// Where it is.
+        /// The endpoint's region and zone.
         locality: Locality,
-        /// The identity that its inbound proxy must prove.
+        /// The SPIFFE ID that the endpoint's sidecar must present.
         spiffe_id: Option<SpiffeId>,
-        /// The port of its inbound proxy, `None` where it has none.
+        /// The inbound port of the endpoint's sidecar, or `None` without a sidecar.
         inbound_port: Option<u16>,
-        /// Its hostname in a headless service.
+        /// The endpoint's hostname in a headless service.
         hostname: Option<Hostname>,
-        /// Whether no gateway stands in for an inbound proxy, because the address is no pod's.
+        /// Whether the address belongs to no pod, so that no gateway terminates TLS for it.
         stray: bool,
     },
     /// A gateway of the exporting cluster, across networks.
     Gateway {
-        /// Where the gateway is dialled.
+        /// The gateway's address.
         address: GatewayAddress,
-        /// Where the gateway is.
+        /// The gateway's region and zone.
         locality: Locality,
-        /// For each Service port name, this gateway's share of the ready endpoints, or of those that drain. It is at least 1,
-        /// so that callers can fail over to every gateway.
+        /// For each Service port name, this gateway's share of the ready or draining endpoints. It is at least 1, so that
+        /// callers can fail over to every gateway.
         weights: BTreeMap<PortName, u32>,
-        /// The exact shares, in units of 1/[`MILLI`] endpoint, of the ports where some gateway's weight was rounded up to 1.
-        /// With them, a cluster gets no more traffic for having more gateways than endpoints.
+        /// The exact shares, in units of 1/[`MILLI_WEIGHT`] endpoint, of the ports where some gateway's weight was rounded
+        /// up to 1. With them, a cluster gets no more traffic for having more gateways than endpoints.
         milli_weights: BTreeMap<PortName, u32>,
-        /// The identities that may answer behind it: those that these endpoints publish.
+        /// The identities that may appear behind the gateway: those that its endpoints publish.
         identities: BTreeSet<SpiffeId>,
-        /// By whom the connections to a Service port are answered, by its name, where endpoints with and without a proxy are
-        /// behind the gateway.
+        /// Who terminates TLS for each Service port name, if the gateway has endpoints both with and without a sidecar.
         answered: BTreeMap<PortName, Answered>,
-        /// The endpoints behind it that a caller asks for by name, with their hostnames: those of headless imports, and of
-        /// imports whose clients keep their endpoint.
+        /// The endpoints that a caller can request by name, with their hostnames. Set for headless imports and imports with
+        /// session affinity.
         endpoints: Vec<(EndpointId, Option<Hostname>)>,
     },
 }
 
-/// By whom the connections to the endpoints of a port are answered. At least one endpoint has a proxy.
+/// How many endpoints of a port terminate TLS themselves, and for how many the gateway does. At least one endpoint has a
+/// sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answered {
-    /// How many endpoints have a proxy of their own: nobody else may answer for them.
+    /// The number of endpoints with a sidecar. No other proxy may terminate TLS for them.
     pub by_proxies: u32,
-    /// How many have none, so that the gateway decrypts for them.
+    /// The number of endpoints without a sidecar, for which the gateway terminates TLS.
     pub by_gateway: u32,
 }
 
-/// How one of the cluster's own exports stands: the source of its ServiceExport conditions.
+/// The status of one of the cluster's own exports: the source of its ServiceExport conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExportStatus {
-    /// The service.
+    /// The exported service.
     pub service: ServiceKey,
-    /// Whether it is exported, and if not, why (a grant, a limit, an invalid Service).
+    /// Whether the service is exported, or the reason why not (a grant, a limit, an invalid Service).
     pub ready: Result<(), Refusal>,
-    /// The conflicts it takes part in; empty means `NoConflicts`.
+    /// The conflicts that involve this export. Empty means `NoConflicts`.
     pub conflicts: Vec<Conflict>,
-    /// The clusters that import it: the inbound proxies admit these and the cluster's own.
+    /// The clusters that import the service. Inbound proxies accept callers from these clusters and from their own.
     pub importers: BTreeSet<ClusterName>,
-    /// Whether proxies keep away from its stray endpoints: see [`crate::state::Shard::strict`].
+    /// Whether proxies skip the export's stray endpoints: see [`crate::state::Shard::strict`].
     pub strict: bool,
 }
 
 /// A property in which the exports of one service disagree (KEP-1645, conflict resolution).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Conflict {
-    /// The property.
+    /// The conflicting property.
     pub field: ConflictField,
-    /// Names the field, the winner and the count.
+    /// A message that names the field, the winning cluster and the number of clusters that disagree.
     pub message: String,
 }
 
@@ -183,7 +184,7 @@ pub struct Conflict {
 pub enum ConflictField {
     /// Port lists differ.
     Port,
-    /// Headlessness differs.
+    /// Some exports are headless and others are not.
     Type,
     /// Session affinity differs.
     SessionAffinity,
@@ -197,7 +198,7 @@ pub enum ConflictField {
     Labels,
     /// Exported annotations differ.
     Annotations,
-    /// A family would reach only a part of the backends.
+    /// An IP family would reach only some of the backends.
     IpFamily,
 }
 
@@ -219,33 +220,34 @@ impl ConflictField {
     }
 }
 
-/// Another cluster as this one needs to know it.
+/// Another member cluster, as it appears in this cluster's view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its id.
+    /// The peer cluster's ID.
     pub id: ClusterId,
-    /// Its name.
+    /// The peer cluster's name.
     pub name: ClusterName,
-    /// Its trust domain.
+    /// The peer cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// Its roots, once it published them.
+    /// The peer cluster's trust bundle, once published.
     pub bundle: Option<Arc<Bundle>>,
-    /// Its default network.
+    /// The peer cluster's default network.
     pub network: NetworkName,
-    /// Its gateways.
+    /// The peer cluster's gateways.
     pub gateways: Arc<Vec<Gateway>>,
-    /// Where to probe it (SNI `probe.<cluster>.sealane.internal`, its gateway identity); also when withdrawn.
+    /// The peer's probe addresses, also while it is withdrawn. Probes use the SNI `probe.<cluster>.sealane.internal` and
+    /// expect the peer's gateway identity.
     pub probes: Arc<Vec<GatewayAddress>>,
-    /// Whether this cluster imports from it.
+    /// Whether this cluster imports from the peer.
     pub exports_to_us: bool,
-    /// Whether it imports from this cluster.
+    /// Whether the peer imports from this cluster.
     pub imports_from_us: bool,
-    /// The store's verdict on it.
+    /// The peer cluster's standing.
     pub standing: Standing,
 }
 
 impl Peer {
-    /// Whether anything is imported, either way. Of others no more is known than that they are members.
+    /// Whether either cluster imports from the other. Of other peers, the view shows only their membership.
     #[must_use]
     pub fn is_partner(&self) -> bool {
         self.exports_to_us || self.imports_from_us
@@ -255,10 +257,10 @@ impl Peer {
 /// The store's verdict on a cluster; see [`crate::compute::liveness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
-    /// Its lease is live.
+    /// The cluster's lease is live.
     Live,
-    /// Its lease lapsed, but the witnesses do not outvote it: nothing is withdrawn.
+    /// The lease expired, but the witnesses do not confirm that the cluster is down. It stays in use.
     Suspect,
-    /// Its lease lapsed and more witnesses say down than up: withdrawn from the others.
+    /// The lease expired and more witnesses report down than up. Other clusters stop using it.
     Withdrawn,
 }

@@ -1,4 +1,4 @@
-//! The commands, and the wiring of a server.
+//! The server's subcommands and startup wiring.
 
 mod data_dir;
 mod init;
@@ -23,10 +23,10 @@ use sealane_runtime::acceptor;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs a command.
+/// Runs the server subcommand that `args` selects.
 ///
 /// # Errors
-/// With a sentence for the operator.
+/// Fails with a message for the operator.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     match args.command {
@@ -68,7 +68,7 @@ async fn serve_until_told(args: RunArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Binds the first of the name's addresses that is ours and free.
+/// Resolves a name and binds the first address that is local and free.
 async fn bind_named(name: &str) -> std::io::Result<TcpListener> {
     let mut refused = std::io::Error::other("DNS has no address for this name");
     for address in tokio::net::lookup_host(name).await? {

@@ -13,20 +13,20 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Creates, joins and runs federation servers. The servers store what every cluster exports, and tell the other
+/// Creates, joins and runs federation servers. The servers store what each cluster exports and distribute it to the other
 /// clusters.
 #[derive(Debug, Parser)]
 #[command(name = "sealane-federation", version, about)]
 pub struct Args {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
-    /// What it logs.
+    /// Logging options.
     #[command(flatten)]
     pub log: LogArgs,
 }
 
-/// What to do.
+/// The server's subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a new federation, with this server as its first one.
@@ -37,13 +37,13 @@ pub enum Command {
     /// Keep DIR/pki/root.key safe: it is needed to admit further servers.
     #[command(after_help = INIT)]
     Init(InitArgs),
-    /// Join an existing federation as a further server, with a token from `sealane token create --server`.
+    /// Add this server to an existing federation, with a token from `sealane token create --server`.
     #[command(after_help = JOIN)]
     Join(JoinArgs),
     /// Run the server.
     #[command(after_help = RUN)]
     Run(Box<RunArgs>),
-    /// Recover a federation that lost the majority of its servers for good, from the disk of one that is left.
+    /// Recover a federation that permanently lost the majority of its servers, from a surviving server's disk.
     #[command(after_help = RECOVER)]
     Recover(RecoverArgs),
 }
@@ -68,7 +68,7 @@ Example:
 
 On Kubernetes, use the Pod in charts/sealane-federation/recover.yaml, as docs/kubernetes/servers.md describes.";
 
-/// How others reach a server.
+/// The addresses that a server advertises.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Addresses {
     /// The address at which other servers, agents and administrators connect to this server.
@@ -80,10 +80,10 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Whether both can be served at a time.
+    /// Checks that the two addresses differ.
     ///
     /// # Errors
-    /// When they are the same.
+    /// Fails if they are the same.
     pub fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.address != self.status_address,
@@ -94,13 +94,13 @@ impl Addresses {
     }
 }
 
-/// `init`.
+/// Arguments of `init`.
 #[derive(Debug, clap::Args)]
 pub struct InitArgs {
-    /// The directory for everything that the server stores. It must be empty or not exist yet.
+    /// The server's data directory. It must be empty or not exist yet.
     #[arg(long)]
     pub dir: PathBuf,
-    /// How others reach it.
+    /// The advertised addresses.
     #[command(flatten)]
     pub addresses: Addresses,
     /// The trust domain of servers, agents and administrators.
@@ -112,22 +112,21 @@ pub struct InitArgs {
     pub admin_out: PathBuf,
 }
 
-/// `join`.
+/// Arguments of `join`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct JoinArgs {
-    /// The directory for everything that the server stores. It must be empty, not exist yet, or be left from a `join`
-    /// that did not finish.
+    /// The server's data directory. It must be empty, not exist yet, or be left from an unfinished `join`.
     #[arg(long)]
     pub dir: PathBuf,
     /// The file with the join token, which only its owner may read (mode 0600); `-` reads standard input.
     #[arg(long, value_name = "FILE")]
     pub token_file: PathBuf,
-    /// How others reach it.
+    /// The advertised addresses.
     #[command(flatten)]
     pub addresses: Addresses,
 }
 
-/// `run`.
+/// Arguments of `run`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RunArgs {
     /// The directory that `init` or `join` created.
@@ -144,12 +143,12 @@ pub struct RunArgs {
     /// port.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
     pub metrics_listen: SocketAddr,
-    /// How many new log entries lead to the next snapshot. Older entries are then removed from the log, but half of
-    /// this number stays for servers that were away for a short time.
+    /// The number of new log entries that triggers a snapshot. The log is then compacted, but half of this number is kept
+    /// for servers that were briefly offline.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(10..))]
     pub snapshot_entries: u64,
-    /// The size of each file of the log. The next file is created before it is needed. Entries that are removed from
-    /// the log free disk space only when a whole file is no longer needed.
+    /// The size of each log segment file. The next segment is preallocated. Compaction frees disk space only when a whole
+    /// segment is no longer needed.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20, value_parser = clap::value_parser!(u64).range(4096..=1 << 30))]
     pub segment_bytes: u64,
     /// How long the certificates of agents and of this server are valid, from 2s to 7d. They are renewed after half of
@@ -160,36 +159,36 @@ pub struct RunArgs {
     /// valid for 90 days. The charts use this for the context that people use with `kubectl exec`.
     #[arg(long, value_name = "CONTEXT-DIR")]
     pub renew_admin: Option<PathBuf>,
-    /// The listener for teams.
+    /// The web UI listener with sign-in.
     #[command(flatten)]
     pub web: WebArgs,
 }
 
-/// The listener for teams, which is off unless it has an address.
+/// The web UI listener with sign-in. It is off unless it has an address.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Web pages for people who sign in")]
 pub struct WebArgs {
-    /// Serve the web pages and the status API, read-only, to people who sign in at your identity provider: the address to
-    /// listen on. Requests need a token of the issuer as `Authorization: Bearer`, as sign-in proxies pass it on.
+    /// The listen address of the read-only web UI and status API for users who sign in at your identity provider. Requests
+    /// need a token from the issuer in `Authorization: Bearer`, as forwarded by an authenticating proxy.
     #[arg(long, value_name = "ADDRESS", value_parser = sealane_runtime::acceptor::address,
         requires_all = ["web_certificate", "web_key", "web_issuer", "web_audience"])]
     pub web_listen: Option<SocketAddr>,
-    /// The certificate for this address, with its chain, in PEM. The server takes up a new one by itself.
+    /// The certificate for this address, with its chain, in PEM. The server reloads it when it changes.
     #[arg(long, value_name = "FILE", requires = "web_listen")]
     pub web_certificate: Option<PathBuf>,
     /// The certificate's private key in PEM, which only its owner may read (mode 0600).
     #[arg(long, value_name = "FILE", requires = "web_listen")]
     pub web_key: Option<PathBuf>,
-    /// The issuer whose tokens are accepted (OpenID Connect). Its keys are fetched from there.
+    /// The OpenID Connect issuer whose tokens are accepted. Its signing keys are fetched from this URL.
     #[arg(long, value_name = "URL", requires = "web_listen")]
     pub web_issuer: Option<String>,
-    /// The certificate authorities that the issuer is verified with, in PEM [default: those of this machine].
+    /// The CA certificates that verify the issuer, in PEM [default: the system's CA certificates].
     #[arg(long, value_name = "FILE", requires = "web_listen")]
     pub web_issuer_ca: Option<PathBuf>,
-    /// The audience that a token must have: usually the client id that the issuer gave you for these pages.
+    /// The required token audience: usually the OIDC client id of the web UI.
     #[arg(long, value_name = "AUDIENCE", requires = "web_listen")]
     pub web_audience: Option<String>,
-    /// The claim of a token that lists the person's groups.
+    /// The token claim that lists the user's groups.
     #[arg(long, value_name = "CLAIM", default_value = "groups")]
     pub web_groups_claim: String,
     /// A group whose members may read. Repeat the option for several groups.
@@ -201,10 +200,10 @@ pub struct WebArgs {
 }
 
 impl WebArgs {
-    /// What the listener is opened with; `None` where there is none.
+    /// The listener's configuration. `None` if it is off.
     ///
     /// # Errors
-    /// When the file with the issuer's authorities can not be read.
+    /// Fails if the issuer's CA file cannot be read.
     pub fn config(self) -> anyhow::Result<Option<web::Config>> {
         let (Some(listen), Some(certificate), Some(key), Some(issuer), Some(audience)) =
             (self.web_listen, self.web_certificate, self.web_key, self.web_issuer, self.web_audience)
@@ -234,24 +233,24 @@ fn authorities(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(found.iter().map(|certificate| certificate.to_vec()).collect())
 }
 
-/// `recover`.
+/// Arguments of `recover`.
 #[derive(Debug, clap::Args)]
 pub struct RecoverArgs {
-    /// The directory of the server that is left. The server must not be running.
+    /// The data directory of the surviving server. The server must not be running.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Confirm that the federation forgets all its other servers. They must never be started again.
+    /// Confirm that all other servers are removed from the federation. They must never be started again.
     #[arg(long, required = true)]
     pub force_new_cluster: bool,
 }
 
-/// Where a restored federation begins, and under which root.
+/// The arguments of `restore`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct RestoreArgs {
-    /// The directory for everything that the server stores. It must be empty or not exist yet.
+    /// The server's data directory. It must be empty or not exist yet.
     #[arg(long)]
     pub dir: PathBuf,
-    /// How others reach it.
+    /// The advertised addresses.
     #[command(flatten)]
     pub addresses: Addresses,
     /// The file with the federation's root key, which only its owner may read (mode 0600): a copy of DIR/pki/root.key of the
@@ -261,13 +260,12 @@ pub struct RestoreArgs {
     /// The directory for an administrator's context: certificate, key, root certificates and address of the server.
     #[arg(long, value_name = "CONTEXT-DIR")]
     pub admin_out: PathBuf,
-    /// Make a copy of the federation, with an id and a root key of its own, instead of the federation itself. No agent
-    /// connects to a copy.
+    /// Restore as a separate copy of the federation, with a new id and root key. No agent connects to a copy.
     #[arg(long, conflicts_with = "root_key")]
     pub new_identity: bool,
 }
 
-/// A duration within what a certificate of a member may last.
+/// Parses a certificate TTL and checks its range.
 fn certificate_ttl(text: &str) -> Result<Duration, String> {
     let span = parse_duration(text).map_err(|error| error.to_string())?;
     if !(Duration::from_secs(2)..=MEMBER_VALIDITY).contains(&span) {
@@ -276,10 +274,10 @@ fn certificate_ttl(text: &str) -> Result<Duration, String> {
     Ok(span)
 }
 
-/// An address that others can dial, as text.
+/// Parses a `HOST:PORT` address that others can dial.
 ///
 /// # Errors
-/// With what is wrong with it.
+/// Fails if the address is malformed or unspecified.
 pub fn host_port(text: &str) -> Result<String, String> {
     let refusal = || format!("{text:?} is not an address: write HOST:PORT");
     let (host, port) = text.rsplit_once(':').ok_or_else(refusal)?;

@@ -1,10 +1,10 @@
-//! Backups: everything that the federation agreed on, in one file that the server signs which makes it.
+//! Backups: the whole replicated state in one file, signed by the server that writes it.
 //!
 //! A backup is a [`stream`](sealane_federation_consensus::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
 //! records comes the seal: the signature of everything before it.
 //!
-//! Law: no secret is in it. The state holds hashes of join tokens and public keys only, and the root's key stays with its owners.
-//! What no server of the federation made, or what was changed since, is refused as a whole: nobody sees a part of it.
+//! Invariant: a backup contains no secret. The state holds only hashes of join tokens and public keys, and the root key
+//! stays with its owners. A backup that no server of the federation signed, or that was modified, is refused as a whole.
 
 pub(crate) mod checkpoint;
 mod stream_check;
@@ -31,50 +31,50 @@ use sealane_trust::signed_statement::{Signed, StatementError};
 use sealane_trust::tls::Identity;
 use std::io::{self, Read, Write};
 
-/// What every backup of this version begins with.
+/// The magic bytes at the start of a backup in this format version.
 pub const MAGIC: &[u8; 8] = b"SLBKUP1\n";
 const FORMAT: u32 = 1;
 
-/// A backup, whole and proven.
+/// A complete backup with a verified signature.
 #[derive(Debug, Clone)]
 pub struct Backup {
-    /// What the federation had agreed on.
+    /// The replicated state.
     pub(crate) machine: Machine,
-    /// The federation's roots.
+    /// The federation's root certificates.
     pub(crate) roots: Vec<CertificateDer<'static>>,
-    /// When it was made.
+    /// When the backup was taken.
     pub taken: Millis,
 }
 
 /// Why a backup can not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// Its source refused.
+    /// Reading failed.
     #[error("cannot read the backup: {}", system(.0))]
     Io(io::Error),
-    /// It is not what was written.
+    /// The backup is truncated or corrupt.
     #[error("this is not a whole backup of a federation ({0}): use another one")]
     Damaged(&'static str),
-    /// A newer build wrote it.
+    /// A newer build wrote the backup.
     #[error(
         "the backup was made by version {0} of Sealane, and this version cannot read it: use that one or a newer one"
     )]
     TooNew(String),
-    /// It does not fit into this machine.
+    /// The state exceeds this machine's capacity.
     #[error(
         "the backup is larger than the {0} bytes of state that a server on this machine can hold: use a larger machine"
     )]
     TooLarge(u64),
-    /// Its roots are none.
+    /// The root certificates are invalid.
     #[error("the root certificates in the backup cannot be used: {0}")]
     Roots(#[from] BundleError),
-    /// Nobody vouches for it.
+    /// The signature is invalid.
     #[error("no server of the federation made this backup, or somebody changed it: {0}")]
     Unproven(#[from] StatementError),
-    /// Somebody else than a server signed it.
+    /// The signer is not a server.
     #[error("no server of the federation made this backup: another member signed it")]
     Signer,
-    /// Its records do not make a state.
+    /// The records do not form a valid state.
     #[error("the content of the backup cannot be used: {0}")]
     Content(#[from] Fatal),
 }
@@ -88,10 +88,10 @@ impl From<Flaw> for BackupError {
     }
 }
 
-/// Writes a backup of a state, as the server that these keys belong to.
+/// Writes a backup of a state, signed with this server's key.
 ///
 /// # Errors
-/// When `out` refuses, or the key does not sign.
+/// Fails if writing or signing fails.
 pub(crate) fn write(machine: &Machine, pki: &Pki, taken: Millis, out: impl Write) -> io::Result<()> {
     sealed(machine, pki.roots(), &pki.identity, taken, out)
 }
@@ -122,16 +122,16 @@ fn sealed(
 }
 
 impl Backup {
-    /// Whose it is.
+    /// The id of the backed-up federation.
     #[must_use]
     pub fn federation(&self) -> FederationId {
         self.machine.state.meta.federation
     }
 
-    /// Reads a backup to its end, and believes it only then.
+    /// Reads a whole backup and verifies it before returning any of it.
     ///
     /// # Errors
-    /// When it is damaged, too new or too large, or no server of the federation that it names made it.
+    /// Fails if the backup is damaged, too new or too large, or no server of its federation signed it.
     pub fn read(input: impl Read) -> Result<Self, BackupError> {
         Self::read_within(input, memory_limit::for_state())
     }
@@ -140,7 +140,7 @@ impl Backup {
         let mut input = Decoder::begin(input, MAGIC, "it does not begin like one")?;
         let head = decode::<BackupHead>(input.head())?;
         if head.format != FORMAT || head.min_version > VERSION {
-            // Nobody has vouched for it yet.
+            // Sanitize the version text, which is not verified yet.
             return Err(BackupError::TooNew(one_line(head.version.chars().take(40).collect())));
         }
         let (mut records, mut size) = (Vec::new(), 0);
@@ -156,12 +156,13 @@ impl Backup {
         input.finish()?;
         let roots = certificates(head.roots);
         if roots.len() > 1 {
-            // Whoever restores it has the key of one. Another one could be anybody's, who then vouches for all of this.
+            // The operator has the key of only one root. A second root could be an attacker's, and could sign the whole
+            // backup.
             return Err(BackupError::Damaged("it has several root certificates"));
         }
         let bundle = Bundle::of_roots(roots.clone())?;
         let signed = Signed { statement, signature: seal.signature, chain: certificates(seal.chain) };
-        // Of a server that may be gone for years: its certificate says who it was, and not that it still is.
+        // Accept an expired certificate: the server may be gone for years, and only its identity at that time matters.
         let signer = signed.verify_expired(&bundle, BACKUP, clock::now())?;
         if !matches!(signer.spiffe_id.principal(bundle.trust_domain()), Some(Principal::Server(_))) {
             return Err(BackupError::Signer);

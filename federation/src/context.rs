@@ -29,78 +29,78 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// How long agents keep their last view of a federation that was restored, while a cluster has not come back.
+/// After a restore, how long agents keep their last view while some cluster has not republished.
 const RESTORED: Duration = Duration::from_secs(60);
 
-/// What every handler works with. Clones share it.
+/// The state shared by all request handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct Serving(Arc<Parts>);
 
-/// The parts of [`Serving`].
+/// The components of [`ServerContext`].
 pub struct Parts {
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
-    /// Its trust domain.
+    /// The peer cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// This server.
+    /// This server's id.
     pub id: ServerId,
-    /// Keys and certificates.
+    /// This server's keys and certificates.
     pub pki: Arc<Pki>,
-    /// The replica.
+    /// This server's raft replica.
     pub replica: Replica<Machine>,
-    /// The way of writes.
+    /// The write path.
     pub writer: Writer,
-    /// The way to other servers.
+    /// The channels to other servers.
     pub peers: Arc<Peers>,
-    /// The views.
+    /// The publisher of the clusters' views.
     pub publisher: Publisher,
-    /// Leases and contacts.
+    /// The manager of cluster leases and agent contacts.
     pub leasing: Leasing,
-    /// What agents sum up, and how the servers fare.
+    /// Agent summaries and server health.
     pub summaries: Summaries,
-    /// The problems that were found lately.
+    /// The cached diagnosis.
     pub(crate) found: Found,
-    /// What changed, when, and by whom.
+    /// The change history.
     pub history: History,
-    /// The keys of clusters' issuers.
+    /// The cache of the signing keys of clusters' OIDC issuers.
     pub(crate) issuers: Issuers,
-    /// What is counted.
+    /// The Prometheus metrics.
     pub metrics: Arc<Metrics>,
-    /// Admits a few readings of the status API at a time: each may compute many views.
+    /// Limits concurrent status API reads, each of which may compute many views.
     pub reads: Arc<Semaphore>,
-    /// Admits few backups at a time: each takes as long as its client.
+    /// Limits concurrent backups, each of which lasts as long as its client needs.
     pub backups: Arc<Semaphore>,
-    /// Admits one change of the servers' membership at a time.
+    /// Serializes changes of the servers' membership.
     pub changes: Arc<Semaphore>,
-    /// When this server began, by the clock of sessions and by one that only goes on.
+    /// This server's start time, by the wall clock that dates sessions and by the monotonic clock.
     pub began: (Millis, Instant),
-    /// Cancelled when the streams of agents are to end.
+    /// Cancelled to end the agents' streams.
     pub drain: CancellationToken,
-    /// Cancelled when those of other servers are to end too: after leadership was handed over.
+    /// Cancelled to end the other servers' streams too, after leadership was transferred.
     pub closing: CancellationToken,
 }
 
 impl Serving {
-    /// Puts the parts together.
+    /// Creates the server context from its components.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         Serving(Arc::new(parts))
     }
 
-    /// The state as of now.
+    /// The current replicated state.
     #[must_use]
     pub fn state(&self) -> State {
         self.replica.state().1.state.clone()
     }
 
-    /// Where the servers are dialled.
+    /// The advertised addresses of all servers.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.replica.state().1.state.servers.values().map(|s| s.address.clone()).collect()
     }
 
-    /// Of a federation that was restored: a cluster that has not yet said again what it exports. What the restored state
-    /// lacks of it would be taken from everybody. Nobody is waited for longer than [`RESTORED`].
+    /// After a restore: a cluster that has not yet republished its exports. Serving views now would remove its newer exports
+    /// from every cluster. The wait ends after [`RESTORE_GRACE_PERIOD`].
     pub(crate) fn awaited(&self) -> Option<ClusterName> {
         let (wall, steady) = self.began;
         if steady.elapsed() >= RESTORED {
@@ -111,7 +111,7 @@ impl Serving {
         machine.1.state.clusters.values().find(silent).map(|cluster| cluster.name.clone())
     }
 
-    /// Whether every server takes cluster names of more than 40 characters.
+    /// Whether every server supports cluster names of more than 40 characters.
     pub(crate) fn takes_long_names(&self) -> bool {
         self.replica.state().1.state.meta.cluster_version >= LONG_NAMES
     }
@@ -130,7 +130,7 @@ impl std::fmt::Debug for Serving {
     }
 }
 
-/// All metrics, as they are now.
+/// Renders the current metrics.
 pub(crate) fn scrape(serving: &Serving) -> String {
     let pki = &serving.pki;
     let root = pki.bundle.roots().first().and_then(Validity::of).map_or(Millis(0), |root| root.not_after);

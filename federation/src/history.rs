@@ -1,8 +1,8 @@
-//! What changed, when, and by whom: each server writes down what it applies, in files of its own (`history/`).
+//! The change history: what changed, when, and by whom. Each server records what it applies in its own files (`history/`).
 //!
-//! Law: the history is no part of the replicated state, and nothing waits for it. The state machine leaves notes in a bounded
-//! queue; a task turns them into entries and writes them. What is missing is named by an entry of its own, so a gap never looks
-//! like silence. A disk that is full, or files that are damaged, end the history for a while and never the server.
+//! Invariant: the history is not part of the replicated state, and nothing waits for it. The state machine pushes notes to a
+//! bounded queue; a task turns them into entries and writes them. Missing changes get a gap entry, so a gap never looks like
+//! inactivity. A full disk or damaged files interrupt the history, never the server.
 //!
 //! `replication::change_queue` is the queue, `entry_builder` makes entries of notes, `segments` has the files, and `recorder` joins the three. `context::history_query` asks
 //! other servers, which may remember more. `server_events` has what no command says: which servers run, and which of them leads.
@@ -31,34 +31,34 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The most entries of one answer.
+/// Maximum entries per response.
 pub(crate) const MOST: usize = 10_000;
-/// How long entries may wait until they are written together.
+/// How long entries are batched before they are written.
 const PACE: Duration = Duration::from_millis(250);
-/// After so long without a change it is time for the sums of endpoints.
+/// How often the writer runs without changes, to flush aggregated endpoint changes.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// What is asked for.
+/// A history filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
-    /// Since when.
+    /// The earliest time.
     pub since: Millis,
-    /// Only what concerns this cluster.
+    /// Return only the entries about this cluster.
     pub cluster: Option<ClusterName>,
-    /// Only what concerns this service.
+    /// Return only the entries about this service.
     pub service: Option<ServiceKey>,
-    /// The latest so many.
+    /// The maximum number of entries. The latest are kept.
     pub limit: usize,
 }
 
-/// What a server remembers.
+/// The result of a history query on one server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Memory {
-    /// Since when nothing is missing; `None` before anything was written.
+    /// The time since which the history has no gaps; `None` before anything was written.
     pub complete_since: Option<Millis>,
     /// The entries, in order.
     pub entries: Vec<Entry>,
-    /// Whether earlier ones were left out because of the limit.
+    /// Whether earlier entries were omitted because of the limit.
     pub more: bool,
 }
 
@@ -70,24 +70,24 @@ pub struct History(Arc<Shared>);
 struct Shared {
     directory: PathBuf,
     written: Mutex<Written>,
-    /// What this server saw for itself and has not written yet, and the word that there is some.
+    /// This server's unwritten observations, and the notification that wakes the writer.
     seen: Mutex<Vec<Entry>>,
     news: Notify,
 }
 
-/// What there is to read.
+/// The readable part of the history.
 #[derive(Debug, Clone, Default)]
 struct Written {
     segments: Vec<Segment>,
-    /// The latest of what this server saw for itself.
+    /// This server's latest observations.
     observed: Arc<Vec<Entry>>,
     complete_since: Option<Millis>,
-    /// What is older is on its way out, and not shown.
+    /// Older entries are past retention and hidden.
     kept_since: Millis,
 }
 
 impl History {
-    /// In this directory, which is made when something is written.
+    /// Creates a history in `directory`, which is created at the first write.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         History(Arc::new(Shared {
@@ -98,7 +98,7 @@ impl History {
         }))
     }
 
-    /// Writes down what a replica applies, until the token is cancelled.
+    /// Records what a replica applies, until the token is cancelled.
     pub async fn follow(self, replica: Replica<Machine>, stop: CancellationToken) {
         let mut applied = replica.applied();
         let mut keeper = Keeper::new(replica.id(), self.clone());
@@ -125,7 +125,7 @@ impl History {
                 () = sleep(IDLE) => {}
                 () = self.0.news.notified() => {}
                 () = async {
-                    // A replica that ended changes nothing more; what is left is written at the end.
+                    // A stopped replica changes nothing more. The rest is written at shutdown.
                     if applied.changed().await.is_err() {
                         std::future::pending::<()>().await;
                     }
@@ -135,13 +135,13 @@ impl History {
         }
     }
 
-    /// Since when nothing is missing here.
+    /// The time since which this server's history has no gaps.
     #[must_use]
     pub fn complete_since(&self) -> Option<Millis> {
         self.written().complete_since
     }
 
-    /// The entries that were asked for. Reads files: not for an async thread.
+    /// Reads the matching entries. Blocks on file I/O, so do not call it on an async thread.
     #[must_use]
     pub fn read(&self, query: &Query) -> Memory {
         let Written { segments, complete_since, kept_since, .. } = self.written().clone();
@@ -150,7 +150,7 @@ impl History {
         Memory { complete_since, entries, more }
     }
 
-    /// Of the latest that this server saw for itself, what was asked for. Reads no file.
+    /// The matching entries among this server's latest observations. Reads no file.
     pub(crate) fn observed(&self, query: &Query) -> Vec<Entry> {
         let written = self.written();
         written
@@ -161,7 +161,7 @@ impl History {
             .collect()
     }
 
-    /// Has something written down that this server saw for itself. While the disk takes nothing, only so much waits.
+    /// Queues an observation for writing. The queue is bounded, in case the disk is full.
     pub(crate) fn put(&self, entry: Entry) {
         let mut seen = self.seen();
         if seen.len() < server_events::KEPT {
@@ -174,14 +174,14 @@ impl History {
         self.0.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nothing panics while it holds this lock, so a poisoned one is whole.
+    /// Ignores poisoning: nothing panics while holding this lock.
     fn written(&self) -> MutexGuard<'_, Written> {
         self.0.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Query {
-    /// Whether an entry was asked for. A gap concerns everybody.
+    /// Whether an entry matches. A gap entry matches every cluster and service.
     fn has(&self, entry: &Entry) -> bool {
         let is_of = |cluster: &ClusterName| {
             entry.cluster.as_deref() == Some(cluster.as_str())

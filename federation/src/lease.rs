@@ -1,9 +1,9 @@
-//! Leases: which clusters are heard from. Pure: time comes in, actions come out.
+//! Cluster leases, renewed by agent heartbeats. Pure: time in, actions out.
 //!
-//! The leader alone keeps them, by its own monotonic clock. Law: silence counts only while this server could have
-//! heard; a new leader, and one whose loop stood still, grants every lease a full TTL. When more than half of the live
-//! leases (and at least two) go silent at once the fault is more likely here: then no lapse is proposed until enough
-//! of them are heard again or an operator confirms.
+//! Only the leader tracks leases, by its own monotonic clock. Invariant: silence counts only while this server could have
+//! received heartbeats, so a new or stalled leader grants every lease a full TTL. If more than half of the live leases (and
+//! at least two) go silent at once, the fault is more likely here. No lapse is then proposed until enough of them return or
+//! an operator confirms.
 
 mod monitor;
 
@@ -14,40 +14,39 @@ use sealane_core::state::{Lease, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a lease lasts without a sign of life.
+/// How long a lease lasts without a heartbeat.
 pub const TTL: Duration = Duration::from_secs(5);
-/// How often an agent sends one.
+/// How often an agent sends a heartbeat.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
-/// A loop that stood still for longer did not hear what was said meanwhile.
+/// A loop that paused for longer has missed heartbeats.
 pub const STALL: Duration = Duration::from_secs(1);
-/// How often the loop runs that keeps the leases, and a follower sends what it heard.
+/// How often the lease loop runs, and a follower relays the heartbeats it received.
 const BEAT: Duration = Duration::from_millis(250);
-/// Silence for this long is no longer jitter: it counts towards suspecting ourselves.
+/// Silence for this long is more than jitter, and counts towards self-suspicion.
 const SILENT: Duration = Duration::from_secs(3);
-/// A proposal that showed no effect for this long is made again.
+/// A proposal without effect is repeated after this delay.
 const REPEAT: Duration = Duration::from_secs(1);
 
-/// What is to be proposed.
+/// A lease command to propose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// The session was silent for a whole TTL.
+    /// The session sent no heartbeat for a full TTL.
     Lapse(ClusterId, SessionId),
-    /// The session is silent for a whole TTL while no lapse may be proposed: another instance of the agent may open
-    /// one, and nothing is withdrawn.
+    /// The session sent no heartbeat for a full TTL while lease expiry is suspended. Another agent instance may open a
+    /// session, and nothing is withdrawn.
     Close(ClusterId, SessionId),
-    /// A lapsed session was heard.
+    /// A lapsed session sent a heartbeat.
     Revive(ClusterId, SessionId),
 }
 
 /// An instant of the monotonic clock, counted from the start of the process.
 pub type Instant = Duration;
 
-/// Whether what this process reads was said just now. After it stood still its sockets hold what was said before, also by
-/// those who died meanwhile.
+/// Detects process stalls. After one, the sockets hold old heartbeats, including those of agents that have since died.
 #[derive(Debug, Default)]
 struct Pulse {
     last: Instant,
-    /// By then what had waited is read.
+    /// Heartbeats are ignored until this time, while the backlog is read.
     deaf_until: Instant,
 }
 
@@ -56,7 +55,7 @@ impl Pulse {
         now.saturating_sub(self.last) > BEAT + STALL
     }
 
-    /// One beat of the loop. Says whether the process stood still before it.
+    /// Records a loop tick. Returns whether the process stalled before it.
     fn beat(&mut self, now: Instant) -> bool {
         let late = self.late(now);
         if late {
@@ -66,7 +65,7 @@ impl Pulse {
         late
     }
 
-    /// Whether a sign of life that is read now counts.
+    /// Whether a heartbeat read now is fresh.
     fn hears(&self, now: Instant) -> bool {
         !self.late(now) && now >= self.deaf_until
     }
@@ -75,28 +74,28 @@ impl Pulse {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Kept {
     session: SessionId,
-    /// Last heard, or granted at.
+    /// The time of the last heartbeat or grant.
     fresh: Instant,
-    /// Last heard.
+    /// The time of the last heartbeat.
     heard: Option<Instant>,
-    /// Whether the log says live.
+    /// Whether the replicated log records the lease as live.
     live: bool,
-    /// Whether the log says that its stream ended.
+    /// Whether the replicated log records the session's stream as closed.
     closed: bool,
-    /// When it went from live to lapsed, while that counts towards suspicion.
+    /// The time when the lease expired, kept while the expiry counts towards the leader's self-suspicion.
     lapsed_at: Option<Instant>,
     proposed: Option<Instant>,
-    /// An operator said that it is gone: its silence is no evidence against ourselves.
+    /// An operator confirmed that the cluster is gone, so its silence does not count towards self-suspicion.
     confirmed: bool,
 }
 
 impl Kept {
-    /// Whether it is silent for a whole TTL and nothing was proposed just now.
+    /// Whether the lease has had no heartbeat for a full TTL and no recent proposal.
     fn overdue(&self, now: Instant) -> bool {
         self.live && now >= self.fresh + TTL && self.proposed.is_none_or(|at| now >= at + REPEAT)
     }
 
-    /// Whether a revival is due, which then counts as proposed.
+    /// Whether the lease is due to be revived. If so, marks the revival as proposed.
     fn revival(&mut self, now: Instant) -> bool {
         let heard = self.heard.is_some_and(|at| now < at + TTL);
         let due = !self.live && heard && self.proposed.is_none_or(|at| now >= at + REPEAT);
@@ -107,10 +106,10 @@ impl Kept {
     }
 }
 
-/// The leases, as a leader keeps them.
+/// The leader's table of leases.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// The term that is led, `None` for a follower.
+    /// The term that this server leads. `None` on a follower.
     term: Option<u64>,
     last_tick: Instant,
     kept: BTreeMap<ClusterId, Kept>,
@@ -118,30 +117,30 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Begins to lead a term: every lease gets a full TTL.
+    /// Starts a term as leader: every lease gets a full TTL.
     pub fn lead(&mut self, now: Instant, term: u64, state: &State) {
         *self = Leases { term: Some(term), last_tick: now, kept: BTreeMap::new(), suspected: None };
         self.reconcile(now, state);
     }
 
-    /// Ends leading.
+    /// Clears the table after losing leadership.
     pub fn follow(&mut self) {
         *self = Leases::default();
     }
 
-    /// The term that is led.
+    /// The term that this server leads.
     #[must_use]
     pub fn leads(&self) -> Option<u64> {
         self.term
     }
 
-    /// Since when this server suspects itself.
+    /// The time when this server began to suspect that it is the one that is cut off.
     #[must_use]
     pub fn suspected(&self) -> Option<Instant> {
         self.suspected
     }
 
-    /// A sign of life; one from a lapsed session revives it.
+    /// Records a heartbeat. One from a lapsed session revives it.
     pub fn heard(&mut self, now: Instant, cluster: ClusterId, session: SessionId) -> Option<Action> {
         let kept = self.kept.get_mut(&cluster).filter(|k| k.session == session)?;
         kept.fresh = now;
@@ -151,7 +150,7 @@ impl Leases {
         kept.revival(now).then_some(Action::Revive(cluster, session))
     }
 
-    /// One beat of the loop: what the log says now, and what time did.
+    /// Runs one tick: syncs with the replicated state and returns the actions that are due.
     pub fn tick(&mut self, now: Instant, state: &State) -> Vec<Action> {
         if self.term.is_none() {
             return Vec::new();
@@ -171,7 +170,7 @@ impl Leases {
         actions
     }
 
-    /// An operator says that the silent clusters are gone indeed: their leases lapse.
+    /// Handles an operator's confirmation that the silent clusters are gone: their leases lapse.
     pub fn confirm(&mut self, now: Instant) -> Vec<Action> {
         self.suspected = None;
         let overdue = |k: &&mut Kept| k.live && now >= k.fresh + TTL;
@@ -214,14 +213,14 @@ impl Leases {
         let overdue = evidence().any(|k| k.live && now >= k.fresh + TTL);
         let most = silent >= 2 && silent * 2 > counted;
         self.suspected = match (most, self.suspected) {
-            // Suspicion begins when a lapse would be due, not at the first delay.
+            // Self-suspicion begins when a lease would expire, not at the first late heartbeat.
             (true, None) => overdue.then_some(now),
             (true, since) => since,
             (false, _) => None,
         };
     }
 
-    /// Sessions that were heard while their lapse was on its way into the log.
+    /// Revives sessions that sent a heartbeat while their lapse was being committed.
     fn revivals(&mut self, now: Instant) -> Vec<Action> {
         let due = self.kept.iter_mut().filter_map(|(id, k)| k.revival(now).then_some((id, k)));
         due.map(|(id, kept)| Action::Revive(*id, kept.session)).collect()
@@ -236,7 +235,7 @@ impl Leases {
         .collect()
     }
 
-    /// Sessions that were never closed would shut out every agent that was restarted together with the servers.
+    /// Closes silent sessions. Left open, they would fence every agent that restarted together with the servers.
     fn closes(&mut self, now: Instant) -> Vec<Action> {
         let due = self.kept.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
         due.map(|(id, kept)| {

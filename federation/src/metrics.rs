@@ -1,4 +1,5 @@
-//! What a server counts. Every metric is registered here, under one prefix. Labels are from enums, or names of a bounded number.
+//! The server's Prometheus metrics, all registered here under one prefix. Label values come from enums or bounded sets of
+//! names.
 
 mod gauges;
 
@@ -18,27 +19,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What the publisher does, in numbers.
+/// The publisher's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Watchers of views.
+    /// The number of open view watchers.
     pub watchers: usize,
-    /// Items of views, each of one cluster, that were computed anew because of a change.
+    /// The number of view items recomputed because of changes, counted per cluster.
     pub recomputed: u64,
 }
 
-/// How a write ended.
+/// The outcome of a write, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Outcome {
-    /// Applied.
+    /// The write was applied.
     Applied,
     /// There was no leader.
     NoLeader,
-    /// Its fate is unknown.
+    /// The write may or may not be applied.
     Unknown,
-    /// Too much was under way.
+    /// Too many writes were in flight.
     Busy,
-    /// It was not taken.
+    /// The write was refused.
     Refused,
 }
 
@@ -47,20 +48,20 @@ struct OutcomeLabel {
     outcome: Outcome,
 }
 
-/// A call or stream that is served.
+/// The kind of gRPC call or stream, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Call {
-    /// Enroll.Join.
+    /// The `Enroll.Join` RPC.
     Join,
-    /// Enroll.Renew.
+    /// The `Enroll.Renew` RPC.
     Renew,
-    /// Catalog.Export.
+    /// The `Catalog.Export` stream.
     Export,
-    /// Discovery.Watch.
+    /// The `Discovery.Watch` stream.
     Watch,
-    /// Admin.
+    /// An RPC of the `Admin` service.
     Admin,
-    /// Between servers.
+    /// An RPC between servers.
     Server,
 }
 
@@ -69,14 +70,14 @@ struct CallLabel {
     call: Call,
 }
 
-/// What a watcher of a view is sent.
+/// The kind of a message to a view watcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum ViewMessage {
-    /// Items and deletions: what a change costs.
+    /// Upserts and deletions caused by a change.
     Delta,
-    /// How far the watcher is: at most one a second, whatever changes.
+    /// A progress marker, sent at most once a second.
     Synced,
-    /// The opening of a stream.
+    /// The first message of a watch stream.
     Opening,
 }
 
@@ -85,7 +86,7 @@ struct ViewMessageLabel {
     message: ViewMessage,
 }
 
-/// The state of leases.
+/// The state of a lease, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 enum LeaseState {
     Never,
@@ -98,7 +99,7 @@ struct LeaseLabel {
     state: LeaseState,
 }
 
-/// The counters of a server.
+/// The Prometheus metrics of a server.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -127,7 +128,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// All at zero.
+    /// Creates and registers all metrics.
     #[must_use]
     pub fn new() -> Arc<Self> {
         let mut metrics = Metrics {
@@ -141,7 +142,7 @@ impl Metrics {
             stalls: Gauge::default(),
             full: Gauge::default(),
             writes: Family::default(),
-            // 0.5 ms to 8 s.
+            // Histogram buckets from 0.5 ms to 8 s.
             write_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 15)),
             leases: Family::default(),
             watchers: Gauge::default(),
@@ -196,13 +197,13 @@ impl Metrics {
         self.federation.register(r);
     }
 
-    /// A write was tried.
+    /// Records a write attempt.
     pub fn proposal(&self, outcome: Outcome, took: Duration) {
         self.writes.get_or_create(&OutcomeLabel { outcome }).inc();
         self.write_seconds.observe(took.as_secs_f64());
     }
 
-    /// A stream was opened; it counts until the guard is dropped.
+    /// Counts an open stream until the guard is dropped.
     #[must_use]
     pub fn stream(&self, call: Call) -> StreamGuard {
         let gauge = self.streams.get_or_create(&CallLabel { call }).clone();
@@ -210,36 +211,36 @@ impl Metrics {
         StreamGuard(gauge)
     }
 
-    /// A watcher is sent a message of so many bytes.
+    /// Records a message sent to a view watcher.
     pub fn view_sent(&self, message: ViewMessage, bytes: usize) {
         let label = ViewMessageLabel { message };
         self.view_messages.get_or_create(&label).inc();
         self.view_bytes.get_or_create(&label).inc_by(bytes as u64);
     }
 
-    /// A call ended with an error.
+    /// Counts a call that ended with an error.
     pub fn error(&self, call: Call) {
         self.errors.get_or_create(&CallLabel { call }).inc();
     }
 
-    /// The expiries of this server's certificates, and of the federation's root.
+    /// Records the expiry times of this server's certificates and of the federation's root.
     pub fn certificates(&self, leaf: Millis, issuer: Millis, root: Millis) {
         self.root_not_after.set(seconds(root));
         self.leaf_not_after.set(seconds(leaf));
         self.issuer_not_after.set(seconds(issuer));
     }
 
-    /// This server looked at the whole federation.
+    /// Updates the gauges from a federation-wide health check.
     pub fn watched(&self, watched: Watched) {
         self.federation.set(&watched);
     }
 
-    /// An administrator asked something, by a certificate that ends then.
+    /// Records an administrator's request and certificate expiry.
     pub fn asked_by(&self, name: &str, not_after: Millis) {
         self.federation.asked_by(name, not_after, Instant::now());
     }
 
-    /// Everything as text, with what is only looked up when asked.
+    /// Refreshes the scrape-time gauges and renders all metrics.
     #[must_use]
     pub fn scrape(&self, raft: &RaftStatus, state: &State, published: Counts, suspected: bool) -> String {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -252,7 +253,7 @@ impl Metrics {
         self.stalls.set(number(raft.stalls));
         self.full.set(i64::from(raft.full.is_some()));
         self.watchers.set(i64::try_from(published.watchers).unwrap_or(i64::MAX));
-        // A count that is kept elsewhere; it only grows.
+        // The publisher keeps this counter, and it only grows.
         self.recomputed.inner().store(published.recomputed, Ordering::Relaxed);
         self.suspected.set(i64::from(suspected));
         self.federation.refresh(Instant::now());
@@ -285,7 +286,7 @@ fn seconds(at: Millis) -> f64 {
     Duration::from_millis(at.0).as_secs_f64()
 }
 
-/// Counts a stream while it lives.
+/// Counts a stream in the open streams gauge until dropped.
 #[derive(Debug)]
 pub struct StreamGuard(Gauge);
 

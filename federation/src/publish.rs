@@ -1,13 +1,13 @@
-//! Views for the clusters that are connected here: computed from applied states, item by item, and kept once for all
-//! who watch them.
+//! Publishes views to the clusters connected to this server. Views are computed item by item from applied states, and stored
+//! once for all watchers.
 //!
-//! Law: a channel is complete up to the publisher's head, always, and says what a view was at every head, not between two;
-//! a watcher is a place in its channel, so a slow one pins nothing and holds up nobody. Nothing is computed for clusters that
-//! are not connected here; but since when a view is what it is, is known of all, so that an agent which comes from another
-//! server resumes. A channel without watchers stays for a minute.
+//! Invariant: a channel is always complete up to the publisher's head, and knows the view at each published head but not
+//! between two. A watcher is only a position in its channel, so a slow one pins no memory and blocks no one. Views of
+//! unconnected clusters are not computed, but their last change is tracked, so that an agent from another server can resume.
+//! A channel without watchers is kept for a minute.
 //!
-//! What computes views may take long. It runs on threads of its own, not on those that carry raft's messages and the streams,
-//! and holds no lock that those need.
+//! View computation can be slow. It runs on blocking threads, apart from raft messages and streams, and holds no lock that
+//! they need.
 
 mod channel;
 
@@ -29,10 +29,10 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
-/// How long a channel outlives its last watcher.
+/// How long a cluster's view channel is kept after its last watcher disconnects.
 const LINGER: Duration = Duration::from_secs(60);
-/// How many revisions are kept of which a view may be resumed: a busy store's of half a minute or more. An idle agent is told
-/// of a newer one every ten seconds.
+/// How many published revisions are kept for resuming: at least half a minute's worth on a busy store. An idle agent gets a
+/// newer revision every ten seconds.
 const HEADS: usize = 16 * 1024;
 
 /// The cluster is not a member (any more), as far as this server knows.
@@ -40,13 +40,13 @@ const HEADS: usize = 16 * 1024;
 #[error("the cluster is not a member of this federation")]
 pub struct NotMember;
 
-/// Why a watcher gets no more.
+/// The reason why a view subscription ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PullError {
-    /// Its cluster is none.
+    /// The watcher's cluster is not a member.
     #[error(transparent)]
     NotMember(#[from] NotMember),
-    /// It was so slow that it must begin anew.
+    /// The watcher fell too far behind and must resync.
     #[error("the client read its stream too slowly: {0}")]
     Outrun(#[from] ResumeError),
 }
@@ -57,21 +57,21 @@ pub struct Publisher(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// Whose turn it is to compute away from an async thread. Who waits for it holds no thread: hundreds may come at once.
+    /// Serializes blocking computations. Waiters hold no thread, because hundreds may arrive at once.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// Held by who computes: one advance follows another, and no channel begins in the middle of one. Taken before `inner`
-    /// by who takes both.
+    /// Held during a computation, so that advances are serial and no channel starts in the middle of one. Lock it before
+    /// `inner`.
     encodings: Mutex<Encodings>,
-    /// Held for moments only.
+    /// Held only briefly.
     inner: Mutex<Inner>,
 }
 
-/// What an idle watcher is told of.
+/// Which writes trigger a progress message to an idle watcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum News {
-    /// What its own cluster wrote: its agent waits for a view that covers it.
+    /// Writes of the watcher's own cluster, whose agent waits for a view that covers them.
     Own,
-    /// Whatever was written.
+    /// Any write.
     Any,
 }
 
@@ -84,8 +84,8 @@ struct Inner {
     heads: Heads,
 }
 
-/// The latest revisions that this server's views were made of. One round may lead over several, and a view that was another
-/// one in between is what it was before: nothing tells so to who comes with that other one.
+/// The latest revisions at which this server published. A round can skip several revisions, and a view may change and change
+/// back within them. So a watcher cannot resume from a skipped revision.
 #[derive(Debug)]
 struct Heads(VecDeque<Revision>);
 
@@ -102,11 +102,11 @@ impl Heads {
     }
 }
 
-/// Since when each cluster's view is what it is.
+/// The revision at which each cluster's view last changed.
 #[derive(Debug)]
 struct Ages {
     touched: BTreeMap<ClusterId, Revision>,
-    /// Of the rest nothing older is known than this.
+    /// The revision assumed for all other clusters.
     rest: Revision,
 }
 
@@ -131,13 +131,13 @@ impl Ages {
 struct Entry {
     channel: Channel,
     watchers: usize,
-    /// Since when nobody watches.
+    /// Since when the channel has had no watchers.
     idle: Option<Instant>,
     changed: watch::Sender<()>,
 }
 
 impl Publisher {
-    /// Begins at a state.
+    /// Creates a publisher at a state.
     #[must_use]
     pub fn new(head: Machine) -> Self {
         let (ages, heads) = (Ages::new(head.revision()), Heads([head.revision()].into()));
@@ -146,17 +146,17 @@ impl Publisher {
         Publisher(Arc::new(Shared { turn, encodings, inner: Mutex::new(inner) }))
     }
 
-    /// Nothing panics while it holds this lock, so a poisoned one is whole.
+    /// Ignores poisoning: nothing panics while holding this lock.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What panics while it holds this one is a defect in `compute`; the next one computes everything anew.
+    /// Ignores poisoning: a panic under this lock is a bug in `compute`, and the next advance recomputes everything.
     fn computing(&self) -> MutexGuard<'_, Encodings> {
         self.0.encodings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves on to a newer state. Computes: not for an async thread.
+    /// Advances to a newer state. CPU-heavy, so do not call it on an async thread.
     pub fn advance(&self, to: Machine) {
         let mut encodings = self.computing();
         let (head, watched) = {
@@ -171,7 +171,7 @@ impl Publisher {
         self.lock().take(to, update);
     }
 
-    /// The same, away from the caller's thread.
+    /// Runs `advance` on a blocking thread.
     pub async fn move_on(&self, to: Machine) {
         if to.revision() <= self.head() {
             return;
@@ -181,7 +181,7 @@ impl Publisher {
         }
     }
 
-    /// Does what computes, away from the caller's thread, and when nobody else does.
+    /// Runs a computation on a blocking thread, one at a time.
     async fn aside<T: Send + 'static>(
         &self,
         act: impl FnOnce(&Self) -> T + Send + 'static,
@@ -195,19 +195,19 @@ impl Publisher {
         acting.await
     }
 
-    /// The revision that everything is published up to.
+    /// The latest published revision.
     #[must_use]
     pub fn head(&self) -> Revision {
         self.lock().head.revision()
     }
 
-    /// A revision since which the view of a cluster has not changed. It may be what it is for longer.
+    /// A revision since which a cluster's view has not changed. The last real change may be older.
     #[must_use]
     pub fn settled(&self, cluster: ClusterId) -> Revision {
         self.lock().ages.of(cluster)
     }
 
-    /// How many watchers there are, and what was computed for them.
+    /// The number of watchers and of view items computed for them.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let inner = self.lock();
@@ -215,10 +215,10 @@ impl Publisher {
         Counts { watchers, recomputed: inner.recomputed }
     }
 
-    /// Begins to watch a cluster's view; computes it when nobody did before: not for an async thread.
+    /// Starts watching a cluster's view, and computes it if there is no channel yet. Do not call it on an async thread.
     ///
     /// # Errors
-    /// When the cluster is not a member.
+    /// Fails if the cluster is not a member.
     pub fn watch(&self, cluster: ClusterId) -> Result<Watcher, NotMember> {
         if let Some(watcher) = self.join(cluster) {
             return Ok(watcher);
@@ -239,10 +239,10 @@ impl Publisher {
         self.join(cluster).ok_or(NotMember)
     }
 
-    /// The same, away from the caller's thread.
+    /// Runs `watch` on a blocking thread.
     ///
     /// # Errors
-    /// When the computation panicked.
+    /// Fails if the computation panicked.
     pub async fn begin(&self, cluster: ClusterId) -> Result<Result<Watcher, NotMember>, JoinError> {
         match self.join(cluster) {
             Some(watcher) => Ok(Ok(watcher)),
@@ -250,7 +250,7 @@ impl Publisher {
         }
     }
 
-    /// One more watcher of a channel that is there.
+    /// Adds a watcher to an existing channel.
     fn join(&self, cluster: ClusterId) -> Option<Watcher> {
         let mut inner = self.lock();
         let entry = inner.channels.get_mut(&cluster)?;
@@ -260,7 +260,7 @@ impl Publisher {
         Some(Watcher { publisher: self.clone(), cluster, changed, cursor: None, covered: None })
     }
 
-    /// Follows a replica until it ends or the token is cancelled.
+    /// Publishes each state that the replica applies, until the replica stops or `stop` is cancelled.
     pub async fn follow(self, replica: Replica<Machine>, stop: CancellationToken) {
         let mut applied = replica.applied();
         loop {
@@ -273,15 +273,15 @@ impl Publisher {
     }
 }
 
-/// What a newer state makes of the views that are watched.
+/// The changes to the watched views for a newer state.
 enum Update {
-    /// These items may be others; all else is as it was.
+    /// Only these items may have changed.
     Items {
-        /// The clusters of which an item may be another, watched or not.
+        /// The clusters with a possibly changed item, watched or not.
         touched: BTreeSet<ClusterId>,
         items: Vec<(ClusterId, ViewKey, Option<Arc<Encoded>>)>,
     },
-    /// Whole views, of which only the differences are news: what lies between is not known.
+    /// Whole views to diff against the channels, because the intermediate changes are unknown.
     Views(Vec<(ClusterId, BTreeMap<ViewKey, Arc<Encoded>>)>),
 }
 
@@ -307,7 +307,7 @@ impl Update {
                 });
                 Update::Items { touched, items: items.collect() }
             }
-            // Where nobody watches nothing is looked at, and after a gap nothing is known.
+            // Without watchers, skip the incremental analysis. After a journal gap, the changes are unknown.
             _ => {
                 let views = watched.iter().map(|cluster| {
                     let items = computation.view(*cluster).items.into_iter();
@@ -324,7 +324,7 @@ impl Update {
 }
 
 impl Inner {
-    /// Ends the channels of former members, and those that nobody has watched for long.
+    /// Drops the channels of removed members, and those without watchers for too long.
     fn leave_idle(&mut self, to: &Machine) {
         let now = Instant::now();
         self.channels.retain(|cluster, entry| {
@@ -371,7 +371,7 @@ impl Inner {
 }
 
 impl Entry {
-    /// The view at the head, which is what it is since then.
+    /// Computes a cluster's view at the head. The view has been unchanged since `since`.
     fn compute(head: &Machine, encodings: &mut Encodings, cluster: ClusterId, since: Revision) -> Self {
         let mut channel = Channel::new(since);
         for (key, item) in &Computation::new(&head.state).view(cluster).items {
@@ -381,7 +381,7 @@ impl Entry {
         Entry { channel, watchers: 0, idle: None, changed: watch::Sender::new(()) }
     }
 
-    /// The whole view is this now.
+    /// Replaces the whole view, and notifies watchers if anything changed.
     fn replace(&mut self, at: Revision, view: BTreeMap<ViewKey, Arc<Encoded>>) {
         let gone: Vec<ViewKey> = self.channel.keys().filter(|key| !view.contains_key(key)).cloned().collect();
         let mut news = false;
@@ -397,21 +397,21 @@ impl Entry {
     }
 }
 
-/// One who watches a cluster's view.
+/// One subscription to a cluster's view.
 #[derive(Debug)]
 pub struct Watcher {
     publisher: Publisher,
     cluster: ClusterId,
     changed: watch::Receiver<()>,
     cursor: Option<Cursor>,
-    /// The last write of its own cluster that what it was told covers.
+    /// The cluster's last own write that the sent view covers.
     covered: Option<Write>,
 }
 
-/// A write of a cluster's catalog.
+/// Identifies a catalog write by session and sequence number.
 type Write = (SessionId, u64);
 
-/// Whether who takes this message in is as far as the revision.
+/// Whether this message brings the watcher up to `revision`.
 fn reaches(kind: &Kind, revision: Revision) -> bool {
     let told = match kind {
         Kind::Delta(delta) if !delta.more => &delta.revision,
@@ -422,10 +422,10 @@ fn reaches(kind: &Kind, revision: Revision) -> bool {
 }
 
 impl Watcher {
-    /// Goes on after a revision.
+    /// Resumes after a revision.
     ///
     /// # Errors
-    /// When this server can not serve from there; or the cluster was removed.
+    /// Fails if the cluster was removed. The inner error means that this server cannot resume from that revision.
     pub fn resume(&mut self, after: Revision) -> Result<Result<(), ResumeError>, NotMember> {
         let inner = self.publisher.lock();
         let entry = inner.channels.get(&self.cluster).ok_or(NotMember)?;
@@ -437,10 +437,10 @@ impl Watcher {
         Ok(cursor.map(|cursor| self.cursor = Some(cursor)))
     }
 
-    /// Begins anew, without what the watcher proves to hold.
+    /// Starts a full resync, skipping the items whose digests the watcher already holds.
     ///
     /// # Errors
-    /// When the cluster was removed.
+    /// Fails if the cluster was removed.
     pub fn restart(&mut self, held: BTreeMap<ViewKey, Digest>) -> Result<(), NotMember> {
         let inner = self.publisher.lock();
         let entry = inner.channels.get(&self.cluster).ok_or(NotMember)?;
@@ -451,15 +451,15 @@ impl Watcher {
     /// The next message, or `None` when there is nothing to send now (or nothing was asked for yet).
     ///
     /// # Errors
-    /// When the cluster was removed, or the watcher must begin anew.
+    /// Fails if the cluster was removed, or the watcher must resync.
     pub fn pull(&mut self) -> Result<Option<Kind>, PullError> {
         self.next(None)
     }
 
-    /// The same, and an idle watcher is told how far it is, if there is such news.
+    /// Like `pull`, but an idle watcher gets a progress message if `of` triggers one.
     ///
     /// # Errors
-    /// As [`Watcher::pull`].
+    /// As [`ViewSubscription::pull`].
     pub fn progress(&mut self, of: News) -> Result<Option<Kind>, PullError> {
         self.next(Some(of))
     }
@@ -483,7 +483,7 @@ impl Watcher {
     /// Waits for a change of the view.
     ///
     /// # Errors
-    /// When the cluster was removed.
+    /// Fails if the cluster was removed.
     pub async fn changed(&mut self) -> Result<(), NotMember> {
         self.changed.changed().await.map_err(|_| NotMember)
     }

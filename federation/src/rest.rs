@@ -1,9 +1,9 @@
-//! The status API: what the federation knows, as JSON over HTTPS. It changes nothing.
+//! The read-only status API: the federation's state as JSON over HTTPS.
 //!
-//! Law: an answer is a projection of the state and of what this server measured; it decides nothing, and explanations
-//! come from the same `compute` as the views. Every answer says how current it is; a server without a leader answers
-//! from what it has and says so. All but /livez and /readyz are for administrators and readers.
-//! What released programs ask for is answered as ever: parts, filters and tags are for who asks for them.
+//! Invariant: a response is a projection of the state and of this server's measurements. It decides nothing, and
+//! explanations come from the same `compute` as the views. Every response states its freshness; a server without a leader
+//! responds from its local state and says so. All routes except /livez and /readyz need an administrator or reader. Requests
+//! of released clients keep their responses: pagination, filters and ETags are opt-in.
 
 mod ask;
 mod auth;
@@ -51,12 +51,12 @@ use tokio::time::{Instant, timeout};
 /// How long a consistent read may wait for a leader.
 const CONSISTENT: Duration = Duration::from_secs(5);
 
-/// Readings at a time: views are computed on threads of their own, and streams come first.
+/// Maximum concurrent reads. They compute on blocking threads, and streams have priority.
 pub const READS: usize = 8;
-/// How long a reading may wait for its turn.
+/// How long a read may wait for a permit.
 const TURN: Duration = Duration::from_secs(2);
 
-/// The routes.
+/// Builds the router of the status API.
 pub fn router(serving: Serving) -> Router {
     let api = Router::new()
         .route("/status", get(status::status))
@@ -96,7 +96,7 @@ pub fn router(serving: Serving) -> Router {
         .with_state(serving)
 }
 
-/// An answer. Agents wrote parts of it, and whoever asks with curl reads it in a terminal.
+/// A JSON response with control characters escaped, because agents wrote parts of it and curl prints it to a terminal.
 #[derive(Debug)]
 pub(crate) struct Json<T>(pub(crate) T);
 
@@ -119,7 +119,7 @@ fn encoded(answer: &impl Serialize) -> Result<String, StatusCode> {
     })
 }
 
-/// An error as it is answered.
+/// An error response.
 #[derive(Debug)]
 pub(crate) struct Refused(StatusCode, ErrorCode, String);
 
@@ -141,14 +141,14 @@ impl IntoResponse for Refused {
     }
 }
 
-/// It runs.
+/// Liveness probe: the server is running.
 #[utoipa::path(get, path = "/livez", tag = "probes", security(()),
     responses((status = 200, body = String, content_type = "text/plain")))]
 async fn livez() -> &'static str {
     "ok\n"
 }
 
-/// It has a leader and a federation, so that writes and current reads pass.
+/// Readiness probe: the server has a leader and the federation's state, so writes and consistent reads succeed.
 #[utoipa::path(get, path = "/readyz", tag = "probes", security(()),
     responses((status = 200, body = String, content_type = "text/plain"),
               (status = 503, body = String, content_type = "text/plain", description = "Why not, as a sentence")))]
@@ -175,7 +175,7 @@ struct Consistency {
     consistent: bool,
 }
 
-/// What a read is answered from: one state, and how current it is.
+/// The context of one read: a state snapshot and its freshness.
 pub(crate) struct Reading {
     pub(crate) serving: Serving,
     pub(crate) facts: Facts,
@@ -185,7 +185,7 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Makes an answer that takes a while, away from the threads that serve streams.
+    /// Builds a slow response on a blocking thread, away from the threads that serve streams.
     pub(crate) async fn compute<T: Send + 'static>(
         self,
         answer: impl FnOnce(&Self) -> T + Send + 'static,
@@ -200,8 +200,8 @@ impl Reading {
         })
     }
 
-    /// Waits for its turn, and takes the state as it is then. A request with a body has its whole body before: whoever sends that
-    /// slowly would keep the turn from others.
+    /// Waits for a read permit, then snapshots the state. Read any request body first, or a slow sender would hold the
+    /// permit.
     async fn begin(serving: &Serving, uri: &Uri) -> Result<Self, Refused> {
         let Query(asked) = Query::<Consistency>::try_from_uri(uri)
             .map_err(|_| Refused::invalid("consistent: must be true or false"))?;
@@ -224,7 +224,7 @@ impl Reading {
         Ok(Reading { serving, facts, raft, freshness, _turn: turn })
     }
 
-    /// The time of the log, or this server's clock where it is later: for ages of what the log dates.
+    /// The later of the log time and this server's clock, for computing the ages of log timestamps.
     pub(crate) fn now(&self) -> Millis {
         self.facts.meta.now.max(clock::now())
     }

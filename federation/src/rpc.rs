@@ -1,7 +1,7 @@
-//! What the server answers over gRPC: agents, administrators and other servers, on one port.
+//! The gRPC services for agents, administrators and other servers, on one port.
 //!
-//! Law: a handler first establishes who asks, from the certificate of the connection and what the state says of it;
-//! Enroll.Join and Enroll.Readmit alone are open to a stranger. Handlers hold no state of their own but counts of what they bound.
+//! Invariant: a handler first authenticates the caller, from the connection's certificate and the state. Only Enroll.Join
+//! and Enroll.Readmit are open to unauthenticated peers. Handlers hold no state except the counters of their limits.
 
 mod admin;
 mod auth;
@@ -34,7 +34,7 @@ use tonic::Status;
 pub const MAX_REQUEST: usize = 4 << 20;
 
 impl Serving {
-    /// Sends agents to other servers while the disk of this one is full: it can neither write for them nor learn anything.
+    /// Sends agents to other servers while this one's disk is full, because it can neither write nor replicate.
     pub(crate) fn has_room(&self) -> Result<(), Status> {
         let status = self.replica.status();
         let raft = status.borrow();
@@ -44,12 +44,12 @@ impl Serving {
         Ok(())
     }
 
-    /// Checks a client's hello, and gives ours.
+    /// Validates a client's hello and returns this server's.
     pub(crate) fn greet(&self, theirs: Option<&Hello>) -> Result<Hello, Status> {
         let theirs = theirs.ok_or_else(|| Status::invalid_argument("hello: is missing"))?;
         let mut ours = hello::hello(Some(self.federation));
         ours.features.extend([hello::SUMMARIES, hello::DRAINING_GATEWAYS].map(str::to_owned));
-        // Older servers of the same federation could not read them.
+        // Older servers of the same federation cannot decode long names.
         if !self.takes_long_names() {
             ours.features.retain(|feature| feature != hello::LONG_NAMES);
         }
@@ -81,7 +81,7 @@ pub(crate) fn refused(refusal: &Refusal) -> Status {
     }
 }
 
-/// A reply that no command of that kind is given: a defect, but not one to stop for.
+/// The error for a reply of the wrong kind. That is a bug, but not a fatal one.
 pub(crate) fn unexpected() -> Status {
     Status::internal(
         "the store's answer does not match the request: this is a defect in Sealane, please report it",

@@ -1,8 +1,8 @@
-//! What agents sum up of their clusters, how the servers fare, and questions to agents.
+//! Agent summaries, server health, and diagnostic queries to agents.
 //!
-//! Each server has in memory what the agents that are connected to it said; whoever is asked collects the rest from the others.
-//! Law: nothing of this is in the log, and nothing is decided by it. No server waits for another for longer than [`PATIENCE`],
-//! however many ask.
+//! Each server keeps its connected agents' summaries in memory, and collects the rest from its peers on demand. Invariant:
+//! none of this is in the log, and no decision depends on it. No server waits for a peer longer than [`COLLECT_TIMEOUT`],
+//! however many clients ask.
 
 mod agent_connection;
 mod agent_queries;
@@ -40,41 +40,41 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use view_lag::Sent;
 
-/// How long the other servers may take to say what they hold.
+/// Timeout for collecting from the other servers.
 pub const PATIENCE: Duration = Duration::from_millis(500);
-/// How often they are asked at most: who asks sooner is told the same.
+/// How long a collected result is reused.
 pub const EVERY: Duration = Duration::from_secs(1);
-/// Questions to agents that this server passes on at a time.
+/// Maximum concurrent agent queries relayed by this server.
 const QUESTIONS: usize = 8;
 
-/// What all servers hold.
+/// The observations of all servers, merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Collected {
-    /// What is known of the clusters, beside the state.
+    /// The observations of each cluster, outside the replicated state.
     pub clusters: BTreeMap<ClusterId, Seen>,
-    /// The servers, by what each says of itself.
+    /// The health of each server.
     pub servers: BTreeMap<ServerId, Server>,
-    /// Those that did not answer in time. Servers of older versions do answer: that they do not know the question.
+    /// The servers that did not respond in time. An older server that replies `Unimplemented` counts as responsive.
     pub silent: Vec<ServerId>,
 }
 
-/// What this works with.
+/// The dependencies of the summary service.
 pub struct SummariesParts {
-    /// The replica.
+    /// This server's raft replica.
     pub replica: Replica<Machine>,
-    /// The servers' common time.
+    /// Provides the servers' agreed time.
     pub writer: Writer,
-    /// The way to the others.
+    /// The channels to the other servers.
     pub peers: Arc<Peers>,
-    /// Contacts with clusters.
+    /// The lease manager, which tracks the last contact with each cluster.
     pub leasing: Leasing,
     /// This server's certificates.
     pub pki: Arc<Pki>,
-    /// Where the log is.
+    /// The storage directory, for disk usage.
     pub storage: PathBuf,
 }
 
-/// Keeps summaries, collects them, and passes questions on. Clones share it.
+/// Stores and collects summaries, and relays queries to agents. Clones share it.
 #[derive(Clone)]
 pub struct Summaries(Arc<Inner>);
 
@@ -84,11 +84,12 @@ struct Inner {
     book: Mutex<Book>,
     asking: Mutex<Asking>,
     sent: Mutex<Sent>,
-    /// The last connection's number. The first is drawn, so that none is of a former run of this server, which others remember.
+    /// The last connection number. It starts at a random value, so that it cannot collide with numbers that peers cached
+    /// from an earlier run.
     connections: AtomicU64,
-    /// Why this server does not serve its pages for people who sign in.
+    /// Why this server does not serve the web UI with sign-in.
     pages_closed: Mutex<Option<String>>,
-    /// What was collected last, and when that began.
+    /// The cached collection result, and when it started.
     gathered: tokio::sync::Mutex<Option<(Instant, Arc<Gathered>)>>,
     /// When each server last answered, or when it was first missed.
     heard: Mutex<BTreeMap<ServerId, Heard>>,
@@ -102,7 +103,7 @@ impl fmt::Debug for Summaries {
 }
 
 impl Summaries {
-    /// Nothing said yet.
+    /// Creates an empty service.
     #[must_use]
     pub fn new(parts: SummariesParts) -> Self {
         Summaries(Arc::new(Inner {
@@ -119,30 +120,30 @@ impl Summaries {
         }))
     }
 
-    /// A replica of a cluster's agent said this, over the connection of this number.
+    /// Stores a summary received from an agent replica on this connection.
     pub fn put(&self, cluster: ClusterId, connection: u64, summary: Summary) {
         let clock_ms = ahead(summary.now, self.0.parts.writer.clock().now());
         self.0.book().put(Instant::now(), (cluster, connection), summary, clock_ms);
     }
 
-    /// The connection ended. What was said over it is kept for a minute.
+    /// Handles the end of a connection. Its summary is kept for a minute.
     pub fn gone(&self, cluster: ClusterId, connection: u64) {
         self.0.book().gone(Instant::now(), (cluster, connection));
         self.0.asking().gone((cluster, connection));
         self.0.sent().gone((cluster, connection));
     }
 
-    /// This server does not serve its pages for people who sign in, and why; `None` once it does.
+    /// Sets why the web UI with sign-in is unavailable. `None` once it works.
     pub(crate) fn pages_closed(&self, why: Option<String>) {
         *self.0.closed() = why;
     }
 
-    /// What this server and the others hold. Asked of the others at most once a second, for at most half a second.
+    /// Collects the observations of all servers. Peers are asked at most once a second, with a timeout of half a second.
     pub async fn collect(&self) -> Arc<Collected> {
         self.gathered().await.collected.clone()
     }
 
-    /// A number that no other connection has.
+    /// Allocates a unique connection number.
     fn next_connection(&self) -> u64 {
         self.0.connections.fetch_add(1, Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! The listener for teams: the pages and the status API, for people who sign in at the operator's own identity provider. It has the
-//! operator's certificate, because browsers do not believe the servers' own.
+//! The web listener: serves the web UI and the status API to users who sign in with the operator's OIDC identity provider.
+//! It uses the operator's certificate, because browsers do not trust the servers' own.
 //!
-//! Law: it is off by default, answers only reads, and answers nobody without a token of the configured issuer for the configured
-//! audience. Who signed in is told to the handlers as [`SignedIn`], which no client can state.
+//! Invariant: the listener is off by default, serves only reads, and requires a token from the configured issuer for the
+//! configured audience. Handlers get the user as the request extension [`SignedIn`], which a client cannot set.
 
 mod auth;
 
@@ -30,29 +30,30 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The largest file of a certificate or a key.
+/// The maximum size of a certificate or key file.
 const MAX_FILE: u64 = 256 * 1024;
-/// How often the certificate's files are looked at: whoever renews them tells nobody.
+/// How often the certificate files are polled. A renewal sends no notification.
 const LOOK: Duration = Duration::from_secs(60);
-/// Room for the longest ID token, and for the session cookies of a sign-in proxy, which hold it again beside an access token.
+/// The header size limit. It fits the longest ID token plus the session cookies of a sign-in proxy, which hold the ID token
+/// again and an access token.
 const HEADERS: u32 = 3 * oidc::MAX_ID_TOKEN as u32;
 
-/// What an operator says of this listener.
+/// The configuration of the web listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Where it listens.
+    /// The listen address.
     pub listen: SocketAddr,
     /// The file with the certificate chain.
     pub certificate: PathBuf,
-    /// The file with its key.
+    /// The file with the certificate's private key.
     pub key: PathBuf,
     /// The issuer's https URL.
     pub issuer: String,
-    /// The only authorities (DER) that the issuer is verified by; none for those of this machine.
+    /// The CA certificates (DER) that verify the issuer. If empty, the system roots are used.
     pub authorities: Vec<Vec<u8>>,
-    /// For whom tokens must be.
+    /// The audience that tokens must have.
     pub audience: String,
-    /// The claim that names a person's groups.
+    /// The token claim that lists a user's groups.
     pub groups_claim: String,
     /// The groups whose members may read.
     pub readers: Vec<String>,
@@ -61,7 +62,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Why it can not be served; `None` for a sound one.
+    /// Returns why the configuration is invalid, or `None` if it is valid.
     fn flaw(&self) -> Option<String> {
         let Ok(url) = self.issuer.parse() else {
             return Some(format!("--web-issuer: {:?} is not the URL of an issuer", self.issuer));
@@ -80,18 +81,18 @@ impl Config {
     }
 }
 
-/// The listener, before it serves.
+/// The web listener, before it starts serving.
 #[derive(Debug)]
 pub(crate) struct Web {
     address: SocketAddr,
-    /// Why it is closed, where its certificate can not be used.
+    /// The socket and certificate, or the error if the certificate is unusable.
     opened: anyhow::Result<(TcpListener, Served)>,
     config: Config,
     router: Router,
     stop: CancellationToken,
 }
 
-/// The certificate, and the hash of its files as they were read last.
+/// The served certificate, and the hash of its files when they were last read.
 #[derive(Debug)]
 struct Served {
     certificate: WebCertificate,
@@ -106,11 +107,11 @@ impl Served {
     }
 }
 
-/// Opens the listener, which serves what `pages` serves. A certificate that can not be used is no error: the federation needs the
-/// server more than people need the pages. The listener stays closed then, and opens once the files are corrected.
+/// Opens the web listener for the router `pages`. An unusable certificate is not an error, because the server must run even
+/// without the web UI. The listener then stays closed until the files are corrected.
 ///
 /// # Errors
-/// When something else of the configuration can not be used.
+/// Fails if any other part of the configuration is unusable.
 pub(crate) fn open(
     config: Config,
     issuers: Issuers,
@@ -131,12 +132,13 @@ pub(crate) fn open(
 }
 
 impl Web {
-    /// Where it listens; `None` while it is closed.
+    /// The listen address; `None` while the listener is closed.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.opened.is_ok().then_some(self.address)
     }
 
-    /// Serves until shutdown, and follows the certificate's files. `closed` is told why nobody can connect, and when that is over.
+    /// Serves until shutdown and reloads the certificate when its files change. Calls `closed` with the reason while the
+    /// listener is closed, and with `None` once it opens.
     pub(crate) async fn serve(self, closed: impl Fn(Option<String>) + Send + Sync) {
         let Web { address, opened, config, router, stop } = self;
         let (listener, served) = match opened {
@@ -149,7 +151,7 @@ impl Web {
         let acceptor = Acceptor {
             listener,
             tls: web_server_config(&served.certificate, &[ALPN_H2, ALPN_HTTP1]),
-            // Nobody shows a certificate here, and a whole team may come through one proxy.
+            // Clients present no certificate here, and a whole team may connect through one proxy.
             limits: Limits {
                 anonymous: 512,
                 per_source: 512,
@@ -167,7 +169,7 @@ impl Web {
     }
 }
 
-/// Opens the listener once its certificate can be used.
+/// Retries until the certificate is usable, then opens the listener.
 async fn reopen(
     address: SocketAddr,
     config: &Config,
@@ -196,12 +198,13 @@ fn read(config: &Config) -> anyhow::Result<(Vec<u8>, impl Deref<Target = Vec<u8>
     Ok((certificate, key))
 }
 
-/// What tells other files from these, without keeping the key.
+/// Hashes the certificate and key to detect changes without keeping the key.
 fn hash(chain: &[u8], key: &[u8]) -> [u8; 32] {
     sha256(&[sha256(chain), sha256(key)].concat())
 }
 
-/// Takes a renewed certificate up. While its files can not be used, the former one is served.
+/// Polls the certificate files and loads a renewed certificate. While the files are unusable, the previous certificate is
+/// served.
 async fn follow(served: Served, config: Config) {
     let Served { certificate, mut known } = served;
     loop {
@@ -222,7 +225,7 @@ async fn follow(served: Served, config: Config) {
                 not_after = certificate.not_after().map(rfc3339),
                 "took up a new certificate for browsers"
             ),
-            // Perhaps one of the two files is still the former one.
+            // Only one of the two files may have been replaced so far.
             Err(error) => {
                 tracing::warn!(%error, "cannot use the new certificate for browsers");
                 continue;

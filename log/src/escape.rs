@@ -1,5 +1,6 @@
-//! Log lines of which others wrote a part: file names, and what another cluster or server said. Each event stays one line, and
-//! nothing in it moves the cursor. URLs lose their credentials and queries here, whichever code or library logs them.
+//! Escapes untrusted text in log lines: file names, and messages from other clusters or servers. Each event stays on one
+//! line and has no terminal control characters. URLs lose their credentials and queries here, whichever code or library logs
+//! them.
 
 use sealane_core::text::url::redact_urls;
 use sealane_core::text::{one_line, visible};
@@ -8,7 +9,7 @@ use std::io::{self, Write};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
-/// The message and the fields of an event, escaped. Colours are only around them.
+/// Formats an event's message and fields, escaped. Colour codes appear only around them.
 pub(crate) struct Fields;
 
 impl<'writer> FormatFields<'writer> for Fields {
@@ -19,11 +20,11 @@ impl<'writer> FormatFields<'writer> for Fields {
     }
 }
 
-/// Lines of JSON, which is allowed to have in its strings some of what a terminal obeys.
+/// Writes JSON log lines, escaping the terminal control characters that JSON allows in strings.
 pub(crate) struct Json<W>(pub(crate) W);
 
 impl<W: Write> Write for Json<W> {
-    /// Takes a whole line, as the formatter gives it.
+    /// Expects one whole line per call, which is how the formatter writes.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = visible(redact_urls(String::from_utf8_lossy(line).into_owned()));
         self.0.write_all(text.as_bytes())?;

@@ -1,5 +1,5 @@
-//! How every program of Sealane logs: the options on its command line, and its lines on standard error. The last of them stay in
-//! memory.
+//! Logging for all Sealane programs: command-line options and output to standard error. The most recent lines are also kept
+//! in memory.
 
 mod escape;
 mod ring_buffer;
@@ -12,17 +12,17 @@ use std::str::FromStr;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
-/// The environment variable that says what is logged, where the command line does not.
+/// The environment variable with the log filter, used if `--log` is not given.
 const VARIABLE: &str = "SEALANE_LOG";
 
-/// What is logged where nobody says it.
+/// The default log filter.
 const DEFAULT: &str = "info";
 
-/// What fails at an API server is told by whoever asked it, once and in our words. And a peer could flood the log with answers
-/// to pings that nobody sent.
+/// Log targets that are turned off. Callers of the Kubernetes client report its errors themselves, once. A peer could flood
+/// the log with unsolicited HTTP/2 PING acknowledgements.
 const QUIET: &str = "kube_client=off,h2::proto::ping_pong=off";
 
-/// The options of a program that logs.
+/// Command-line options for logging.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
     /// What to log: a level (off, error, warn, info, debug or trace), or a list of levels for parts of the program,
@@ -35,17 +35,17 @@ pub struct LogArgs {
 }
 
 impl LogArgs {
-    /// Begins to log. Where the process does already (it is of several components, or somebody linked them), that way of
-    /// logging holds.
+    /// Starts logging. If the process already has a subscriber (it runs several components, or embeds them), that subscriber
+    /// stays.
     pub fn start(&self) {
         start(&self.filter, self.format);
     }
 }
 
-/// Begins to log what the environment's `SEALANE_LOG` says, or this.
+/// Starts logging with the filter in `SEALANE_LOG`, or with `default`.
 ///
 /// # Errors
-/// When that makes no sense.
+/// Fails if the filter is invalid.
 pub fn start_by_environment(default: &str) -> Result<(), FilterError> {
     let stated = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     start(&stated.as_deref().unwrap_or(default).parse()?, Format::Text);
@@ -55,9 +55,9 @@ pub fn start_by_environment(default: &str) -> Result<(), FilterError> {
 fn start(filter: &Filter, format: Format) {
     let filter = EnvFilter::new(format!("{QUIET},{}", filter.0));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| ring_buffer::Kept(stderr()));
-    // Lines that can not be written (a full disk, a reader that went away) are lost: to complain there would panic.
+    // Drop lines that cannot be written (full disk, closed pipe): reporting that on stderr would panic.
     let log = log.with_ansi(stderr().is_terminal()).log_internal_errors(false);
-    // An error says that the process logs already.
+    // An error means that a subscriber is already installed.
     let _ = match format {
         Format::Text => log.fmt_fields(escape::Fields).try_init(),
         Format::Json => log
@@ -71,26 +71,27 @@ fn start(filter: &Filter, format: Format) {
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Lines of text for people.
+    /// Human-readable text lines.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// What is logged.
+/// A validated log filter.
 #[derive(Debug, Clone)]
 struct Filter(String);
 
-/// A filter that makes no sense.
+/// An invalid log filter.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
-    /// A word alone, which would be the name of a target and turn off all others: most likely a level with a slip.
+    /// A bare word that is not a level, most likely a typo. It would be read as a target name and turn off all other
+    /// targets.
     #[error(
         "`{0}` is not a log level (off, error, warn, info, debug or trace). If it is the name of a part of the program, \
          write `{0}=trace` to log everything from it"
     )]
     Word(String),
-    /// It is no list of directives.
+    /// The filter is not a valid list of directives.
     #[error("{0}")]
     Directives(#[from] ParseError),
 }
@@ -99,7 +100,7 @@ impl FromStr for Filter {
     type Err = FilterError;
 
     fn from_str(text: &str) -> Result<Self, FilterError> {
-        // A variable that is set to nothing says nothing.
+        // An empty variable counts as unset.
         let text = if text.is_empty() { DEFAULT } else { text };
         let parts: Vec<&str> = text.split(',').map(str::trim).collect();
         let is_word = |part: &&&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();

@@ -1,33 +1,34 @@
-//! The last lines of this process, for whoever can not read its standard error: it may run in a cluster that nobody can dial.
+//! A ring buffer of this process's recent log lines, for users who cannot read its stderr, e.g. in a cluster that accepts no
+//! inbound connections.
 //!
-//! Law: memory holds what was written and nothing else. What is not logged can not be asked for.
+//! Invariant: the buffer holds only lines that were logged. Lines dropped by the log filter cannot be retrieved.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Mutex, PoisonError};
 
-/// The most lines that are kept.
+/// The maximum number of buffered log lines.
 pub const KEPT: usize = 2_000;
-/// The most bytes of all of them: a sidecar stands in every pod.
+/// The maximum total size of the buffer. It is small because every pod has a sidecar.
 const MOST: usize = 512 * 1024;
-/// The most bytes of one line.
+/// The maximum size of one line.
 const LONGEST: usize = 8 * 1024;
-/// What a line ends with that was longer.
+/// Appended to a truncated line.
 const CUT: &str = "… (cut)";
 
 static LINES: Mutex<Lines> = Mutex::new(Lines::new(KEPT, MOST));
 
-/// The last lines that this process logged, oldest first, as they were written but for colours.
+/// Returns the most recent log lines, oldest first, without colour codes.
 #[must_use]
 pub fn last(lines: usize) -> Vec<String> {
     LINES.lock().unwrap_or_else(PoisonError::into_inner).last(lines)
 }
 
-/// A writer whose lines stay in memory, too: also those that can not be written.
+/// A writer that also records each line in the ring buffer, even if the write fails.
 pub(crate) struct Kept<W>(pub(crate) W);
 
 impl<W: Write> Write for Kept<W> {
-    /// Takes a whole line, as the formatter gives it.
+    /// Expects one whole line per call, which is how the formatter writes.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = plain(&String::from_utf8_lossy(line));
         LINES.lock().unwrap_or_else(PoisonError::into_inner).add(&text);
@@ -40,13 +41,13 @@ impl<W: Write> Write for Kept<W> {
     }
 }
 
-/// Lines within bounds: the oldest go first.
+/// A bounded buffer of log lines that evicts the oldest first.
 struct Lines {
     lines: VecDeque<Box<str>>,
     bytes: usize,
-    /// The most lines.
+    /// The maximum number of lines.
     kept: usize,
-    /// The most bytes.
+    /// The maximum total size.
     most: usize,
 }
 
@@ -77,7 +78,7 @@ impl Lines {
     }
 }
 
-/// A line without the colours that a terminal was given. Whatever others wrote in it was escaped before.
+/// Removes ANSI colour codes from a line. Untrusted text in the line is already escaped.
 fn plain(line: &str) -> String {
     let mut parts = line.split("\u{1b}[");
     let mut text = parts.next().unwrap_or_default().to_owned();

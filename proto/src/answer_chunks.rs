@@ -1,18 +1,18 @@
-//! Answers as whoever is asked gives them: in parts that no stream waits for long.
+//! Builds answers to diagnostic requests, split into small parts so that they do not block the stream.
 
 use crate::summary::v1::answer::Kind;
 use crate::summary::v1::{Answer, LogLines};
 
-/// About the most that one part holds, in bytes.
+/// The approximate maximum size of one part.
 const PART: usize = 32 * 1024;
 
-/// There is no answer, and this is why.
+/// An answer that refuses the request with a reason.
 #[must_use]
 pub fn refused(number: u64, why: impl Into<String>) -> Answer {
     Answer { number, more: false, kind: Some(Kind::Refused(why.into())) }
 }
 
-/// Lines of a log, oldest first: at least one part, though there be no line.
+/// Splits log lines, oldest first, into parts. Returns at least one part, even without lines.
 #[must_use]
 pub fn log(number: u64, lines: Vec<String>) -> Vec<Answer> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);

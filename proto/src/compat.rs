@@ -1,9 +1,10 @@
-//! What is left out for peers of the first version, which take no cluster name of more than 40 characters: they would refuse
-//! the whole message. Whoever takes them says so in its hello ([`crate::hello::LONG_NAMES`]).
+//! Downgrades messages for version 1 peers, which reject a whole message if a cluster name has more than 40 characters.
+//! Peers that accept long names announce it in their hello ([`crate::hello::LONG_NAMES`]).
 //!
-//! Law: what is left is what such a peer would have been told if the clusters with longer names did not exist.
+//! Invariant: the downgraded message is what the peer would receive if the clusters with long names did not exist.
 //!
-//! Such a peer also ignores draining candidates. If an import has no others, it gets the draining gateways as ordinary ones.
+//! A version 1 peer also ignores draining candidates. If an import has no other candidates, the peer gets the draining
+//! gateways as ordinary ones.
 
 use crate::agent::v1 as agent;
 use crate::federation::v1::{ViewDelta, Write};
@@ -11,12 +12,12 @@ use crate::types::v1 as wire;
 use prost::Message;
 use sealane_core::name::ClusterName;
 
-/// A view, for an agent.
+/// Downgrades a view delta for a legacy agent.
 pub fn view(delta: &mut ViewDelta) {
     use wire::view_item::Kind;
     let mut gone = Vec::new();
     delta.upserts.retain_mut(|bytes| {
-        // What cannot be read is not ours to change.
+        // Leave undecodable items unchanged.
         let Ok(mut item) = wire::ViewItem::decode(bytes.clone()) else { return true };
         let stays = match &mut item.kind {
             Some(Kind::Import(import)) => {
@@ -44,7 +45,7 @@ pub fn view(delta: &mut ViewDelta) {
     delta.deletes.extend(gone.into_iter().map(deleted));
 }
 
-/// A configuration, for a proxy.
+/// Downgrades a configuration delta for a legacy proxy.
 pub fn proxy(delta: &mut agent::ProxyDelta) {
     use agent::proxy_item::Kind;
     use agent::proxy_item_key::Kind as Key;
@@ -74,7 +75,7 @@ pub fn proxy(delta: &mut agent::ProxyDelta) {
         .extend(gone.into_iter().map(|service| agent::ProxyItemKey { kind: Some(Key::Outbound(service)) }));
 }
 
-/// A write of a catalog, for a server.
+/// Downgrades a catalog write for a legacy server.
 pub fn write(write: &mut Write) {
     use wire::catalog_change::Kind;
     for change in &mut write.changes {
@@ -92,7 +93,7 @@ pub fn write(write: &mut Write) {
     }
 }
 
-/// Whether anybody is left who exports it.
+/// Removes clusters with long names from an import. Returns whether any exporter remains.
 fn trim(import: &mut wire::Import) -> bool {
     import.clusters.retain(|name| is_short(name));
     import.candidates.retain(|candidate| is_short(&candidate.cluster));
@@ -184,7 +185,7 @@ mod tests {
                 item(export(&["west"])),
                 item(peer("west")),
             ]),
-            // Others may have exported it before.
+            // The import is deleted, because other clusters may have exported it before.
             deletes: vec![key(Key::Peer("east".to_owned())), key(Key::Import(service("one")))],
             ..Default::default()
         };

@@ -1,9 +1,9 @@
-//! Conversions between the domain and its messages, one file a subject.
+//! Conversions between domain types and protobuf messages.
 //!
-//! Law: to a message always succeeds and loses nothing; from a message gives a whole domain value or an [`Invalid`]
-//! that names the field. What a field does not say is never guessed: a missing message, an unspecified or unknown
-//! enum value, an empty oneof, a list that names a thing twice are all refused. prost drops what it does not know,
-//! so an empty oneof is how a newer writer's variant looks to an older reader.
+//! Invariant: encoding always succeeds and is lossless. Decoding returns a complete domain value, or an [`Invalid`] that
+//! names the field. Nothing is guessed: a missing message, an unspecified or unknown enum value, an empty oneof and a
+//! duplicate list entry are all rejected. prost drops unknown fields, so a newer writer's variant reaches an older reader as
+//! an empty oneof.
 
 mod admission;
 mod catalog;
@@ -20,36 +20,36 @@ pub use catalog::MAX_ENDPOINTS;
 
 use prost::Message;
 
-/// A message that is not a domain value: where, and the rule that it broke.
+/// A validation error in a protobuf message: the field and the rule that it broke.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}{rule}", if field.is_empty() { String::new() } else { format!("{field}: ") })]
 pub struct Invalid {
-    /// The path to the field, such as `changes[3].put_endpoints.endpoints[7].address`; empty for the whole message.
+    /// The path of the invalid field, such as `changes[3].put_endpoints.endpoints[7].address`. Empty for the whole message.
     pub field: String,
-    /// The rule that it broke, as a sentence about the field.
+    /// The violated rule, as a sentence about the field.
     pub rule: String,
 }
 
 impl Invalid {
-    /// A refusal of one field.
+    /// An error for one field.
     #[must_use]
     pub fn new(field: &str, rule: impl Into<String>) -> Self {
         Invalid { field: field.to_owned(), rule: rule.into() }
     }
 
-    /// The same refusal, seen from one message further out.
+    /// Prefixes the field path with the enclosing field.
     #[must_use]
     pub fn within(mut self, outer: &str) -> Self {
         self.field = if self.field.is_empty() { outer.to_owned() } else { format!("{outer}.{}", self.field) };
         self
     }
 
-    /// A message or a value that must be there is not.
+    /// An error for a missing required field.
     pub(crate) fn missing(field: &str) -> Self {
         Invalid::new(field, "is missing")
     }
 
-    /// A oneof without a value.
+    /// The error for a oneof without a known value.
     pub(crate) fn unknown(field: &str) -> Self {
         Invalid::new(
             field,
@@ -59,41 +59,41 @@ impl Invalid {
     }
 }
 
-/// A domain value that travels or rests as a message.
+/// A domain type that is sent or stored as a protobuf message.
 pub trait Wire: Sized {
-    /// The message.
+    /// The protobuf message type.
     type Message: Message + Default;
 
-    /// The message that says this value.
+    /// Converts the value to its message.
     fn to_wire(&self) -> Self::Message;
 
-    /// The value that the message says.
+    /// Validates a message and converts it.
     ///
     /// # Errors
-    /// When a field breaks its rule; the error names both.
+    /// Fails if a field is invalid. The error names the field and the rule.
     fn from_wire(message: Self::Message) -> Result<Self, Invalid>;
 
-    /// The value as bytes: the same value gives the same bytes.
+    /// Encodes the value deterministically.
     #[must_use]
     fn encode(&self) -> Vec<u8> {
         self.to_wire().encode_to_vec()
     }
 
-    /// The value as bytes that [`Wire::decode`] is known to take back. For what must never be refused later, such
-    /// as a log entry: domain values have public fields, and one that breaks a wire rule would stop every replica.
+    /// Encodes the value and checks that [`Wire::decode`] accepts the bytes. Use it for data that must never be rejected
+    /// later, such as log entries: domain types have public fields, and an invalid value would stop every replica.
     ///
     /// # Errors
-    /// When the value breaks a rule of its message.
+    /// Fails if the value breaks a rule of its message.
     fn encode_checked(&self) -> Result<Vec<u8>, Invalid> {
         let bytes = self.encode();
         Self::decode(&bytes)?;
         Ok(bytes)
     }
 
-    /// The value that the bytes say.
+    /// Decodes and validates a value.
     ///
     /// # Errors
-    /// When the bytes are not such a message, or a field breaks its rule.
+    /// Fails if the bytes are not such a message, or a field is invalid.
     fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
         let message =
             Self::Message::decode(bytes).map_err(|e| Invalid::new("", format!("undecodable bytes: {e}")))?;
@@ -101,15 +101,15 @@ pub trait Wire: Sized {
     }
 }
 
-/// A domain enum that travels as a number.
+/// A domain enum that is encoded as a protobuf enum number.
 pub trait WireEnum: Sized + Copy {
-    /// The number.
+    /// Converts the value to its protobuf enum number.
     fn to_number(self) -> i32;
 
-    /// The value of a number.
+    /// Converts a protobuf enum number to the domain value.
     ///
     /// # Errors
-    /// When the number is 0 (unspecified) or one that this build does not know.
+    /// Fails if the number is 0 (unspecified) or unknown to this build.
     fn from_number(number: i32, field: &str) -> Result<Self, Invalid>;
 }
 

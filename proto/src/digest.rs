@@ -1,8 +1,7 @@
-//! Digests: how an agent and the store find out what differs without sending it.
+//! Digests, with which an agent and the store find differences without sending the data.
 //!
-//! SHA-256 over the canonical encoding of ground facts. Both sides call these functions, the agent over its own
-//! catalog and the store over its records. What only the store knows (order of observation, revisions) stays out, and
-//! so does the order of lists whose order means nothing.
+//! Each is a SHA-256 over the canonical encoding. The agent computes them from its catalog and the store from its records,
+//! with the same functions. They exclude store-only data (observation order, revisions) and the order of unordered lists.
 
 use crate::Wire;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
@@ -14,7 +13,7 @@ use sealane_core::view::ViewItem;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
-/// Hashes parts with their lengths, under a name that no two kinds share.
+/// Hashes length-prefixed parts, with `kind` for domain separation.
 fn of<P: AsRef<[u8]>>(kind: &str, parts: impl IntoIterator<Item = P>) -> Hash {
     let mut hasher = Sha256::new();
     hasher.update(b"sealane digest 1 ");
@@ -34,50 +33,50 @@ fn sorted(parts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     parts
 }
 
-/// An export with its endpoints, in any order.
+/// The digest of an export and its endpoints, independent of their order.
 pub fn shard<'a>(export: &Export, endpoints: impl IntoIterator<Item = &'a Endpoint>) -> Hash {
     let endpoints = sorted(endpoints.into_iter().map(Wire::encode));
     of("shard", std::iter::once(export.encode()).chain(endpoints))
 }
 
-/// The same of the store's record.
+/// The digest of a stored shard, equal to that of its export and endpoints.
 #[must_use]
 pub fn of_shard(record: &Shard) -> Hash {
     shard(&record.export, record.endpoints.values().map(AsRef::as_ref))
 }
 
-/// A cluster's default network, locality and probe addresses.
+/// The digest of a cluster's default network, locality and probe addresses.
 #[must_use]
 pub fn profile(network: &NetworkName, locality: &Locality, probes: &[GatewayAddress]) -> Hash {
     let head = [network.as_str().as_bytes().to_vec(), locality.encode()];
     of("profile", head.into_iter().chain(sorted(probes.iter().map(Wire::encode))))
 }
 
-/// A cluster's gateways.
+/// The digest of a cluster's gateways.
 #[must_use]
 pub fn gateways(gateways: &[Gateway]) -> Hash {
     of("gateways", sorted(gateways.iter().map(Wire::encode)))
 }
 
-/// A trust bundle, or that there is none yet.
+/// The digest of a trust bundle, or of its absence.
 #[must_use]
 pub fn bundle(bundle: Option<&Bundle>) -> Hash {
     of("bundle", bundle.map(Wire::encode))
 }
 
-/// The namespaces that a cluster imports into.
+/// The digest of the namespaces that a cluster imports into.
 #[must_use]
 pub fn interest(namespaces: &BTreeSet<Namespace>) -> Hash {
     of("interest", namespaces.iter().map(|n| n.as_str().as_bytes().to_vec()))
 }
 
-/// One item of a view.
+/// The digest of a view item.
 #[must_use]
 pub fn view_item(item: &ViewItem) -> Hash {
     encoded_view_item(&item.encode())
 }
 
-/// The same of its encoding.
+/// The digest of an already encoded view item.
 #[must_use]
 pub fn encoded_view_item(bytes: &[u8]) -> Hash {
     of("view item", [bytes])

@@ -1,48 +1,48 @@
-//! The first message of every stream: which protocol versions each side speaks, and which federation it is of.
+//! Protocol negotiation. The first message of every stream gives each side's protocol versions, features and federation.
 
 use crate::Invalid;
 use crate::convert::field;
 use crate::federation::v1::Hello;
 use sealane_core::identity::FederationId;
 
-/// The oldest protocol version that this build speaks.
+/// The oldest protocol version that this build supports.
 pub const MIN_PROTOCOL: u32 = 1;
-/// The newest protocol version that this build speaks.
+/// The newest protocol version that this build supports.
 pub const MAX_PROTOCOL: u32 = 1;
 
-/// The feature of whoever takes cluster names of more than 40 characters. A server has it once its federation does.
+/// Feature: accepts cluster names longer than 40 characters. A server announces it once its federation allows them.
 pub const LONG_NAMES: &str = "cluster-names-63";
-/// The feature of an agent that stores membership checkpoints, and returns the latest one to restored servers.
+/// Protocol feature: the agent stores membership checkpoints, and returns the latest one to restored servers.
 pub const CHECKPOINTS: &str = "checkpoints";
-/// The feature of a gateway that listens for pods without a proxy, and of whoever serves such gateways.
+/// Feature: a gateway listens on gateway ports for pods without a proxy, or an agent configures such ports.
 pub const GATEWAY_PORTS: &str = "gateway-ports";
-/// The feature of a proxy that enforces access policies. To one without it nobody may come in where a policy is enforced.
+/// Feature: the proxy enforces access policies. A proxy without it is told to deny all callers where a policy is enforced.
 pub const ACCESS_POLICIES: &str = "access-policies";
-/// The feature of whoever takes summaries of what proxies experience, or answers questions about them.
+/// Feature: accepts connection stats summaries, or answers diagnostic requests.
 pub const SUMMARIES: &str = "summaries";
-/// The feature of an agent that takes the servers' addresses from its view stream.
+/// Protocol feature: the agent reads the servers' addresses from its view stream.
 pub const SERVER_LIST: &str = "server-list";
-/// The feature of a server that keeps draining gateways in views, as a last resort.
+/// Protocol feature: the server keeps draining gateways in views, as a last resort.
 pub const DRAINING_GATEWAYS: &str = "draining-gateways";
 
-/// Two sides that have no protocol version in common.
+/// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this side speaks protocol {ours_min} to {ours_max}, the other {theirs_min} to {theirs_max}; upgrade the {}",
     if theirs_max < ours_min { "other side" } else { "older side, which is this one" }
 )]
 pub struct Incompatible {
-    /// The oldest version of this side.
+    /// The oldest protocol version that this side supports.
     pub ours_min: u32,
-    /// The newest version of this side.
+    /// The newest protocol version that this side supports.
     pub ours_max: u32,
-    /// The oldest version of the other side.
+    /// The oldest protocol version that the peer supports.
     pub theirs_min: u32,
-    /// The newest version of the other side.
+    /// The newest protocol version that the peer supports.
     pub theirs_max: u32,
 }
 
-/// The hello of this build; `federation` is `None` for a client that does not know it yet.
+/// Builds this build's `Hello` message. `federation` is `None` for a client that does not know the federation ID yet.
 #[must_use]
 pub fn hello(federation: Option<FederationId>) -> Hello {
     Hello {
@@ -53,16 +53,16 @@ pub fn hello(federation: Option<FederationId>) -> Hello {
     }
 }
 
-/// Whether whoever said this hello has a feature.
+/// Whether the hello announces a feature.
 #[must_use]
 pub fn has(hello: &Hello, feature: &str) -> bool {
     hello.features.iter().any(|f| f == feature)
 }
 
-/// The newest version that both sides speak.
+/// Returns the newest protocol version that both sides support.
 ///
 /// # Errors
-/// When there is none, with a sentence that says which side to upgrade.
+/// Fails if there is no common version. The error says which side to upgrade.
 pub fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u32, Incompatible> {
     let newest = ours.max_protocol.min(theirs.max_protocol);
     if newest >= ours.min_protocol.max(theirs.min_protocol) && newest != 0 {
@@ -76,10 +76,10 @@ pub fn negotiate(ours: &Hello, theirs: &Hello) -> Result<u32, Incompatible> {
     })
 }
 
-/// The federation that a hello names.
+/// The federation ID in a `Hello` message, if any.
 ///
 /// # Errors
-/// When the id is neither empty nor 16 bytes.
+/// Fails if the id is neither empty nor 16 bytes.
 pub fn federation(hello: &Hello) -> Result<Option<FederationId>, Invalid> {
     if hello.federation.is_empty() {
         return Ok(None);

@@ -1,13 +1,13 @@
 //! The wire format of Sealane: generated messages and services, and their conversions to and from the domain.
 //!
-//! Law: nothing of the domain decides here. A message becomes a domain value by [`convert`], whole or with a refusal
-//! that names the field; generated types go no further than the edge of each component.
+//! Invariant: this crate has no domain logic. [`convert`] turns a message into a complete domain value or an error that
+//! names the field. Generated types are used only at the edge of each component.
 
 macro_rules! generated {
     ($(#[$doc:meta])* $module:ident, $package:literal) => {
         $(#[$doc])*
         pub mod $module {
-            /// Version 1.
+            /// The generated types of API version 1.
             #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)] // generated from the .proto files
             pub mod v1 {
                 tonic::include_proto!($package);
@@ -17,26 +17,26 @@ macro_rules! generated {
 }
 
 generated!(
-    /// The domain's data as it travels and rests.
+    /// Domain types as they are sent and stored.
     types, "sealane.types.v1");
 generated!(
-    /// What the log, the state store and snapshots hold.
+    /// The formats of the log, the state store and snapshots.
     store, "sealane.store.v1");
 generated!(
-    /// What the federation servers serve to agents and administrators.
+    /// The API of the federation servers for agents and administrators.
     federation, "sealane.federation.v1");
 generated!(
-    /// What federation servers say to each other, and what their logs hold.
+    /// Raft transport between federation servers, and the log's formats.
     peer, "sealane.peer.v1");
 generated!(
-    /// What federation servers ask of each other besides raft.
+    /// RPCs between federation servers besides raft.
     servers, "sealane.servers.v1");
 generated!(
-    /// What a cluster's agent serves to its own proxies.
+    /// The API of a cluster's agent for its proxies.
     agent, "sealane.agent.v1");
 
 generated!(
-    /// What proxies experience, and what is asked of them.
+    /// Connection stats and diagnostic requests.
     summary, "sealane.summary.v1");
 
 pub mod answer_chunks;
@@ -51,11 +51,11 @@ pub mod strategies;
 
 pub use convert::{Invalid, Wire, WireEnum};
 
-/// What the signature of a membership checkpoint is for.
+/// The signature purpose (domain separator) of a membership checkpoint.
 pub const CHECKPOINT: &str = "sealane checkpoint 1";
-/// What the signature of a goodbye is for.
+/// The signature purpose of a `Goodbye`, the notice that a cluster was removed.
 pub const GOODBYE: &str = "sealane goodbye 1";
-/// What the signature is for by which a member that is admitted again proves who it is.
+/// The signature purpose of a readmitted member's proof of its previous key.
 pub const READMIT: &str = "sealane readmit 1";
-/// What the signature of a backup is for.
+/// The signature purpose of a backup.
 pub const BACKUP: &str = "sealane backup 1";

@@ -1,7 +1,7 @@
-//! Record keys as bytes that sort as the keys do: the keys of the state store.
+//! Order-preserving byte encoding of record keys, for the state store.
 //!
-//! One tag byte (the order of the variants), then numbers big-endian; a namespace and a name each end in a zero byte,
-//! which sorts below everything that a name may hold.
+//! A key is one tag byte (in variant order), followed by its fields. Numbers are big-endian. A namespace and a name each end
+//! in a zero byte, which sorts below every character allowed in a name.
 
 use crate::Invalid;
 use sealane_core::identity::{ClusterId, ServerId};
@@ -16,7 +16,7 @@ const SHARD: u8 = 5;
 const ADMIN_RESULT: u8 = 6;
 const ADMISSION: u8 = 7;
 
-/// The bytes of a key.
+/// Encodes a key.
 #[must_use]
 pub fn encode(key: &RecordKey) -> Vec<u8> {
     let tagged = |tag: u8, rest: &[u8]| [&[tag], rest].concat();
@@ -39,10 +39,10 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
     }
 }
 
-/// The key that the bytes say.
+/// Decodes a key.
 ///
 /// # Errors
-/// When no key has these bytes.
+/// Fails if the bytes are not a valid key.
 pub fn decode(bytes: &[u8]) -> Result<RecordKey, Invalid> {
     let refusal = || Invalid::new("key", "is not a record key that this process knows");
     let (tag, rest) = bytes.split_first().ok_or_else(refusal)?;

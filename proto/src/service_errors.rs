@@ -1,9 +1,9 @@
-//! What an agent says of services that something is wrong with in its cluster: the text of `Applied.error`, a line for each,
-//! `namespace/name: sentence`. Servers show it where somebody asks about the service. What can not be read at all may be about any
-//! service: `manifests: sentence`. What is about no service, such as a node, is a sentence alone.
+//! The format of an agent's error report in `Applied.error`. Each failing service has one line, `namespace/name: sentence`,
+//! which servers show with that service. Unreadable manifests may affect any service and use `manifests: sentence`. An error
+//! about another object, such as a node, has no prefix.
 //!
-//! In the room that is left it says what AccessPolicies do to the callers of its services, and whom its gateways refuse, which is
-//! no trouble: `access namespace/name: sentence`, several lines for a service.
+//! The remaining space reports AccessPolicy decisions and callers that gateways refused. These are not errors. They use
+//! `access namespace/name: sentence`, possibly several lines per service.
 
 pub use sealane_core::diagnostics::problem::NOT_READY;
 use sealane_core::diagnostics::problem::UNREAD;
@@ -11,24 +11,24 @@ use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The longest text: servers keep not much more. Those of the first release keep a quarter of it.
+/// The maximum size of a report. Servers keep little more, and those of the first release only a quarter of it.
 pub const MOST: usize = 4_000;
-/// The longest sentence, and how short it gets where there are many: a word about each says more than all about the first.
+/// The maximum and minimum length that messages are truncated to. With many errors, a short line for each is more useful
+/// than the full first one.
 const LONGEST: usize = 400;
 const SHORTEST: usize = 100;
-/// By how much all sentences are shortened at once, until there is room for them.
+/// How much all messages are shortened per step until the report fits.
 const STEP: usize = 20;
 
-/// What a line begins with that says what policies do to callers.
+/// The prefix of a line about access decisions.
 const ACCESS: &str = "access ";
-/// The line that says that there was no room for all of these.
+/// The marker line for truncated access lines.
 const CUT: &str = "access cut";
-/// What people read then.
+/// The text shown to users in place of that marker.
 const UNTOLD: &str = "there may be more: this cluster has more policies and refused callers than its agent can tell here. Look at \
                       the conditions of its AccessPolicies";
 
-/// Says what can not be read, what is wrong with services, and what with other objects, as much as there is room for, and how
-/// much more there is.
+/// Formats errors about manifests, services and other objects. If they do not all fit, the last line counts the rest.
 #[must_use]
 pub fn say(unread: &[String], troubles: &BTreeMap<ServiceKey, String>, others: &[String]) -> String {
     let unread = unread.iter().map(|sentence| (UNREAD.to_owned(), sentence));
@@ -47,7 +47,7 @@ pub fn say(unread: &[String], troubles: &BTreeMap<ServiceKey, String>, others: &
     let mut said = String::new();
     for (told, line) in lines.iter().enumerate() {
         if said.len() + line.len() > MOST {
-            // Infallible: a String takes everything.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(said, "and {} more", lines.len() - told);
             break;
         }
@@ -57,7 +57,7 @@ pub fn say(unread: &[String], troubles: &BTreeMap<ServiceKey, String>, others: &
     said
 }
 
-/// Adds what policies do to the callers of services, as much as there is room for: the first of it comes first.
+/// Appends access lines in order, as many as fit.
 #[must_use]
 pub fn with_access(mut said: String, access: &[(ServiceKey, String)]) -> String {
     for (service, sentence) in access {
@@ -74,38 +74,38 @@ pub fn with_access(mut said: String, access: &[(ServiceKey, String)]) -> String 
     said
 }
 
-/// What policies do to the callers of a service, by what the agent of an exporter said.
+/// The access messages about a service in an exporting agent's report.
 pub fn access<'a>(said: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     turned_away(said, service).chain(said.lines().any(|line| line == CUT).then_some(UNTOLD))
 }
 
-/// Whom the gateways of a cluster refused that only imports the service, by what its agent said. That comes first, so that it
-/// does not matter whether there was room for all that follows.
+/// The callers that an importing cluster's gateways refused, from its agent's report. These lines come first, so truncation
+/// of later lines does not matter.
 pub fn turned_away<'a>(said: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     let start = format!("{ACCESS}{service}: ");
     said.lines().filter_map(move |line| line.strip_prefix(start.as_str()))
 }
 
-/// What was said without what policies do: what is wrong.
+/// The report's errors, without the access lines.
 #[must_use]
 pub fn without_access(said: &str) -> String {
     let troubles: Vec<&str> = said.lines().filter(|line| !line.starts_with(ACCESS)).collect();
     troubles.join("\n")
 }
 
-/// What was said about a service.
+/// The report's error about a service.
 #[must_use]
 pub fn about<'a>(said: &'a str, service: &ServiceKey) -> Option<&'a str> {
     let start = format!("{service}: ");
     said.lines().find_map(|line| line.strip_prefix(start.as_str()))
 }
 
-/// What was said about what can not be read.
+/// The report's errors about unreadable manifests.
 pub fn unread(said: &str) -> impl Iterator<Item = &str> {
     said.lines().filter_map(|line| line.strip_prefix(UNREAD))
 }
 
-/// In one line, and not too long.
+/// Joins a message into one line and truncates it.
 fn shorten(sentence: &str, longest: usize) -> String {
     let mut line = sentence.replace(['\n', '\r'], " ");
     if line.len() > longest {

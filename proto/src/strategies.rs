@@ -1,4 +1,4 @@
-//! Random domain values, small but of every shape, for property tests here and in other crates.
+//! Proptest strategies for small domain values of every shape, also used by other crates.
 
 mod summary;
 
@@ -37,27 +37,27 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A name of any kind, from a pattern that its rule accepts.
+/// Generates a name of any type from a regex. The regex must match only valid names.
 fn named<T: FromStr<Err = NameError> + Debug>(pattern: &'static str) -> BoxedStrategy<T> {
     pattern.prop_map(|text: String| text.parse().expect("the pattern is within the rule")).boxed()
 }
 
-/// An RFC 1123 label as a name of any kind.
+/// Generates an RFC 1123 label as a name of any type.
 pub fn label<T: FromStr<Err = NameError> + Debug>() -> BoxedStrategy<T> {
     named("[a-z0-9]([a-z0-9-]{0,6}[a-z0-9])?")
 }
 
-/// A service; few enough namespaces that some are prefixes of others.
+/// Generates a service key. There are few namespaces, so some are prefixes of others.
 pub fn service() -> impl Strategy<Value = ServiceKey> {
     (label(), label()).prop_map(|(namespace, name)| ServiceKey { namespace, name })
 }
 
-/// A SPIFFE ID of any path.
+/// Generates a SPIFFE ID with an arbitrary path.
 pub fn spiffe_id() -> impl Strategy<Value = SpiffeId> {
     named("spiffe://[a-z0-9._-]{1,8}/[A-Za-z0-9_]{1,8}(/[A-Za-z0-9_-]{1,8}){0,2}")
 }
 
-/// Text of any characters.
+/// Generates a short string of arbitrary characters.
 fn text() -> impl Strategy<Value = String> {
     "\\PC{0,12}"
 }
@@ -82,7 +82,7 @@ fn instance_id() -> impl Strategy<Value = InstanceId> {
     any::<[u8; 16]>().prop_map(InstanceId)
 }
 
-/// A revision.
+/// Generates an arbitrary revision.
 pub fn revision() -> impl Strategy<Value = Revision> {
     any::<(u64, u64)>().prop_map(|(generation, index)| Revision { generation, index })
 }
@@ -95,13 +95,13 @@ fn port_number() -> impl Strategy<Value = u16> {
     1..=u16::MAX
 }
 
-/// A locality.
+/// Generates an arbitrary locality.
 pub fn locality() -> impl Strategy<Value = Locality> {
     (option::of(named("[A-Za-z0-9._-]{0,6}")), option::of(named("[A-Za-z0-9._-]{0,6}")))
         .prop_map(|(region, zone)| Locality { region, zone })
 }
 
-/// An endpoint.
+/// Generates an arbitrary endpoint.
 pub fn endpoint() -> impl Strategy<Value = Endpoint> {
     let place = (locality(), option::of(label()), option::of(label()));
     (
@@ -138,20 +138,20 @@ pub fn endpoint() -> impl Strategy<Value = Endpoint> {
         )
 }
 
-/// A gateway's address.
+/// Generates an arbitrary gateway address.
 pub fn gateway_address() -> impl Strategy<Value = GatewayAddress> {
     let host = prop_oneof![any::<IpAddr>().prop_map(GatewayHost::Ip), label().prop_map(GatewayHost::Dns)];
     (host, port_number()).prop_map(|(host, port)| GatewayAddress { host, port })
 }
 
-/// A gateway.
+/// Generates an arbitrary gateway.
 pub fn gateway() -> impl Strategy<Value = Gateway> {
     (gateway_address(), label(), locality(), any::<u32>(), any::<bool>()).prop_map(
         |(address, network, locality, weight, ready)| Gateway { address, network, locality, weight, ready },
     )
 }
 
-/// A trust bundle; its roots are bytes, not certificates.
+/// Generates a trust bundle whose roots are random bytes, not certificates.
 pub fn bundle() -> impl Strategy<Value = Bundle> {
     (label(), any::<u64>(), any::<u32>(), vec(vec(any::<u8>(), 1..20), 1..=8)).prop_map(
         |(trust_domain, sequence, refresh_hint_s, roots)| Bundle {
@@ -169,7 +169,7 @@ fn port() -> impl Strategy<Value = Port> {
         .prop_map(|(name, protocol, port, app_protocol)| Port { name, protocol, port, app_protocol })
 }
 
-/// What a valid export says.
+/// The spec of a valid export.
 pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
     let sentences = || btree_map(text(), text(), 0..3);
     let affinity = (select(vec![SessionAffinity::None, SessionAffinity::ClientIp]), option::of(any::<u32>()));
@@ -199,7 +199,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
         )
 }
 
-/// An export.
+/// Generates an arbitrary export.
 pub fn export() -> impl Strategy<Value = Export> {
     let spec = prop_oneof![
         4 => export_spec().prop_map(Ok),
@@ -212,7 +212,7 @@ pub fn export() -> impl Strategy<Value = Export> {
     })
 }
 
-/// A shard.
+/// Generates an arbitrary shard.
 pub fn shard() -> impl Strategy<Value = Shard> {
     (export(), any::<u64>(), vec(endpoint(), 0..4), revision(), any::<bool>()).prop_map(
         |(export, observed, endpoints, changed, strict)| {
@@ -222,7 +222,7 @@ pub fn shard() -> impl Strategy<Value = Shard> {
     )
 }
 
-/// A refusal.
+/// Generates an arbitrary refusal.
 pub fn refusal() -> impl Strategy<Value = Refusal> {
     use RefusalCode::{Consumed, Exists, Expired, Forbidden, Forgotten, Invalid, NotFound};
     (select(vec![NotFound, Exists, Forbidden, Expired, Consumed, Invalid, Forgotten]), text())
@@ -237,7 +237,7 @@ fn verdict() -> impl Strategy<Value = LaneVerdict> {
     select(vec![LaneVerdict::Up, LaneVerdict::Down])
 }
 
-/// A change to a catalog.
+/// Generates an arbitrary catalog change.
 pub fn catalog_change() -> impl Strategy<Value = CatalogChange> {
     let ids = || btree_set(named("e-[a-z2-7]{13}"), 0..4);
     prop_oneof![
@@ -403,13 +403,13 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// A command.
+/// Generates an arbitrary command.
 pub fn command() -> impl Strategy<Value = Command> {
     (1..=VERSION, millis(), option::of(principal()), action())
         .prop_map(|(min_version, at, principal, action)| Command { min_version, at, principal, action })
 }
 
-/// A reply.
+/// Generates an arbitrary command reply.
 pub fn reply() -> impl Strategy<Value = Reply> {
     let session = prop_oneof![
         Just(Ok(())),
@@ -442,7 +442,7 @@ pub fn reply() -> impl Strategy<Value = Reply> {
     ]
 }
 
-/// A record's key.
+/// Generates an arbitrary record key.
 pub fn record_key() -> impl Strategy<Value = RecordKey> {
     prop_oneof![
         Just(RecordKey::Meta),
@@ -552,7 +552,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
     })
 }
 
-/// A record.
+/// Generates an arbitrary state record.
 pub fn record() -> impl Strategy<Value = Record> {
     prop_oneof![
         meta().prop_map(Record::Meta),
@@ -609,11 +609,11 @@ fn candidate() -> impl Strategy<Value = Candidate> {
         .prop_map(|(draining, cluster, tier, path)| Candidate { draining, cluster, tier, path })
 }
 
-/// An import.
+/// Generates an arbitrary import.
 pub fn import() -> impl Strategy<Value = Import> {
     let whys = select(Unreached::ALL.to_vec());
     let unreached = btree_map(label(), whys, 0..3);
-    // In their order, by which alone what drains is last.
+    // Sorted, which puts draining candidates last.
     let candidates = btree_set(candidate(), 0..3).prop_map(|set| set.into_iter().collect::<Vec<_>>());
     (service(), export_spec(), btree_set(label(), 0..3), candidates, unreached).prop_map(
         |(service, spec, clusters, candidates, unreached)| Import {
@@ -692,7 +692,7 @@ fn peer() -> impl Strategy<Value = Peer> {
     )
 }
 
-/// An item of a view.
+/// Generates an arbitrary view item.
 pub fn view_item() -> impl Strategy<Value = ViewItem> {
     prop_oneof![
         import().prop_map(|i| ViewItem::Import(Arc::new(i))),
@@ -701,7 +701,7 @@ pub fn view_item() -> impl Strategy<Value = ViewItem> {
     ]
 }
 
-/// The key of an item of a view.
+/// Generates an arbitrary view key.
 pub fn view_key() -> impl Strategy<Value = ViewKey> {
     prop_oneof![
         service().prop_map(ViewKey::Import),

@@ -1,4 +1,4 @@
-//! Wiring: from the command line to a running proxy, and its end.
+//! Startup and shutdown of the proxy.
 
 pub(crate) mod admin;
 pub(crate) mod args;
@@ -40,19 +40,20 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// Probe results on their way to the agent: a few seconds' worth of many peers.
+/// Capacity of the queue of probe results for the agent: a few seconds' worth for many peers.
 const PROBE_RESULTS: usize = 1024;
 
-/// How long nothing may be open before a proxy that drains ends whose application can call others: it may be about to.
+/// A draining proxy with outbound listeners exits only after it has had no connection for this long, because its application
+/// may be about to open one.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// How long what is still done beside the proxy may hold up its end: a name that nobody resolves any more, a file.
+/// How long blocking work, such as a DNS lookup or file I/O, may delay the exit.
 const LEFTOVERS: Duration = Duration::from_secs(1);
 
-/// Runs a proxy until SIGTERM or SIGINT and its drain.
+/// Runs a proxy until SIGTERM or SIGINT, then drains it.
 ///
 /// # Errors
-/// When it can not start: an address that is taken, a directory that can not be used, an identity that is refused.
+/// Fails if the proxy cannot start: an address is in use, the directory is unusable, or the identity is refused.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some((flag, why)) = args.of_no_use() {
         bail!("{flag} is of no use here, so leave it out: {why}");
@@ -92,7 +93,7 @@ async fn run_until_told(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes connections for a while longer, until those who send them here know that this proxy ends.
+/// Keeps accepting connections for `time`, so that load balancers can notice the shutdown.
 async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>) {
     if time.is_zero() {
         return;
@@ -127,11 +128,11 @@ impl Signals {
     }
 }
 
-/// Tasks that end with the proxy.
+/// Background tasks that stop when the proxy stops.
 #[derive(Debug)]
 pub(crate) struct Background {
     tasks: Vec<tokio::task::JoinHandle<()>>,
-    /// Keeps other proxies from the state directory.
+    /// The lock on the state directory.
     _directory: Option<File>,
 }
 
@@ -149,14 +150,14 @@ impl Drop for Background {
     }
 }
 
-/// The listeners, bound before anything else so that a taken address is found at once.
+/// The listeners. They are bound first, so that an address in use fails the start at once.
 struct Listeners {
     admin: TcpListener,
     probes: Option<TcpListener>,
     traffic: Traffic,
 }
 
-/// Where peers and applications connect.
+/// The listeners for peers and applications.
 struct Traffic {
     inbound: TcpListener,
     outbound: Vec<(TcpListener, crate::config::snapshot::ImportPort)>,
@@ -193,7 +194,7 @@ impl Listeners {
 }
 
 impl Traffic {
-    /// Serves whoever connects from now on.
+    /// Starts accepting connections.
     fn open(
         self,
         background: &mut Background,
@@ -230,14 +231,14 @@ impl Traffic {
             }
         }
         if let Some(listener) = self.capture_inbound {
-            // A gate of its own: callers without a proxy must not take the room of those with one.
+            // A separate limiter, so that callers without a proxy cannot use up the slots of callers with one.
             let gate = Gate::new(limits(args));
             background.spawn(inbound_capture::serve(Arc::clone(context), gate, listener));
         }
     }
 }
 
-/// Starts everything; returns once the proxy serves.
+/// Starts all listeners and tasks, and returns once the proxy is serving.
 async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let directory = args.dir.as_deref().map(take_directory).transpose()?;
     let mut background = Background { tasks: Vec::new(), _directory: directory };
@@ -255,7 +256,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     tracing::info!(address = %admin_address, "the admin listener is open");
     background.spawn(admin::serve(Arc::clone(&shown), listeners.admin, admin_proxy_header(&args)));
     if let Some(listener) = listeners.probes {
-        // Without an identity too: the application is as well as before.
+        // Serve app probes even without an identity, which does not affect the application's health.
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
     }
 
@@ -308,13 +309,13 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::follow(Arc::clone(&context), results));
     }
-    // Nobody is served by guesses: the first configuration, saved or from the agent, comes before the first connection.
+    // Accept no connection before the first configuration, saved or from the agent, is loaded.
     let mut changes = context.current.changes();
     while !context.current.load().configured() && changes.changed().await.is_ok() {}
     listeners.traffic.open(&mut background, &context, &args, behalves);
     port_listeners::tried(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
-    // The only place that sets it.
+    // Cannot fail: the context is set only here.
     let _ = shown.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
@@ -367,7 +368,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     }
 }
 
-/// Makes the state directory where it is missing, and takes it for this process.
+/// Creates the state directory if needed, and locks it.
 fn take_directory(directory: &Path) -> anyhow::Result<File> {
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -377,7 +378,8 @@ fn take_directory(directory: &Path) -> anyhow::Result<File> {
     file::lock(directory).context("--dir")
 }
 
-/// As many descriptors as we may have: each connection takes two, one more for each side that was ever full, and pipes two.
+/// Raises the file descriptor limit to the hard limit. A connection needs two descriptors, one more for each side that was
+/// ever full, and two for each pipe.
 fn raise_descriptor_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

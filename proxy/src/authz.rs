@@ -1,4 +1,4 @@
-//! Who may come in: a pure function of the service, the peers we know and the identity that was proved.
+//! Inbound authorization: a pure function of the service, the known peers and the caller's verified identity.
 //!
 //! The access policies of a pod may keep out some of them: `policy` decides that, `inbound::handshake_authz` asks it within
 //! a handshake, and `audit` counts what came of it.
@@ -13,36 +13,36 @@ use sealane_core::name::{ClusterName, TrustDomain};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The peers by trust domain.
+/// The peer clusters, keyed by trust domain.
 pub(crate) type Domains = BTreeMap<TrustDomain, Arc<Peer>>;
 
-/// Whom a listener admits.
+/// Which callers a listener accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Admits {
-    /// Workloads of these clusters, as long as they import from us.
+    /// Allows workloads of these clusters, as long as the clusters import from this one.
     Importers(BTreeSet<ClusterName>),
-    /// Anyone of a cluster that we know: probes.
+    /// Any identity of a known cluster. Used for probes.
     Known,
 }
 
-/// A peer that is not admitted.
+/// Why a peer is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
-    /// No cluster that we know has its trust domain.
+    /// The trust domain belongs to no known cluster.
     #[error("the trust domain {0} belongs to no cluster that this one deals with")]
     UnknownDomain(TrustDomain),
-    /// It is no workload, so nobody's call comes from it.
+    /// The identity is neither a workload's nor a delegated one.
     #[error("{0} is not a workload, and does not say for which one it calls")]
     NoCaller(SpiffeId),
-    /// Its cluster does not import the service.
+    /// The caller's cluster does not import the service.
     #[error("cluster {0} does not import this service")]
     NotAnImporter(ClusterName),
 }
 
-/// The cluster that an identity belongs to, when it is admitted.
+/// Authorizes an identity, and returns its cluster.
 ///
 /// # Errors
-/// When its trust domain is unknown, its cluster is not among the importers, or it is a gateway that calls for nobody.
+/// Fails if the trust domain is unknown, the cluster is not an importer, or the identity is a gateway's own.
 pub(crate) fn authorize<'a>(
     domains: &'a Domains,
     admits: &Admits,
@@ -58,7 +58,7 @@ pub(crate) fn authorize<'a>(
     if admitted { Ok(cluster) } else { Err(Denied::NotAnImporter(cluster.name.clone())) }
 }
 
-/// Whether a cluster's workloads may call a service that these import.
+/// Whether a cluster's workloads may call a service with these importers.
 pub(crate) fn imports(cluster: &Peer, importers: &BTreeSet<ClusterName>) -> bool {
     (cluster.own || cluster.imports_from_us) && importers.contains(&cluster.name)
 }
@@ -109,7 +109,7 @@ mod tests {
             let result = authorize(&domains, &admits, &id).map(|p| p.name.as_str().to_owned());
             assert_eq!(result, expected.map(str::to_owned), "{admits:?} {domain}");
         }
-        // What a gateway is for is asking whether others live, not calling them.
+        // A gateway's own identity may probe peers, but not call services.
         let importers = names(&["us", "west"]);
         for (path, calls) in [("sealane/gateway", false), ("sealane/gateway/ns/a/sa/b", true)] {
             let id = SpiffeId::parse(&format!("spiffe://west.test/{path}")).unwrap();

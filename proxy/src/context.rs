@@ -11,35 +11,35 @@ use sealane_trust::tls::Identity;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What every stage shares.
+/// The state that all connection handlers share.
 #[derive(Debug)]
 pub(crate) struct Context {
-    /// The configuration.
+    /// The current configuration snapshot.
     pub(crate) current: Arc<Current>,
-    /// Who we are.
+    /// The proxy's own identity.
     pub(crate) identity: Identity,
-    /// The record of connections.
+    /// The connection log.
     pub(crate) connections: Arc<Connections>,
-    /// The counters.
+    /// The metrics.
     pub(crate) metrics: Arc<Metrics>,
-    /// The end.
+    /// The shutdown state.
     pub(crate) drain: Drain,
-    /// For splicing.
+    /// The pipe pool for splicing.
     pub(crate) pipes: Arc<Pipes>,
-    /// The mark of our own sockets, where we may set one and captured connections make it useful.
+    /// The mark for our own sockets, if capture is on and we have the permission to set it.
     pub(crate) mark: Option<u32>,
-    /// Our own listeners: never dialled by us.
+    /// The addresses of our own listeners, which the proxy never dials.
     pub(crate) own: Vec<SocketAddr>,
-    /// What the streams of sessions hold in memory.
+    /// The memory budget of session streams.
     pub(crate) held: Arc<Held>,
-    /// The streams that callers may continue by a connection of its own.
+    /// The streams that callers may migrate to a dedicated connection.
     pub(crate) expected: Arc<Expected>,
-    /// Connections of local applications at a time: to imports, and as many to elsewhere.
+    /// The limit for connections of local applications. It applies separately to imports and to passthrough.
     pub(crate) max_outbound: usize,
 }
 
 impl Context {
-    /// Whether there are as many connections of a direction as there may be.
+    /// Whether the connection limit of a direction is reached.
     pub(crate) fn is_full(&self, direction: Direction) -> bool {
         usize::try_from(self.metrics.active(direction).get()).unwrap_or(0) >= self.max_outbound
     }

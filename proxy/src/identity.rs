@@ -1,10 +1,10 @@
-//! Our SVID: got once by a single-use token and renewed at half-life by itself, or got and renewed by the ServiceAccount token of
-//! our pod; exchanged under running connections.
+//! The proxy's SVID. It is issued for a single-use workload token and renews itself at half-life, or it is issued and
+//! renewed with the pod's ServiceAccount token. Rotation does not affect open connections.
 //!
-//! The key is made here and never leaves. With a state directory it is kept there (0600), so that a restarted proxy
-//! needs neither token nor agent. The agent is known by the roots in the token and its identity `sealane/agent`.
+//! The key is generated here and never leaves. With a state directory it is saved there (0600), so that a restarted proxy
+//! needs neither token nor agent. The agent is verified by the roots in the token and by its identity `sealane/agent`.
 //!
-//! A certificate that expired, because the agent was away, is good for its own renewal: see [`standing`].
+//! A certificate that expired during an agent outage can still be used to renew itself.
 
 mod attestation;
 mod delegated;
@@ -43,69 +43,69 @@ use tonic::transport::Channel;
 use wait_reason::Awaited;
 use zeroize::Zeroizing;
 
-/// The key that the token is used with, until there is an SVID.
+/// The file with the key that the token is bound to, until there is an SVID.
 const TOKEN_KEY: &str = "token.key";
-/// The SVID: chain and key in one file, so that they always belong together.
+/// The file with the SVID. Chain and key share one file, so that they always match.
 const SVID: &str = "svid.pem";
 const MAX_CHAIN_FILE: u64 = 128 * 1024;
 const CALL: Duration = Duration::from_secs(10);
-/// How long a start waits for another identity than the one that it has.
+/// How long startup waits for a new identity before it falls back to the saved one.
 const EXCHANGE: Duration = Duration::from_secs(5);
-/// How long it waits where the one that it has is as good. Connections wait too meanwhile.
+/// The shorter wait at startup if the saved identity is still valid. Connections are delayed meanwhile.
 const RESTART: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// The least time between two renewals, whatever the certificates say: one that its issuer's own end cut short may be
-/// past half of its life when it comes.
+/// Minimum time between two renewals. A certificate that is cut short by its issuer's expiry may already be past half-life
+/// on arrival.
 const LEAST_BETWEEN: Duration = Duration::from_millis(500);
-/// How often a token file that is waited for is looked for.
+/// How often to check for a missing token file.
 const TOKEN_LOOK: Duration = Duration::from_secs(1);
-/// The wall clock is looked at this often: it may jump, and timers do not follow it.
+/// How often the wall clock and the pod's root certificates are rechecked. The clock may jump, and timers do not follow it.
 const LOOK: Duration = Duration::from_secs(15);
 
-/// What follows when a certificate can not be saved.
+/// The log message when a certificate cannot be saved.
 const UNSAVED: &str = "cannot save the proxy's new certificate: the proxy uses it, and has to get another one from the agent \
                        after a restart";
 
-/// No identity, and no sense in trying again.
+/// A permanent failure to get an identity.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityRefused {
-    /// The token file.
+    /// The token file is unusable.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The key.
+    /// The private key cannot be generated, read or saved.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// A key file could not be read or written.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// The request.
+    /// The CSR cannot be created.
     #[error(transparent)]
     Csr(#[from] CsrError),
-    /// What the agent issued.
+    /// The issued certificate is unusable.
     #[error("the agent issued a certificate that cannot be used: {0}")]
     Identity(#[from] IdentityError),
-    /// The agent's roots.
+    /// The agent's root certificates are invalid.
     #[error("the agent's root certificates cannot be used: {0}")]
     Bundle(#[from] BundleError),
-    /// The agent's addresses.
+    /// The agent's addresses are invalid.
     #[error(transparent)]
     Channel(#[from] ChannelError),
-    /// The agent says no.
+    /// The agent rejects the workload token.
     #[error(
         "the agent refuses to issue an identity: {0}. Create a new token with `sealane agent workload-token`"
     )]
     Agent(String),
-    /// What the pod is given for it.
+    /// The pod's token file or root certificate file is unusable.
     #[error(transparent)]
     PodFile(#[from] PodFileError),
-    /// The agent says no to our pod.
+    /// The agent rejects the pod's ServiceAccount token.
     #[error("the agent refuses to issue an identity to this pod: {0}")]
     Pod(String),
-    /// The agent issued for another trust domain than its own.
+    /// The agent issued an identity outside its own trust domain.
     #[error("the agent issued {0}, which is not in the token's trust domain")]
     ForeignIdentity(SpiffeId),
-    /// The saved certificate is over, and there is no token.
+    /// The saved certificate is unusable, and there is no token.
     #[error(
         "the saved identity cannot be used ({0}), and there is no token for a new one: create a token with \
          `sealane agent workload-token`"
@@ -113,40 +113,40 @@ pub(crate) enum IdentityRefused {
     NoToken(&'static str),
 }
 
-/// An identity in use, and all that keeps it so.
+/// Obtains the proxy's identity and renews it.
 #[derive(Debug)]
 pub(crate) struct Keeper {
-    /// What we present.
+    /// The identity that the proxy presents.
     pub(crate) identity: Identity,
     agent: Agent,
     policy: Arc<FederationPeers>,
     channel: Channel,
     mark: Option<u32>,
     directory: Option<PathBuf>,
-    /// What our pod renews it with; `None` where it renews itself.
+    /// The pod's files for renewal; `None` if the certificate renews itself.
     pod: Option<PodFiles>,
 }
 
-/// Where to look for an identity.
+/// The inputs for obtaining an identity.
 #[derive(Debug, Clone)]
 pub(crate) struct Sources {
-    /// What our pod is given, where the identity is to be that of a pod. The token file does not count then.
+    /// The pod's ServiceAccount token and roots. If set, the token file is ignored.
     pub(crate) pod: Option<PodFiles>,
-    /// The token file.
+    /// The path of the workload token file.
     pub(crate) token: Option<PathBuf>,
-    /// Wait for it where it is needed and not there.
+    /// Wait for the token file if it is needed and missing.
     pub(crate) wait: bool,
     /// The state directory.
     pub(crate) directory: Option<PathBuf>,
-    /// Dial the agent here, whatever the token says.
+    /// Agent addresses that override those in the token.
     pub(crate) agent: Vec<String>,
-    /// The mark on connections to the agent.
+    /// The socket mark on connections to the agent.
     pub(crate) mark: Option<u32>,
-    /// Where it is said what is waited for.
+    /// Receives the reason for waiting, which `/readyz` shows.
     pub(crate) awaited: Awaited,
 }
 
-/// A channel to the agent, as whom we are; without an identity nobody.
+/// Creates a channel to the agent. Without an identity it presents no client certificate.
 fn dial(
     agent: &Agent,
     identity: Option<&Identity>,
@@ -162,16 +162,16 @@ fn policy(bundle: Bundle) -> Arc<FederationPeers> {
     Arc::new(FederationPeers::matching(bundle, move |svid| svid.spiffe_id == agent))
 }
 
-/// How long a start waits for another identity than this one.
+/// How long startup waits for a new identity before it falls back to this one.
 fn patience(saved: &Identity, policy: &FederationPeers) -> Duration {
     if expiry::stands(saved, &policy.bundle()) { RESTART } else { EXCHANGE }
 }
 
 impl Keeper {
-    /// Takes the saved identity, or gets one by the token; waits for the agent as long as that takes.
+    /// Loads the saved identity, or enrolls with the token. Waits for the agent as long as necessary.
     ///
     /// # Errors
-    /// When it can not be had at all.
+    /// Fails on permanent errors, such as a rejected token or an unusable file.
     pub(crate) async fn obtain(sources: Sources) -> Result<Self, IdentityRefused> {
         match sources.pod.clone() {
             Some(files) => Self::of_pod(files, sources).await,
@@ -179,10 +179,10 @@ impl Keeper {
         }
     }
 
-    /// By the pod's token. An identity that was saved serves while the agent is away.
+    /// Enrolls with the pod's ServiceAccount token. A saved identity is the fallback while the agent is down.
     async fn of_pod(files: PodFiles, sources: Sources) -> Result<Self, IdentityRefused> {
         let Sources { directory, agent: addresses, mark, awaited, .. } = sources;
-        // A wrong path is no reason to wait.
+        // Fail at once if the token path is wrong.
         files.token()?;
         let policy = policy(files.roots(None)?);
         let agent = Agent::known(addresses, &policy.bundle());
@@ -216,11 +216,11 @@ impl Keeper {
         let token = token.as_deref().map_or(Err(TokenError::Absent), token_file::Token::read);
         let has_expired = |identity: &Identity| identity.current().is_expired(clock::now());
         let (saved, known) = match (&token, saved, directory.as_deref()) {
-            // What has expired is no reason to do without what somebody made for this proxy.
+            // Prefer a new token to an expired identity.
             (Ok(token), Some(saved), Some(directory)) if has_expired(&saved) && token.is_new(directory) => {
                 (None, None)
             }
-            // Of another account, or of a cluster that joined anew: somebody wants another identity here.
+            // A new token asks for a new identity, as for another account or a cluster that joined again.
             (Ok(token), Some(saved), Some(directory)) if token.is_new(directory) => {
                 match exchange(token, &addresses, directory, (mark, &awaited)).await {
                     Ok(issued) => (Some(issued), None),
@@ -257,25 +257,25 @@ impl Keeper {
                     "it is missing, damaged, too old to be renewed or from another trust domain",
                 ));
             }
-            // The file is there, and says more than that there is no token.
+            // The file exists, so its own error is more useful than "no token".
             (None, Err(error)) => return Err(error.into()),
         };
         let channel = dial(&agent, Some(&identity), &policy, mark)?;
         Ok(Keeper { identity, agent, policy, channel, mark, directory, pod: None })
     }
 
-    /// The channel to the agent, under our identity.
+    /// The channel to the agent, authenticated with our identity.
     pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
-    /// The identities under which this gateway calls for others.
+    /// Creates the cache of delegated certificates, with which this gateway calls for pods without a proxy.
     pub(crate) fn behalves(&self) -> Arc<Behalves> {
         Behalves::of_agent(self.channel(), self.identity.clone(), Arc::clone(&self.policy))
     }
 
-    /// Renews at half-life, for ever, and saves the agent's address once the agent has answered there. A pod's certificate is
-    /// renewed as soon as the cluster drops the root that signed it.
+    /// Renews the certificate at half-life, forever, and saves the agent's address once the agent has answered there. A
+    /// pod's certificate is also renewed as soon as the cluster drops the root that signed it.
     pub(crate) async fn keep(self, metrics: Arc<Metrics>, answered: CancellationToken) {
         let mut failures = 0u32;
         let mut is_remembered = false;
@@ -315,7 +315,7 @@ impl Keeper {
                             tracing::warn!(error, left_s, "cannot renew the proxy's certificate yet");
                         }
                     }
-                    // Nobody talks to this proxy until the agent is found to be back.
+                    // Retry sooner: peers reject this proxy until the agent has renewed its expired certificate.
                     let longest = match Standing::of(&svid, now) {
                         Standing::Renewable => LONGEST_PAUSE,
                         Standing::Valid | Standing::Over => Duration::from_secs(60),
@@ -326,7 +326,7 @@ impl Keeper {
         }
     }
 
-    /// Waits until our certificate is worth nothing any more, where we can get another one by ourselves.
+    /// Waits until the cluster drops the root of our certificate. Never returns without a pod token to get a new one.
     async fn disowned(&self, roots: &mut Option<Bundle>) {
         match &self.pod {
             Some(files) => files.disown(&self.identity, roots).await,
@@ -358,9 +358,10 @@ impl Keeper {
         Ok(())
     }
 
-    /// By the certificate that we have.
+    /// Renews by authenticating with the current certificate.
     async fn renewed(&self, csr: &Csr) -> Result<wire::IssueReply, String> {
-        // The agent ends the connections of certificates that have expired: what others ask for on theirs is not in the way here.
+        // Use a separate channel: the agent closes connections of expired certificates, and other requests on the shared one
+        // must not interfere.
         let channel = dial(&self.agent, Some(&self.identity), &self.policy, self.mark);
         let mut client = IdentityClient::new(channel.map_err(|e| e.to_string())?);
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
@@ -369,8 +370,8 @@ impl Keeper {
         Ok(reply.map_err(|status| sealane_runtime::error_text::causes(&status))?.into_inner())
     }
 
-    /// By the token of our pod. Where nobody can check it now, the certificate renews itself: the API server may be away for
-    /// longer than a certificate lasts.
+    /// Renews with the pod's token. If the token cannot be checked now, falls back to the current certificate: an API server
+    /// outage may outlast a certificate.
     async fn renewed_to_pod(&self, files: &PodFiles, csr: &Csr) -> Result<wire::IssueReply, String> {
         let why = match self.attested(files, csr).await {
             Ok(reply) => return Ok(reply),
@@ -384,12 +385,12 @@ impl Keeper {
         let (read, told) = (files.clone(), self.policy.bundle());
         let roots = beside(move || read.roots(Some(&told)).map_err(|e| e.to_string())).await;
         let policy = policy(roots.flatten().map_err(Unissued::Later)?);
-        // As nobody: an agent with a new root does not take the certificate that we have.
+        // Present no client certificate: an agent with a new root would reject ours.
         let channel = dial(&self.agent, None, &policy, self.mark);
         Proof::Pod(files).show(channel.map_err(|e| Unissued::Later(e.to_string()))?, csr).await
     }
 
-    /// New roots of our own cluster: the agent is known by them from now on.
+    /// Adopts new roots of our cluster, which verify the agent from now on.
     async fn take_bundle(&self, message: Option<sealane_proto::types::v1::Bundle>) {
         let Some(bundle) = message.and_then(|m| own_bundle(m, &self.agent.trust_domain)) else { return };
         if self.policy.replace(bundle) {
@@ -404,8 +405,8 @@ impl Keeper {
     }
 }
 
-/// Saves where the agent is and how it is known, for a start without a token. Only once it has answered there: an address that
-/// was mistyped must not outlive the option that gave it.
+/// Saves the agent's addresses and roots for a start without a token. Call it only after the agent has answered there, so
+/// that a mistyped address does not outlive its flag.
 async fn remember(agent: &Agent, policy: &FederationPeers, directory: &Path) {
     let (agent, directory) = (agent.clone().with_roots(&policy.bundle()), directory.to_owned());
     let saved = beside(move || agent.save(&directory)).await;
@@ -414,7 +415,7 @@ async fn remember(agent: &Agent, policy: &FederationPeers, directory: &Path) {
     }
 }
 
-/// Does what waits for the disk, while traffic goes on.
+/// Runs blocking disk I/O off the runtime workers.
 async fn beside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
     tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())
 }
@@ -428,9 +429,9 @@ fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> O
     Bundle::new(bundle.trust_domain, roots).ok()
 }
 
-/// Waits until there is a token file, whatever is in it.
+/// Waits until the token file exists, whatever it contains.
 async fn appears(token: &Path, awaited: &Awaited) {
-    // What can not be looked at is not waited for: reading it says why.
+    // Do not wait if the check itself fails: reading the file will report the error.
     let is_missing = || matches!(token.try_exists(), Ok(false));
     if !is_missing() {
         return;
@@ -445,7 +446,7 @@ async fn appears(token: &Path, awaited: &Awaited) {
     }
 }
 
-/// The identity kept on disk, where it still serves or can be renewed; where one is there and can not, the log says why.
+/// Loads the saved identity, if it is valid or renewable. Logs why an existing one is unusable.
 fn saved(directory: &Path) -> Option<Identity> {
     let path = directory.join(SVID);
     let text = match file::read_private(&path, MAX_CHAIN_FILE) {
@@ -473,8 +474,8 @@ fn save(directory: &Path, chain: &[CertificateDer<'static>], key: &PrivateKey) -
     file::write(&directory.join(SVID), text.as_bytes(), Access::Private)
 }
 
-/// The key that the token is bound to, or will be: the same one after a crash, because only it may retry. So it is saved before
-/// the token is used, or the token is not used.
+/// Loads or creates the key that the token is bound to. Only the same key may retry after a crash, so the token is used only
+/// once the key is saved.
 fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused> {
     let Some(path) = directory.map(|d| d.join(TOKEN_KEY)) else { return Ok(PrivateKey::generate()?) };
     if path.exists() {
@@ -485,7 +486,7 @@ fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, IdentityRefused
     Ok(key)
 }
 
-/// Gets another identity for one that still serves, by a new token; where the agent is away that can wait.
+/// Replaces a working identity by using a new token. Gives up after a timeout if the agent is down.
 async fn exchange(
     token: &token_file::Token,
     addresses: &[String],
@@ -540,7 +541,7 @@ async fn issue(
     Ok(identity)
 }
 
-/// Asks until the agent answers; a refusal is final.
+/// Retries until the agent answers. A refusal is final.
 async fn ask(
     channel: &Channel,
     proof: &Proof<'_>,
@@ -566,7 +567,7 @@ fn pause(failures: u32, longest: Duration) -> Duration {
     backoff::delay(FIRST_PAUSE, longest, failures, Jitter::Equal)
 }
 
-/// Waits for half-life, less up to a tenth of it so that proxies started together do not renew together.
+/// Waits until half-life, minus up to 10 % jitter so that proxies started together do not renew together.
 async fn wait_until_due(svid: &Svid) {
     let half = svid.half_life().since(svid.not_before);
     let early = half / 10;

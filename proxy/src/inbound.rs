@@ -1,6 +1,6 @@
-//! The stages of a connection that a peer opened: shared by sidecars and by gateways that terminate.
+//! Inbound connections from peers, shared by sidecars and by gateways that terminate TLS.
 //!
-//! It is a single one, or a session with many inside.
+//! A connection carries either a single stream, or a session with many.
 
 pub(crate) mod capture;
 pub(crate) mod connect_retry;
@@ -47,16 +47,16 @@ const RECONNECT_INTERVAL_MS: std::ops::Range<u64> = 1_100..1_900;
 /// A connection whose ClientHello was read.
 #[derive(Debug)]
 pub(crate) struct Arrived {
-    /// The socket.
+    /// The accepted TCP connection.
     pub(crate) stream: TcpStream,
-    /// What it said.
+    /// The ClientHello.
     pub(crate) hello: Hello,
-    /// Where it comes from.
+    /// The source address.
     pub(crate) from: SocketAddr,
 }
 
 impl Arrived {
-    /// Tells the caller that it can not be served here, so that it goes elsewhere.
+    /// Sends the alert `internal_error`, so that the caller retries elsewhere.
     pub(crate) async fn unanswered(self) {
         let Arrived { stream, hello, .. } = self;
         drop(hello);
@@ -64,7 +64,7 @@ impl Arrived {
     }
 }
 
-/// Lets a connection in and reads what it asks for; `None` when it was turned away.
+/// Applies the connection limits and reads the ClientHello; `None` if the connection was rejected.
 pub(crate) async fn named(
     context: &Context,
     gate: &Arc<Gate>,
@@ -88,7 +88,7 @@ pub(crate) async fn named(
     };
     let alert = match read {
         Ok(hello) if !hello.asks.tls13 => Alert::ProtocolVersion,
-        // Those that are led on need not be known here; of those that end here the handshake finds the right one.
+        // A forwarded ALPN protocol need not be known here. For terminated connections the handshake negotiates it.
         Ok(hello) if !hello.asks.is_ours() => Alert::NoApplicationProtocol,
         Ok(hello) => return Some((pass, stream, hello)),
         Err(error) => {
@@ -105,19 +105,19 @@ pub(crate) async fn named(
     None
 }
 
-/// Waits until a connection must make room for others.
+/// Waits until the limiter evicts the connection.
 pub(crate) async fn evicted(context: &Context, pass: &Pass) -> io::Error {
     pass.evicted().await;
     context.metrics.turned_away("evicted");
     io::Error::other("closed, because its source address opened too many connections")
 }
 
-/// Ends a connection here: the application is dialled first, then the handshake is finished, so that a dead
-/// application is a failed handshake to the caller, who can go elsewhere. The other way round where it was dialled for a few
-/// already who have not proved themselves, and where access policies keep the caller from the place that was dialled. Gives the
-/// connection back when no application answers, or when our certificate has expired, which no caller accepts.
+/// Terminates TLS here. The application is dialled before the handshake finishes, so a dead application fails the handshake
+/// and the caller can retry elsewhere. The handshake comes first if the pre-authentication limit is reached, or if access
+/// policies deny the caller at the dialled backend. Returns the connection if no application answers, or if our certificate
+/// has expired.
 ///
-/// One that continues a stream is led to that.
+/// A connection that migrates a stream is handed to that stream.
 pub(crate) async fn terminate(
     context: &Arc<Context>,
     pass: &Pass,
@@ -173,7 +173,7 @@ pub(crate) async fn terminate(
         }
     };
     pass.settle();
-    // As it was when it verified the caller: its root may have been replaced during the handshake.
+    // Use the peer that verified the caller: its root may have been replaced during the handshake.
     let verified = |_| service.admission.cluster_of(&tls::server::peer(&stream)?).cloned();
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
@@ -204,7 +204,7 @@ pub(crate) async fn terminate(
     None
 }
 
-/// Records a failed handshake. `refused` says why if access policies refused the caller.
+/// Records a failed handshake. `refused` is the reason, if access policies denied the caller.
 fn fail_handshake(connection: Connection, refused: Option<String>, error: &io::Error) {
     let failure = match &refused {
         Some(why) => Some(Failure::new(Reason::NotAllowed, why)),
@@ -214,7 +214,8 @@ fn fail_handshake(connection: Connection, refused: Option<String>, error: &io::E
     connection.fail(Verdict::Refused, why, failure.as_slice());
 }
 
-/// Counts a caller whom access policies refused in its handshake, and says why; `None` when something else ended that.
+/// Counts a caller that access policies denied in the handshake, and returns the reason; `None` if the handshake failed
+/// otherwise.
 fn refused(context: &Context, service: &Inbound, hearing: &Hearing) -> Option<String> {
     let ruling = hearing.ruling()?;
     let (caller, policies) = (&ruling.caller, ruling.refusal()?);
@@ -223,7 +224,7 @@ fn refused(context: &Context, service: &Inbound, hearing: &Hearing) -> Option<St
     Some(format!("{caller} is named by none of the pod's access policies ({})", policies.join(", ")))
 }
 
-/// Leads a caller that proved itself to a place that its policies leave open: to the one that was dialled, or else to another.
+/// Connects an authenticated caller to a backend that allows it: the one already dialled, or else another.
 async fn heard(
     context: &Context,
     service: &Inbound,
@@ -257,19 +258,19 @@ struct Dialled {
     _load: Load,
 }
 
-/// Why there is no connection to an application.
+/// An error connecting to an application.
 #[derive(Debug, thiserror::Error)]
 enum Undialled {
-    /// It was dialled for too many who have not proved themselves.
+    /// The pre-authentication limit is reached.
     #[error("the caller has to prove who it is first")]
     ProveFirst,
-    /// None of the places answers.
+    /// No backend answers.
     #[error("the application does not answer: {}", .0.why)]
     Dead(Unserved),
 }
 
 impl Undialled {
-    /// The places where it fails.
+    /// The failure at each backend.
     fn failures(&self) -> &[Failure] {
         match self {
             Undialled::ProveFirst => &[],
@@ -287,7 +288,7 @@ async fn dial(
     unauthenticated: Option<(&TcpStream, &Pass)>,
 ) -> Result<Dialled, Undialled> {
     let (tries, mark) = (Tries::new(context, places, End::Application, fallback), context.mark);
-    // Boxed: an open connection must not keep room for its attempts.
+    // Box the future, so that an open connection does not keep the memory for its connect attempts.
     let dialling = Box::pin(tries.run(
         |place, _| async move {
             let Some((caller, pass)) = unauthenticated else {
@@ -330,15 +331,15 @@ async fn dial_one(place: &Arc<Place>, mark: Option<u32>, caller: Caller) -> Resu
     }
 }
 
-/// One connect to an application; `None` if it got no answer.
+/// Makes one connect attempt to an application; `None` if it timed out.
 async fn connect_once(to: SocketAddr, mark: Option<u32>) -> Option<io::Result<TcpStream>> {
     let interval = Duration::from_millis(rand::random_range(RECONNECT_INTERVAL_MS));
     timeout(interval, tls::client::connect(to, mark)).await.ok()
 }
 
-/// Waits until a caller that waits for a slow application closes its connection, or is evicted.
+/// Waits until the caller closes its connection or is evicted, while a slow application is being connected.
 async fn caller_gone(context: &Context, caller: &TcpStream, pass: &Pass) -> io::Error {
-    // A prompt connect is never cancelled: the application would get an empty connection that is not counted.
+    // Never cancel a fast connect: the application would get an empty connection that is not counted.
     sleep(APP_HEDGE_DELAY).await;
     tokio::select! {
         Err(error) = more_from_caller(caller) => error,
@@ -346,7 +347,7 @@ async fn caller_gone(context: &Context, caller: &TcpStream, pass: &Pass) -> io::
     }
 }
 
-/// Notes who the peer is, by this connection's certificates; `None` when its cluster is gone by now.
+/// Records the identities from this connection's certificates. Returns the peer's cluster; `None` if it has been removed.
 pub(crate) fn identify(
     context: &Context,
     stream: &ServerStream,
@@ -364,7 +365,7 @@ pub(crate) fn identify(
 }
 
 impl Dialled {
-    /// Carries the caller's bytes to the application and back.
+    /// Relays bytes between the caller and the application.
     async fn carry(self, stream: &mut impl Far, peer: &Peer, connection: Connection) {
         let Dialled { place, mut application, visit, _load } = self;
         connection.note(|facts| facts.application = Some(place.application()));
@@ -388,13 +389,13 @@ async fn carry(application: &mut TcpStream, stream: &mut impl Far, peer: &Peer, 
     match relayed {
         Ok(()) => connection.end(Verdict::Closed, ""),
         Err(broken) => {
-            // Neither side may take what it got for the whole.
+            // Reset the other side, so that it does not mistake a truncated stream for a complete one.
             match broken.side {
                 Side::Plain => stream.cut(),
                 Side::Tls => reset_on_drop(application),
             }
             let why = broken.to_string();
-            // Callers may go away at any time.
+            // A caller that disconnects is not a failure.
             let failure = (broken.side == Side::Plain).then(|| Failure::new(Reason::Broken, &why));
             connection.fail(Verdict::Failed, why, failure.as_slice());
         }

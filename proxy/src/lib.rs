@@ -1,4 +1,4 @@
-//! The proxy: one data plane in three roles, mTLS from end to end.
+//! The proxy: the data plane for sidecars and gateways, with end-to-end mTLS.
 //!
 //! Law: plain text never leaves the host; nothing is decided by what a peer claims, only by what its certificate
 //! proves; the configuration in use changes at once and drops no connection (but those of a removed cluster, those that an
@@ -28,17 +28,17 @@ pub use app::run;
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
-    /// The first bytes of a connection.
+    /// Parses a TLS ClientHello.
     pub fn client_hello(bytes: &[u8]) {
         crate::tls::client_hello::check::check(bytes);
     }
 
-    /// What a load balancer says first.
+    /// Parses a PROXY protocol header.
     pub fn proxy_header(bytes: &[u8]) {
         crate::listen::proxy_protocol::check::check(bytes);
     }
 
-    /// The frames of a session.
+    /// Parses the frames of a session.
     pub fn session_frames(bytes: &[u8]) {
         crate::session::frames::check::check(bytes);
     }

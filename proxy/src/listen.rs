@@ -1,4 +1,4 @@
-//! Accepting: whatever happens to one connection, the next is taken.
+//! Accept loops. A failure of one connection never stops the loop.
 
 pub(crate) mod app_health;
 pub(crate) mod conn_limit;
@@ -15,8 +15,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Whether a connection for an import comes from an application here. Any other is turned away: whoever calls through this proxy
-/// calls under its identity.
+/// Whether a connection to an import comes from a local application. Others are reset, since they would call under this
+/// proxy's identity.
 pub(crate) fn is_ours(context: &Context, stream: &TcpStream, from: SocketAddr) -> bool {
     let ours = stream.local_addr().is_ok_and(|to| is_local(from, to));
     if !ours {
@@ -27,10 +27,10 @@ pub(crate) fn is_ours(context: &Context, stream: &TcpStream, from: SocketAddr) -
     ours
 }
 
-/// Whether a connection that was made to one of our addresses began in this network namespace. Only there does the way to the
-/// address that it comes from begin at that address; a further address of an interface can at least be bound there.
+/// Whether a connection to one of our addresses started in this network namespace. Only then is its source address also the
+/// source of the route to it. A secondary address of an interface can at least be bound here.
 fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
-    // A listener on [::] has IPv4's connections too, under mapped addresses.
+    // A listener on `[::]` also gets IPv4 connections, with mapped addresses.
     let ip = from.ip().to_canonical();
     // A link-local address keeps its interface.
     let from = if ip.is_ipv4() { SocketAddr::new(ip, from.port()) } else { from };
@@ -38,7 +38,8 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
         address.set_port(0);
         UdpSocket::bind(address).is_ok()
     };
-    // Documentation has these; who can bind them can bind all (`ip_nonlocal_bind`), and that says nothing.
+    // These are documentation addresses. If they can be bound, any address can (`ip_nonlocal_bind`), and the bind test
+    // proves nothing.
     let nobodys: IpAddr = match ip {
         IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
@@ -49,13 +50,13 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
         || binds(from) && !binds(SocketAddr::new(nobodys, 0))
 }
 
-/// Accepts until there is a word to end; then the port is closed.
+/// Accepts connections until `end` completes, then closes the port.
 pub(crate) async fn accept(
     listener: TcpListener,
     end: impl Future<Output = ()>,
     serve: impl Fn(TcpStream, SocketAddr),
 ) {
-    // Where this fails, each connection is tuned by itself.
+    // If this fails, each connection sets its own socket options.
     let _ = tcp_stream::tune(&listener);
     let mut end = pin!(end);
     let mut backoff = accept_backoff();
@@ -72,7 +73,7 @@ pub(crate) async fn accept(
                     serve(stream, from);
                 }
             }
-            // The peer went away before we took it.
+            // The peer disconnected before the accept.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(error = system(&error), "cannot accept a connection");
@@ -112,14 +113,14 @@ mod tests {
             ("127.21.0.10:1", true),
             ("[::1]:1", true),
             ("[::ffff:127.0.0.1]:1", true),
-            // Of documentation: nobody's.
+            // A documentation address, assigned to no host.
             ("198.51.100.7:1", false),
             ("[::ffff:198.51.100.7]:1", false),
             ("[2001:db8::7]:1", false),
         ] {
             assert_eq!(is_local(from.parse().unwrap(), to), expected, "{from}");
         }
-        // Both ends have one address.
+        // Both ends have the same address.
         let own: SocketAddr = "198.51.100.7:15001".parse().unwrap();
         assert!(is_local("198.51.100.7:1".parse().unwrap(), own));
     }

@@ -1,4 +1,4 @@
-//! Entry point.
+//! The entry point of the proxy binary.
 
 use clap::Parser;
 use sealane_runtime::error_text::complain;

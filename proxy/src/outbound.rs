@@ -1,17 +1,16 @@
-//! The life of an outbound connection: import, choice, dial, handshake, bytes.
+//! Outbound connections: look up the import, pick a candidate, connect, handshake, relay.
 //!
-//! Nothing is read from the client before a peer is connected, and connected means that the handshake finished. TLS 1.3
-//! lets a server refuse after that; until the first byte went either way the next candidate is tried then too. A peer that
-//! refuses our certificate has passed nothing on, so the next one is told again what the client said first.
+//! Nothing is read from the client until the handshake with a peer has finished. TLS 1.3 lets a server refuse after that, so
+//! the next candidate is still tried until the first byte has moved in either direction. A peer that rejects our certificate
+//! has forwarded nothing, so the client's first bytes are replayed to the next one.
 //!
-//! Where the peer keeps sessions, a connection is a stream of one. It goes on at once, and before the peer has taken it no more
-//! is read from the client than can be said again elsewhere.
+//! If the peer supports sessions, a connection is a stream of one. It sends at once, but until the peer accepts it, reads
+//! from the client are limited to the replay buffer.
 //!
-//! A slow attempt keeps running while the next candidate is tried. What failed or was overtaken counts against its candidate,
-//! unless the fault is ours, or it was a stream of a kept session.
+//! A slow attempt keeps running while the next candidate is tried. A failed or overtaken attempt counts against its
+//! candidate, unless the fault is local or it was a stream of a pooled session.
 //!
-//! A gateway that is called by pods without a proxy leads their connections the same way, under certificates that name their
-//! workloads.
+//! A gateway forwards connections of pods without a proxy the same way, with delegated certificates.
 
 pub(crate) mod capture;
 pub(crate) mod listeners;
@@ -53,39 +52,39 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use upstream::{Line, Opened, PoolPolicy, Prepared};
 
-/// The most candidates that one connection tries.
+/// The maximum number of attempts for one connection.
 const MAX_ATTEMPTS: usize = 8;
 
-/// Why a connection ended whose caller has another address by now, or none.
+/// The caller's source address was released or reassigned.
 const LEFT: Over = Over {
     why: "the caller's address belongs to another workload, or to nobody",
     reason: Reason::NotAllowed,
 };
 
-/// What leads a connection to an import.
+/// The parameters of one connection to an import.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
-    /// Where it may go.
+    /// The candidates.
     pub(crate) choices: &'a [Arc<Choice>],
-    /// The mark of a client that keeps its place.
+    /// The client's hash, with ClientIP affinity.
     pub(crate) client: Option<u64>,
-    /// For whom a gateway calls; nobody but the application beside it is behind a sidecar.
+    /// The pod for which a gateway calls. `None` in a sidecar.
     pub(crate) behalf: Option<Behalf>,
 }
 
-/// A caller without a proxy.
+/// A pod without a proxy, on whose behalf a gateway calls.
 #[derive(Debug)]
 pub(crate) struct Behalf {
-    /// What is presented for it.
+    /// The delegated identity to present.
     pub(crate) identity: Identity,
-    /// Its address; nothing where nobody in particular calls.
+    /// The pod's address; `None` for a test call.
     pub(crate) source: Option<IpAddr>,
-    /// Cancelled when its address belongs to somebody else.
+    /// Cancelled when the address is released or reassigned.
     pub(crate) over: CancellationToken,
 }
 
 impl Call<'_> {
-    /// What peers are shown.
+    /// The identity presented to peers.
     fn identity<'a>(&'a self, context: &'a Context) -> &'a Identity {
         self.behalf.as_ref().map_or(&context.identity, |behalf| &behalf.identity)
     }
@@ -97,13 +96,13 @@ impl Call<'_> {
         }
     }
 
-    /// Whose streams its own may share a session with.
+    /// The pool key: only streams with the same key share a session.
     fn whose(&self, context: &Context) -> Whose {
         let origin = self.behalf.as_ref().and_then(|behalf| behalf.source);
         Whose { origin, shown: self.identity(context).certified() }
     }
 
-    /// Waits until it must end, and says why.
+    /// Waits until the connection is revoked, and returns the reason.
     async fn over(&self, dial: &Dial, connection: &Connection) -> Over {
         let Some(behalf) = &self.behalf else { return connection.over(&dial.gone).await };
         tokio::select! {
@@ -131,7 +130,7 @@ pub(crate) async fn serve(context: Arc<Context>, client: TcpStream, from: Socket
         reset_on_drop(&client);
         let ImportPort { service, port } = &import;
         let why = format!("port {port} of {service} is not imported here");
-        // The connection does not name what is not imported.
+        // The connection record names only imported services, so count the failure separately.
         let failure = Failure::new(Reason::NowhereToGo, &why);
         context.connections.failed(Direction::Outbound, service, failure);
         return connection.end(Verdict::Refused, why);
@@ -146,15 +145,15 @@ pub(crate) async fn serve(context: Arc<Context>, client: TcpStream, from: Socket
     }
 }
 
-/// The mark of an application that keeps its endpoint: that of its pod's address. By loopback every pod has the same one, so
-/// there a number of this proxy stands for it.
+/// The affinity hash of an application: that of its pod's address. The loopback address is the same in every pod, so a
+/// random number of this proxy replaces it.
 fn mark_of(application: IpAddr) -> u64 {
     static OWN: LazyLock<u64> = LazyLock::new(rand::random);
     let address = application.to_canonical();
     if address.is_loopback() { *OWN } else { mark(address.to_string().as_bytes()) }
 }
 
-/// Bytes: one connection for one connection.
+/// Proxies opaque TCP: one upstream connection or stream for each client connection.
 pub(crate) async fn opaque(
     context: &Context,
     mut client: TcpStream,
@@ -168,7 +167,7 @@ pub(crate) async fn opaque(
             Ok(next) => next,
             Err(why) => return connection.end(Verdict::Failed, why),
         };
-        // The connection keeps only the address of what it reached.
+        // Keep only the address, so that the connection stays small.
         let next = next
             .map(|(opened, choice, dial)| (opened.line, opened.lease, opened.reached.address, choice, dial));
         let Some((line, _lease, address, choice, dial)) = next else {
@@ -200,7 +199,7 @@ struct Ended {
     then: Then,
     verdict: Verdict,
     why: String,
-    /// `None` where the caller itself went away: then nothing failed.
+    /// `None` if the client itself disconnected, which is not a failure.
     reason: Option<Reason>,
 }
 
@@ -226,7 +225,7 @@ async fn carry(
         Ok(result) => result,
         Err(over) => {
             line.cut();
-            // Whether a caller may call is for the called side to say.
+            // Only the called side reports authorization failures.
             let reason = if over.reason == Reason::NotAllowed { Reason::Broken } else { over.reason };
             let (then, verdict) = (Then::Over, Verdict::Failed);
             return Err(Ended { then, verdict, why: over.why.into(), reason: Some(reason) });
@@ -251,14 +250,14 @@ async fn carry(
         Broke::Application => None,
         Broke::Expired => Some(Reason::Certificate),
         Broke::Refused => Some(Reason::FarEnd),
-        // Within the handshake, as the peer sees it: it refuses for another reason than our certificate.
+        // From the peer's side this is still the handshake. It refuses for a reason other than our certificate.
         Broke::Peer if tls::alert_of(&broken.source).is_some() => Some(Reason::FarEnd),
         Broke::Session | Broke::Peer => Some(Reason::Broken),
     };
     let why = tls::why(&broken.source);
     let (verdict, why) = match broke {
         Broke::Application => {
-            // The peer must not take what it got for the whole.
+            // Reset, so that the peer does not mistake a truncated stream for a complete one.
             line.cut();
             (Verdict::Failed, broken.to_string())
         }
@@ -278,27 +277,27 @@ async fn carry(
     Err(Ended { then, verdict, why, reason })
 }
 
-/// The candidates of one connection, and what became of them.
+/// The connect attempts of one connection: retries, hedging and their results.
 struct Attempts<'a> {
     call: &'a Call<'a>,
     tried: Vec<bool>,
     count: usize,
-    /// When the attempt began that connected last.
+    /// The start time of the attempt that connected last.
     began: u64,
     deadline: Instant,
-    /// The limit for one candidate.
+    /// The timeout for one candidate.
     candidate_timeout: Duration,
     reasons: String,
     failures: Vec<Failure>,
-    /// The first that was not reached, for whoever asks how far a call comes.
+    /// The first failed attempt, for the report of a test call.
     first: Option<Box<Missed<'a>>>,
-    /// How long the TCP connection took of the one that was.
+    /// The TCP connect time of the successful attempt.
     connected: Duration,
-    /// A kept session sent the connection away. Others may be as old, so it opens a new one.
+    /// A pooled session refused the stream. Others may be just as stale, so open a new one.
     opens: bool,
 }
 
-/// A candidate that was not reached.
+/// A failed attempt to reach a candidate.
 struct Missed<'a> {
     choice: &'a Choice,
     dial: &'a Dial,
@@ -306,7 +305,7 @@ struct Missed<'a> {
     took: Duration,
 }
 
-/// A candidate that can be dialled.
+/// An upstream candidate that has a valid dial configuration.
 #[derive(Clone, Copy)]
 struct Candidate<'a> {
     index: usize,
@@ -314,12 +313,12 @@ struct Candidate<'a> {
     dial: &'a Dial,
 }
 
-/// What an attempt waits for.
+/// The event that completes a connection attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AttemptKind {
-    /// The answer to a stream of a pooled session.
+    /// The attempt waits for the response to a stream of a pooled session.
     Stream,
-    /// The handshake of a new connection.
+    /// The attempt waits for the handshake of a new connection.
     Handshake,
 }
 
@@ -363,7 +362,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Connects to the next candidate that answers; `None` when there is none left.
+    /// Connects to the next candidate that responds; `None` if none is left.
     async fn next(
         &mut self,
         context: &Context,
@@ -372,7 +371,7 @@ impl<'a> Attempts<'a> {
         let (candidate, prepared) = self.prepare(context, connection, None).await?;
         let (opened, Candidate { choice, dial, .. }) = match prepared {
             Prepared::Ready(opened) => (opened, candidate),
-            // Boxed: a connection must not keep room for its attempts.
+            // Boxed, so that a connection does not keep memory for its attempts.
             prepared => Box::pin(self.race(context, connection, (candidate, prepared))).await?,
         };
         self.connected = opened.connected;
@@ -410,12 +409,12 @@ impl<'a> Attempts<'a> {
         first: (Candidate<'a>, Prepared),
     ) -> Option<(Opened, Candidate<'a>)> {
         let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
-        // A stalled stream is hedged by a new connection to the same candidate and slot. That shows whether the candidate is
-        // silent or only an endpoint behind it, and lets a gateway eject that endpoint.
+        // Hedge a stalled stream with a new connection to the same candidate and slot. That shows whether the candidate
+        // itself or only an endpoint behind it is unresponsive, and lets a gateway eject that endpoint.
         let (mut reconnect, mut has_stream) = (None, false);
-        // Tried again when nothing else runs: the candidate of a stream that failed after it was hedged.
+        // The candidate of a stream that failed after it was hedged. It is retried when no other attempt is running.
         let mut deferred: Option<(Candidate<'a>, String)> = None;
-        // Tried once when no other candidate is left: another slot of a slow gateway. Released gateways do not hedge.
+        // Another slot of a slow gateway, tried once when no other candidate is left. Released gateways do not hedge.
         let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
             if let Some((candidate, prepared)) = next.take() {
@@ -508,7 +507,7 @@ impl<'a> Attempts<'a> {
         self.deadline.min(Instant::now() + timeout)
     }
 
-    /// An attempt lost to another. Its candidate can be tried again if the winner fails after all.
+    /// Handles an attempt that lost to another. Its candidate can be tried again if the winner fails after all.
     fn cancelled(&mut self, context: &Context, loser: &CandidateAttempt<'a>, winner: &CandidateAttempt<'a>) {
         let (Candidate { index, choice, dial }, kind) = loser.key;
         self.tried[index] = index == winner.key.0.index;
@@ -562,7 +561,7 @@ impl<'a> Attempts<'a> {
             let at = pick(&seen, self.call.client.map_or_else(|| Lot::Roll(rand::random()), Lot::Client))?;
             let choice = &self.call.choices[at];
             if seen[at].standing == Standing::HalfOpen && !choice.health.claim_trial(now) {
-                // Another connection has the trial: it counts as ejected until that one knows.
+                // Another connection has the trial. The candidate counts as ejected until that ends.
                 continue;
             }
             (self.tried[at], self.began) = (true, now);
@@ -577,7 +576,7 @@ impl<'a> Attempts<'a> {
         self.missed(choice, why, failure);
     }
 
-    /// It may serve by another session, and is not to blame for the end of the last one.
+    /// Allows a retry of this candidate on a new session. The end of the last session is not its fault.
     fn again(&mut self, choice: &Choice, why: &str) {
         note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.opens = true;
@@ -587,14 +586,14 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// It was not reached, and is not to blame.
+    /// Records a failed candidate without ejecting it.
     fn missed(&mut self, choice: &Choice, why: &str, failure: Failure) {
         note(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.failures.push(failure.of(&choice.cluster));
     }
 }
 
-/// Waits until the other end has accepted a line.
+/// Waits until the peer has accepted the stream.
 async fn confirm(mut opened: Opened) -> Result<Opened, AttemptError> {
     opened.line.taken().await.map_err(AttemptError::Stream)?;
     Ok(opened)
@@ -614,7 +613,7 @@ fn note(reasons: &mut String, reason: &str) {
     let _ = write!(reasons, "{separator}{reason}");
 }
 
-/// The application at the other end took the connection.
+/// Records that the application at the other end accepted the connection.
 fn served(choice: &Choice, connection: &Connection) {
     choice.health.served();
     connection.made();

@@ -1,4 +1,4 @@
-//! The roles, each the life of a connection read from top to bottom.
+//! Connection handling for each role, in the order of its stages.
 
 pub(crate) mod gateway;
 pub(crate) mod sidecar;

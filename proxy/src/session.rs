@@ -1,8 +1,8 @@
-//! Sessions that proxies keep between them: mTLS with HTTP/2 inside, and each client connection a stream of its own.
+//! Sessions between proxies: HTTP/2 over mTLS, with one stream for each client connection.
 //!
-//! Law: a session serves one caller under one certificate, one service port and one place; the server name of its handshake says
-//! which. The called proxy decides for each stream anew. A stream that is slow delays no other: each has a window of its own,
-//! and the session's window has room for all of them. On a slow link, one that has much to send keeps a [`pace`].
+//! Invariant: a session serves one caller with one certificate, one service port and one destination, as named by its SNI.
+//! The called proxy authorizes each stream separately. A slow stream delays no other: each has its own flow control window,
+//! and the connection window has room for all of them. On a slow link, a stream with much to send is paced.
 //!
 //! What decides is pure: [`selection`], [`slots`], [`proxy_status`], [`rapid_reset`], [`frames`], the state of [`migration`] and
 //! the limits of [`memory_budget`].
@@ -28,48 +28,49 @@ pub(crate) use selection::Rules;
 use crate::io::tcp_stream::PLAIN;
 use std::time::Duration;
 
-/// The name of our tunnels in an extended CONNECT. No application's own request has one.
+/// The `:protocol` of our extended CONNECT tunnels. No application request has it.
 pub(crate) const TUNNEL: &str = "sealane-tunnel";
-/// The most streams of a session at a time. A caller opens fewer if the called proxy says that it takes fewer.
+/// The maximum number of concurrent streams in a session. A caller opens fewer if the called proxy announces a lower limit.
 pub(crate) const STREAMS: u32 = 64;
-/// How long a session is kept that has no stream.
+/// How long a session without streams stays pooled.
 pub(crate) const IDLE: Duration = Duration::from_secs(10);
-/// How long a session takes new streams that goes straight to a proxy, which can say when it ends.
+/// How long a direct session to a proxy accepts new streams. That proxy can announce its own shutdown.
 pub(crate) const LIFE: Duration = Duration::from_secs(600);
-/// How many slots of a gateway a caller keeps sessions with, if its connections do not need more.
+/// The number of gateway slots that a caller keeps sessions with, unless its connections need more.
 pub(crate) const SLOTS: usize = 3;
 
-/// What a stream may send before it was read: 10 MB/s at a round trip of 50 ms.
+/// The flow control window of a stream: 10 MB/s at a round trip of 50 ms.
 const WINDOW: u32 = 512 * 1024;
-/// The same while a peer holds much that its applications or ours do not read.
+/// The stream window while a peer's streams buffer much unread data.
 const NARROW: u32 = WINDOW / 8;
-/// Room for all streams at once, so that none that is not read takes another's.
+/// Room for all stream windows at once, so that an unread stream cannot block another.
 const ALL_WINDOWS: u32 = STREAMS * WINDOW;
-/// The most that is written at once: as much as is read at once.
+/// The largest frame, which equals the read buffer size.
 const FRAME: u32 = PLAIN as u32;
-/// What a stream may have waiting for its turn.
+/// The bytes that a stream may have queued for sending.
 const UNSENT: usize = 2 * PLAIN;
-/// The most that the headers of a stream may take.
+/// The size limit for the headers of a stream.
 const HEADERS: u32 = 16 * 1024;
 
-/// Room for small frames that wait in the HTTP/2 library until the streams' tasks take them. Each takes what it lacks to 256
-/// bytes, which is about the memory that the library needs for it, and beyond this the session ends. The tasks take them after each
-/// turn of the [`carrier`], whatever their applications do. The rest is for a task whose thread gets no processor for a while.
+/// The budget for small DATA frames that wait in h2 until the stream tasks read them. Each frame costs its shortfall from
+/// 256 bytes, about the memory that h2 needs for it. Exceeding the budget ends the session. The tasks drain their frames
+/// after each read turn of the transport, whatever their applications do. The margin is for a task whose thread is
+/// descheduled for a while.
 const SMALL_FRAMES: usize = 64 * transport::FRAMES * 256;
 
-/// Streams that were broken off, of which late frames are known for a second.
+/// The number of reset streams whose late frames h2 still recognizes for a second.
 const BROKEN_OFF: usize = 512;
-/// The HTTP/2 library answers a later frame with a reset, and ends a session after so many of these in its whole life. The limit
-/// bounds the memory for resets that a peer does not read. Earlier versions have 1,024.
+/// The maximum number of resets that the HTTP/2 library sends for late frames in a session's lifetime before it ends the
+/// session. The limit bounds the memory for resets that a peer does not read. Earlier versions use 1,024.
 const MAX_LIBRARY_RESETS: usize = 4 * 1024;
-/// After so many aborted streams a caller opens no new ones in a session. So all fit into [`BROKEN_OFF`], also those that are still
-/// open, and the session stays below [`MAX_LIBRARY_RESETS`].
+/// After this many aborted streams a caller opens no new ones in a session. So all fit into [`MAX_RESET_STREAMS`], including
+/// those still open, and the session stays below [`MAX_LIBRARY_RESETS`].
 pub(crate) const MAX_ABORTED_STREAMS: usize = BROKEN_OFF - STREAMS as usize;
-/// Streams that were taken back before this proxy looked at them. A proxy that is short of time sees many at once, of callers that
-/// mean well; [`conduct`] tells them from others.
+/// The limit for streams that were reset before this proxy accepted them. A proxy short of CPU sees many at once from
+/// well-behaved callers; the rapid reset guard detects the abusive ones.
 const UNSEEN: usize = 4 * STREAMS as usize;
 
-/// The caller's side.
+/// The HTTP/2 settings of the calling side.
 fn client() -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
@@ -86,7 +87,7 @@ fn client() -> h2::client::Builder {
     builder
 }
 
-/// The called side.
+/// The HTTP/2 settings of the called side.
 pub(crate) fn server() -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder

@@ -1,46 +1,48 @@
 //! The timeouts and hedge delays of connection setup, for all hops: caller, gateway, called proxy, application.
 //!
-//! After a hedge delay, the next endpoint is tried while the slow attempt keeps running. So the delays are short, and the
-//! timeouts are long: a busy endpoint is given up only when nothing else has answered either.
+//! After a hedge delay, the next endpoint is tried while the slow attempt keeps running. So hedge delays are short and
+//! timeouts are long: a busy endpoint is abandoned only when no other has responded either.
 //!
-//! Invariant: an inner hop acts before the hop outside it, so the hop next to a failure is the one that handles it.
+//! Invariant: an inner hop times out before the hop outside it, so the hop nearest to a failure handles it.
 
 use std::time::Duration;
 
-/// From a proxy to an application.
+/// Hedge delay from a proxy to an application.
 pub(crate) const APP_HEDGE_DELAY: Duration = Duration::from_millis(200);
-/// From a gateway to a sidecar, until the answer to the ClientHello.
+/// Hedge delay from a gateway to a sidecar, until the answer to the ClientHello.
 pub(crate) const SIDECAR_HEDGE_DELAY: Duration = Duration::from_millis(400);
-/// From a caller to one address of a gateway's DNS name, until the end of the handshake.
+/// Hedge delay from a caller to one address of a gateway's DNS name, until the end of the handshake.
 pub(crate) const ADDRESS_HEDGE_DELAY: Duration = Duration::from_millis(800);
-/// From a caller to a gateway or a sidecar, until the end of the handshake.
+/// Hedge delay from a caller to a gateway or a sidecar, until the end of the handshake.
 pub(crate) const CALLER_HEDGE_DELAY: Duration = Duration::from_millis(1200);
-/// The minimum time after which a session counts as stalled if it answers no new stream.
+/// The minimum time without a response to a new stream after which a session counts as stalled.
 pub(crate) const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How long a handshake may take, from the first byte on.
+/// The TLS handshake timeout, counted from the first byte.
 pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
-/// A TCP connection to another proxy. It allows two SYN retransmits.
+/// TCP connect timeout to another proxy. It allows two SYN retransmits.
 pub(crate) const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// The first lookup of a name. The system resolver waits 5 s for each silent name server.
+/// Timeout for the first DNS lookup of a name. The system resolver waits 5 s for each silent name server.
 pub(crate) const DNS_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long endpoints are tried if the connection can go elsewhere afterwards. It allows one SYN retransmit.
+/// The timeout for trying endpoints when the connection has a fallback. It allows one SYN retransmit.
 pub(crate) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a caller waits for the answer to a stream of an established session. Released callers wait as long.
+/// The timeout for the response to a new stream on an established session. Released versions use the same value.
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a caller waits for a candidate that is known to be silent. It is tried only if nothing else answers.
+/// The connect timeout for a candidate that is known to be unresponsive. Such a candidate is tried only if no other
+/// responds.
 pub(crate) const SILENT_CANDIDATE_TIMEOUT: Duration = HANDSHAKE;
 
-/// How long a connect goes on for a client that has reset. What it sent before a quick reset is delivered, as without a proxy.
+/// How long a connect continues after the client has reset. Data sent before a quick reset is still delivered, as it would
+/// be without a proxy.
 pub(crate) const CLIENT_RESET_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a proxy waits for room in an application's listen queue.
 pub(crate) const APP_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a gateway waits for a sidecar, which connects to its application before it answers.
+/// How long a gateway waits for a sidecar, which connects to its application before it responds.
 pub(crate) const SIDECAR_TIMEOUT: Duration = Duration::from_secs(33);
 /// How long a caller waits for one candidate: for the handshake, or for the first stream of a new session.
 pub(crate) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(36);
-/// All attempts of one call together.
+/// Total timeout for all attempts of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 
 const fn is_ascending(durations: &[Duration]) -> bool {

@@ -11,16 +11,16 @@ pub(crate) mod tests;
 
 use std::io;
 
-/// The protocol of a single connection: no preamble, close_notify is half-close.
+/// The ALPN protocol of a dedicated connection: no preamble, and close_notify means half-close.
 pub(crate) const ALPN: &[u8] = b"sealane-tcp/1";
-/// The protocol of a session, which carries many: HTTP/2, and tunnels by extended CONNECT.
+/// The protocol of a session, which carries many connections: HTTP/2, with tunnels by extended CONNECT.
 pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
-/// The protocol of a connection by which a stream of a session goes on.
+/// The protocol of the dedicated connection to which a session stream migrates.
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
-/// What all our protocols begin with, also those to come.
+/// The prefix of all our ALPN protocols, including future ones.
 pub(crate) const ALPN_OURS: &[u8] = b"sealane-";
 
-/// The fatal alert that the peer sent, where that is why a stream ended.
+/// The fatal alert that the peer sent, if that caused the error.
 pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {
     match error.get_ref()?.downcast_ref::<rustls::Error>()? {
         rustls::Error::AlertReceived(alert) => Some(*alert),
@@ -28,12 +28,12 @@ pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {
     }
 }
 
-/// A handshake's error in words: our own reasons as they were given, not as the TLS library wraps them.
+/// The root cause of an error as text, without the wrapping that rustls adds.
 pub(crate) fn why(error: &io::Error) -> String {
     sealane_runtime::error_text::root_cause(error)
 }
 
-/// Whether the peer refused our certificate. It has passed on nothing that we said then.
+/// Whether the peer rejected our certificate. It has then forwarded none of our data.
 pub(crate) fn is_refusal(error: &io::Error) -> bool {
     use rustls::AlertDescription as A;
     matches!(

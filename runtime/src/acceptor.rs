@@ -1,11 +1,11 @@
-//! The bounded TLS acceptor under every service of ours.
+//! The TLS acceptor with connection limits that every Sealane service uses.
 //!
-//! What a stranger can make us hold is bounded, and never at the cost of others: a handshake has 5 s; when too many are
-//! in flight, or too many connections without a certificate are open, the OLDEST one of the source that holds the most
-//! is dropped, so that a flood evicts itself and a prompt client gets through. Connections of verified peers are never
-//! evicted; beyond their bounds new ones are refused. An error of accept never ends the loop.
+//! Unauthenticated peers can hold only bounded resources, and never at the cost of other peers. A handshake times out after
+//! 5 s. If too many handshakes or anonymous connections are open, the OLDEST one of the busiest source is evicted, so a
+//! flood evicts itself and a prompt client gets through. Connections of verified peers are never evicted; above their
+//! limits, new ones are refused. An accept error never ends the loop.
 //!
-//! A connection ends when its peer's certificate does (or the peer is revoked), however long its streams are.
+//! A connection is closed when the peer's certificate expires or is revoked, even if streams are still open.
 
 mod conn_limit;
 mod connection;
@@ -34,26 +34,26 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// A listener with all that is needed to serve on it.
+/// A TCP listener with its TLS configuration and connection limits.
 #[derive(Debug)]
 pub struct Acceptor {
-    /// Where connections come from.
+    /// The listening socket.
     pub listener: TcpListener,
     /// Made by [`sealane_trust::tls::server_config`].
     pub tls: Arc<ServerConfig>,
-    /// The bounds.
+    /// The connection limits and timeouts.
     pub limits: Limits,
-    /// Which verified peers are no longer welcome.
+    /// The revoked peers.
     pub revocations: Revocations,
-    /// When cancelled, accepting ends and open connections are drained.
+    /// Cancelling this token stops the accept loop and drains open connections.
     pub shutdown: CancellationToken,
 }
 
 impl Acceptor {
-    /// Serves each connection with the handler, in a task of its own, until shutdown; then waits for the open ones, at
-    /// most [`Limits::drain`], and drops the rest.
+    /// Runs the handler for each connection in its own task, until shutdown. Then waits for open connections for at most
+    /// [`Limits::drain`], and drops the rest.
     ///
-    /// The handler's future is dropped when its connection must end; it is told to finish by [`Accepted::drain`].
+    /// [`Accepted::drain`] asks the handler to finish. The handler's future is dropped when its connection must end.
     pub async fn run<H, F>(self, handler: H)
     where
         H: Fn(Accepted) -> F + Clone + Send + Sync + 'static,
@@ -91,14 +91,13 @@ impl Acceptor {
     }
 }
 
-/// Connections that the kernel holds for us before they are accepted: when a process starts again, all its peers come
-/// at once, and one that finds the queue full waits for a second.
+/// The listen backlog. After a restart all peers reconnect at once, and a peer that finds the queue full waits a second.
 const BACKLOG: u32 = 4096;
 
-/// An address to listen on, as it is given on a command line.
+/// Parses a listen address from the command line.
 ///
 /// # Errors
-/// With what is to be written instead.
+/// Fails with a message that shows the expected format.
 pub fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         "write an IP address and a port, such as 127.0.0.1:7450 or [::1]:7450; 0.0.0.0 means all addresses of this machine"
@@ -106,10 +105,10 @@ pub fn address(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// Binds a listener. `[::]` is every address of this machine, also where it has IPv4 alone.
+/// Binds a listener. `[::]` means all addresses of this machine, even if it has only IPv4.
 ///
 /// # Errors
-/// When the address is taken or not ours.
+/// Fails if the address is in use or not local.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let bound = match listen(address) {
         Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && is_without_ipv6(&error) => {
@@ -120,7 +119,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     bound.map_err(|error| refused(address, error))
 }
 
-/// Why an address can not be listened on, in words that name a way out.
+/// Rewrites a bind error as a message that suggests a fix.
 #[must_use]
 pub fn refused(address: SocketAddr, error: io::Error) -> io::Error {
     let said = match error.kind() {
@@ -133,7 +132,7 @@ pub fn refused(address: SocketAddr, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), said)
 }
 
-/// Whether a socket was refused because the kernel has no IPv6, or has switched it off.
+/// Whether a socket error means that the kernel lacks IPv6 or has it disabled.
 fn is_without_ipv6(error: &io::Error) -> bool {
     let unsupported = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.raw_os_error() == Some(unsupported) || error.kind() == io::ErrorKind::AddrNotAvailable
@@ -152,15 +151,15 @@ pub fn accept_backoff() -> Backoff {
     Backoff::new(Duration::from_millis(5), Duration::from_secs(1)).with_jitter(Jitter::None)
 }
 
-/// The next connection, whatever happens in between.
+/// Accepts the next connection, retrying on errors.
 async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     let mut backoff = accept_backoff();
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
-            // The peer went away before we took it: the next one may be fine.
+            // The peer disconnected before the accept. Try the next connection.
             Err(error) if is_the_peers(&error) => {}
-            // Out of descriptors or memory: open connections must end first, so there is nothing to hurry for.
+            // Out of file descriptors or memory. Back off, because open connections must close first.
             Err(error) => {
                 tracing::warn!(error = system(&error), "cannot accept a connection");
                 tokio::time::sleep(backoff.pause()).await;

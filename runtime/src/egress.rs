@@ -1,4 +1,4 @@
-//! The way out of this machine's network: directly, or through a forward proxy (HTTP or SOCKS) as the environment says.
+//! Outbound connections: direct, or through the forward proxy (HTTP or SOCKS) that the environment variables name.
 //!
 //! Which connection takes which way is decided by `proxy_env`, over plain text. What is spoken to a proxy is in `tunnel`:
 //! it is asked for a tunnel and sees nothing of what goes through it, because TLS begins behind it.
@@ -34,22 +34,22 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::Uri;
 
-/// How long one address may be dialled before the next one is dialled beside it.
+/// How long to wait for one address before also dialing the next (Happy Eyeballs).
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// Where a connection goes.
+/// The destination of an outbound connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// A name, or an address without brackets.
+    /// A DNS name, or an IP address without brackets.
     pub host: String,
-    /// The port.
+    /// The target's TCP port.
     pub port: u16,
-    /// Whether TLS is spoken there: the environment may name another proxy where it is not.
+    /// Whether the target uses TLS. The environment may name a different proxy for plaintext targets.
     pub tls: bool,
 }
 
 impl Target {
-    /// Where a request goes.
+    /// The target of a request URI.
     #[must_use]
     pub fn of(uri: &Uri) -> Option<Self> {
         let tls = uri.scheme_str() != Some("http");
@@ -68,35 +68,35 @@ impl fmt::Display for Target {
     }
 }
 
-/// The host of `HOST:PORT` as it is resolved: an IPv6 address stands there in brackets.
+/// Strips the brackets from an IPv6 host in `HOST:PORT`, for name resolution.
 #[must_use]
 pub fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// Which connections go through a forward proxy. The default is none.
+/// The rules that select a forward proxy for outbound connections. By default, all connections are direct.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Egress(Option<Arc<Rules>>);
 
 impl Egress {
-    /// As the environment says, towards the federation and other servers on the network.
+    /// Reads the proxy environment variables, for connections to the federation and other servers.
     ///
-    /// Loopback addresses are dialled directly, unless the proxy is at one too and so can reach them.
+    /// Loopback targets are dialed directly, unless the proxy is on loopback too and can reach them.
     #[must_use]
     pub fn of_environment() -> Self {
         Self::by(Rules::of(crate::env::env_var))
     }
 
-    /// As the environment says, towards API servers: as kubectl does it.
+    /// Reads the proxy environment variables as kubectl does, for connections to API servers.
     #[must_use]
     pub fn of_environment_like_kubectl() -> Self {
         Self::by(Rules::of_kubectl(crate::env::env_var))
     }
 
-    /// Always through this proxy, which `source` names.
+    /// Always uses this proxy. `source` names the setting, for error messages.
     ///
     /// # Errors
-    /// When it is not the address of a proxy.
+    /// Fails if `address` is not a valid proxy URL.
     pub fn always(source: &str, address: &str) -> Result<Self, ProxyError> {
         Ok(Self::by(Rules::always(Proxy::parse(source, address)?)))
     }
@@ -105,18 +105,18 @@ impl Egress {
         Egress((!rules.is_empty()).then(|| Arc::new(rules)))
     }
 
-    /// The proxy that connections to a target go through; `None` where they go directly.
+    /// The forward proxy for a target, or `None` for a direct connection.
     ///
     /// # Errors
-    /// When there is one and its address can not be used.
+    /// Fails if a proxy is configured but its URL is invalid.
     pub fn proxy(&self, target: &Target) -> Result<Option<&Proxy>, ProxyError> {
         self.0.as_ref().map_or(Ok(None), |rules| rules.proxy(target))
     }
 
-    /// Connects, also through a proxy. `mark` is that of the socket.
+    /// Connects directly or through the proxy. `mark` sets the socket's `SO_MARK`.
     ///
     /// # Errors
-    /// When the target or the proxy can not be reached, or the proxy refuses; the error names the proxy.
+    /// Fails if the target or the proxy is unreachable, or the proxy refuses. The error names the proxy.
     pub async fn connect(&self, target: &Target, mark: Option<u32>) -> io::Result<Stream> {
         let proxy = self.proxy(target).map_err(io::Error::other)?;
         let Some(proxy) = proxy else {
@@ -133,10 +133,10 @@ impl Egress {
         Ok(stream)
     }
 
-    /// The same in a bounded time, which the error tells.
+    /// Connects with a timeout, which the error message states.
     ///
     /// # Errors
-    /// As [`Egress::connect`], and when the time is over.
+    /// Fails like [`Egress::connect`], and on timeout.
     pub async fn connect_within(
         &self,
         target: &Target,
@@ -147,7 +147,7 @@ impl Egress {
         connected.unwrap_or_else(|_| Err(self.silent(target, limit)))
     }
 
-    /// ` through the HTTP proxy …`, or nothing: how a target is reached, for messages.
+    /// Describes the route to a target for messages: ` through the HTTP proxy …`, or empty for a direct connection.
     #[must_use]
     pub fn through(&self, target: &Target) -> String {
         match self.proxy(target) {
@@ -156,7 +156,7 @@ impl Egress {
         }
     }
 
-    /// What is said of a target that did not answer in time.
+    /// The error for a connect timeout.
     #[must_use]
     pub fn silent(&self, target: &Target, limit: Duration) -> io::Error {
         let through = self.through(target);
@@ -165,7 +165,7 @@ impl Egress {
     }
 }
 
-/// TLS to a proxy, which is verified as every server of the web.
+/// Starts TLS to an HTTPS proxy, verified against the system's root certificates.
 async fn secured(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStream>> {
     static CONFIG: OnceCell<Arc<ClientConfig>> = OnceCell::const_new();
     let config = CONFIG.get_or_try_init(async || {
@@ -176,7 +176,7 @@ async fn secured(stream: TcpStream, host: &str) -> io::Result<TlsStream<TcpStrea
     TlsConnector::from(Arc::clone(config.await?)).connect(name, stream).await
 }
 
-/// Connects to whichever of a name's addresses answers first.
+/// Connects to the first address of `host` that responds.
 async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream> {
     let addresses = DnsCache::system().resolve_fresh(host, port).await?;
     let attempts = addresses.into_iter().map(|address| async move {
@@ -184,15 +184,15 @@ async fn dial(host: &str, port: u16, mark: Option<u32>) -> io::Result<TcpStream>
         if let Some(mark) = mark {
             socket2::SockRef::from(&socket).set_mark(mark)?;
         }
-        // Else a request that follows the last word of a handshake waits 40 ms for its acknowledgement.
+        // Otherwise Nagle's algorithm delays the first request after a handshake by 40 ms.
         socket.set_nodelay(true)?;
         socket.connect(address).await
     });
     first(attempts, HEAD_START).await.map_err(|mut failed| failed.pop().unwrap_or_else(dns_cache::no_address))
 }
 
-/// What the first attempt that succeeds gives, else the errors as they came. The next one begins as soon as one failed, and
-/// beside those that are silent for longer than the head start.
+/// Returns the first successful attempt, or all errors in order of arrival. The next attempt starts when one fails, or in
+/// parallel after `head_start`.
 pub(crate) async fn first<T: Send + 'static>(
     mut attempts: impl Iterator<Item = impl Future<Output = io::Result<T>> + Send + 'static>,
     head_start: Duration,
@@ -212,7 +212,7 @@ pub(crate) async fn first<T: Send + 'static>(
     }
 }
 
-/// Connections for an HTTP client, by the same way.
+/// A connector for HTTP clients that honours the forward proxy settings.
 #[derive(Debug, Clone)]
 pub struct Connector {
     egress: Egress,
@@ -220,7 +220,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connections that are made within a time.
+    /// Creates a connector with a connect timeout.
     #[must_use]
     pub fn new(egress: Egress, limit: Duration) -> Self {
         Connector { egress, limit }

@@ -1,7 +1,7 @@
-//! Why something failed, in the words of whoever has to mend it.
+//! Turns errors into messages for operators.
 //!
-//! The errors of the operating system, of TLS and of HTTP are written for programmers. Here each of them becomes a cause, and a
-//! way out where there is one. What was being done, and with which file or address, is for the caller to say: nobody else knows.
+//! OS, TLS and HTTP errors are written for programmers. This module rewrites each as a cause, with a fix where one exists.
+//! The caller must add the operation and the file or address, which only it knows.
 
 mod tls;
 
@@ -17,14 +17,14 @@ const NO_GRPC: &str = "what answers there is another service: check the address 
 const NO_HTTP: &str = "what answers there speaks another protocol: check the address and the port";
 const UNRESOLVED: &str = "failed to lookup address information: ";
 
-/// An error with all its causes on one line, without those that only say that something else failed.
+/// Formats an error and all its sources on one line, skipping wrappers that add no information.
 #[must_use]
 pub fn causes(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     let mut next = Some(error);
     while let Some(cause) = next {
         next = cause.source();
-        // Whoever passed it on may have told it already, in the library's words.
+        // The outer error may already end with this source's raw text.
         let raw = cause.to_string();
         let told = text.strip_suffix(&raw).map(str::len).filter(|_| !raw.is_empty());
         text.truncate(told.unwrap_or(text.len()));
@@ -44,7 +44,7 @@ pub fn causes(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// The innermost cause of an error, for those whose outer ones say only that something failed.
+/// Describes the innermost source of an error. Use it when the outer errors add no information.
 #[must_use]
 pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut inner = error;
@@ -54,7 +54,7 @@ pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     describe(inner)
 }
 
-/// What the operating system said, in words that name a way out. To be put after what was tried, and with what.
+/// Describes an OS error and suggests a fix. Put the operation and its file or address before the result.
 #[must_use]
 pub fn system(error: &io::Error) -> String {
     use io::ErrorKind as K;
@@ -98,14 +98,14 @@ pub fn system(error: &io::Error) -> String {
     said.to_owned()
 }
 
-/// What a program says at its end, where it did not do what it was started for.
+/// Prints a program's fatal error to stderr and returns the failure exit code.
 pub fn complain(program: &str, error: &(dyn Error + 'static)) -> ExitCode {
-    // Where nobody can read it, the exit code still says it.
+    // If stderr is closed, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "{program}: {}", visible(redact_urls(causes(error))));
     ExitCode::FAILURE
 }
 
-/// Whether an error says only that the one within failed.
+/// Whether an error only wraps its source and adds no information.
 fn is_envelope(error: &(dyn Error + 'static), text: &str) -> bool {
     const SAYING_NOTHING: [&str; 8] = [
         "ApiError: ",
@@ -121,7 +121,8 @@ fn is_envelope(error: &(dyn Error + 'static), text: &str) -> bool {
     error.source().is_some() && (error.is::<hyper::Error>() || by_text())
 }
 
-/// What a server answered; where none did, why. A status that was made on this side has the transport's error as its source.
+/// Describes a gRPC status: the server's message, or the transport error if no server answered. A locally created status has
+/// the transport error as its source.
 fn answered(status: &tonic::Status) -> String {
     match status.source() {
         Some(source) => root_cause(source),
@@ -130,7 +131,7 @@ fn answered(status: &tonic::Status) -> String {
     }
 }
 
-/// The error's own text, but in our words where a library's say nothing to whoever reads them.
+/// Returns the error's text, replacing library messages that are unclear to users.
 fn describe(error: &(dyn Error + 'static)) -> String {
     if let Some(status) = error.downcast_ref() {
         return answered(status);
@@ -156,7 +157,7 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     in_other_words(&text).map_or(text, str::to_owned)
 }
 
-/// Of errors whose types are nobody's to name.
+/// Matches by text, for library errors whose types are private.
 fn in_other_words(text: &str) -> Option<&'static str> {
     const LATE_ONES: [&str; 5] = [
         "Timeout expired",
@@ -175,11 +176,11 @@ fn in_other_words(text: &str) -> Option<&'static str> {
     match text {
         _ if LATE_ONES.contains(&text) => Some(LATE),
         _ if CUT_ONES.contains(&text) => Some(CLOSED),
-        // What gRPC makes of the answers of web servers.
+        // The gRPC client's error when a plain web server answers.
         _ if text.starts_with("protocol error: received message with invalid compression flag") => {
             Some(NO_GRPC)
         }
-        // What HTTP/2 makes of the words of another protocol.
+        // The HTTP/2 client's errors when the server uses another protocol.
         "connection error detected: frame with invalid size"
         | "connection error detected: unspecific protocol error detected" => Some(NO_HTTP),
         _ => None,

@@ -1,4 +1,4 @@
-//! Files that must be whole or absent, and files that must be nobody else's.
+//! Atomic file writes, and reads of secret files with permission checks.
 
 use crate::error_text::system;
 use rustix::fs::OFlags;
@@ -9,16 +9,16 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Who may read a file that is written.
+/// The permissions of a written file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// The owner only (0600): keys and tokens.
+    /// Accessible to the owner only (0600). For keys and tokens.
     Private,
-    /// Everyone (0644): certificates.
+    /// Readable by everyone (0644). For certificates.
     Public,
 }
 
-/// A file that could not be written or was not fit to be read.
+/// Why a file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file is readable or writable by its group or by others.
@@ -27,39 +27,39 @@ pub enum FileError {
         path = .path.display()
     )]
     Exposed {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It is no regular file.
+    /// The path is not a regular file.
     #[error("{path} is a directory, a pipe or a device: give a regular file", path = .0.display())]
     NotAFile(PathBuf),
-    /// The file is larger than anything that is expected in it.
+    /// The file exceeds the size limit.
     #[error("{path} is larger than {limit} bytes", path = .path.display())]
     TooLarge {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The bound.
+        /// The size limit in bytes.
         limit: u64,
     },
-    /// The operating system said no.
+    /// An I/O error.
     #[error("cannot {what} {path}: {}", system(.source), path = .path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The directory belongs to a process that runs.
+    /// Another running process has locked the directory.
     #[error("{path} is in use by another process", path = .0.display())]
     InUse(PathBuf),
 }
 
 impl FileError {
-    /// Whether the file does not exist, rather than being there and unfit to be read.
+    /// Whether the file does not exist, as opposed to being unreadable.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, FileError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
@@ -71,17 +71,17 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileErro
     move |source| FileError::Io { what, path, source }
 }
 
-/// The directory of a file.
+/// The directory that contains a file.
 #[must_use]
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Writes a file so that after a crash it is either as before or whole: a temporary file beside it, synced, renamed
-/// over it, and the directory synced.
+/// Writes a file atomically: writes and syncs a temporary file in the same directory, renames it, and syncs the directory. A
+/// crash leaves the old or the new content.
 ///
 /// # Errors
-/// When any of these steps fails; the temporary file is removed then.
+/// Fails if any step fails. The temporary file is then removed.
 pub fn write(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError> {
     let directory = parent(path);
     let name = path.file_name().ok_or_else(|| FileError::NotAFile(path.to_owned()))?;
@@ -115,10 +115,11 @@ fn write_new(path: &Path, bytes: &[u8], access: Access) -> Result<(), FileError>
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write", path))
 }
 
-/// Takes a directory for this process, for as long as the outcome lives.
+/// Locks a directory for this process until the returned file is dropped.
 ///
 /// # Errors
-/// [`FileError::InUse`] when another one has it; when its file `lock` can not be made or locked.
+/// Returns [`FileError::InUse`] if another process holds the lock. Also fails if the file `lock` cannot be created or
+/// locked.
 pub fn lock(directory: &Path) -> Result<File, FileError> {
     let path = directory.join("lock");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
@@ -130,11 +131,11 @@ pub fn lock(directory: &Path) -> Result<File, FileError> {
     }
 }
 
-/// Reads a secret file of at most `limit` bytes. A file that the administrator owns may be readable by a group: that is how
-/// Kubernetes gives a Secret to a process that is not root.
+/// Reads a secret file of at most `limit` bytes. A file owned by root may be group-readable, because that is how Kubernetes
+/// mounts a Secret for a non-root process.
 ///
 /// # Errors
-/// When the file can be read or written by anyone else than its owner, is no regular file, is larger, or can not be read.
+/// Fails if anyone but the owner has access, or if the file is not regular, too large or unreadable.
 pub fn read_private(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
     read_guarded(path, limit, refused_bits)
 }
@@ -142,7 +143,7 @@ pub fn read_private(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileE
 /// Reads a secret text file that a user provides, such as a token, in any [supported encoding](encoding).
 ///
 /// # Errors
-/// As [`read_private`].
+/// Fails in the same cases as [`read_private`].
 pub fn read_private_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
     Ok(Zeroizing::new(encoding::decode(&read_private(path, limit)?)))
 }
@@ -150,7 +151,7 @@ pub fn read_private_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, F
 /// Reads a text file that a user provides, in any [supported encoding](encoding).
 ///
 /// # Errors
-/// As [`read`].
+/// Fails in the same cases as [`read`].
 pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError> {
     Ok(Zeroizing::new(encoding::decode(&Zeroizing::new(read(path, limit)?))))
 }
@@ -158,18 +159,18 @@ pub fn read_text(path: &Path, limit: u64) -> Result<Zeroizing<String>, FileError
 /// Reads up to `limit` bytes of text from standard input, in any [supported encoding](encoding).
 ///
 /// # Errors
-/// When it can not be read.
+/// Fails if standard input cannot be read.
 pub fn read_stdin_text(limit: u64) -> Result<Zeroizing<String>, FileError> {
     let mut bytes = Zeroizing::new(Vec::new());
     io::stdin().take(limit).read_to_end(&mut bytes).map_err(failed("read", Path::new("standard input")))?;
     Ok(Zeroizing::new(encoding::decode(&bytes)))
 }
 
-/// Reads a token that the kubelet keeps in a file of at most `limit` bytes. It may be readable by the pod's group also where
-/// the process owns it: the kubelet leaves no choice.
+/// Reads a projected token file of at most `limit` bytes. The file may be group-readable even if this process owns it,
+/// because the kubelet forces that mode.
 ///
 /// # Errors
-/// As [`read_private`].
+/// Fails in the same cases as [`read_private`].
 pub fn read_projected(path: &Path, limit: u64) -> Result<Zeroizing<Vec<u8>>, FileError> {
     read_guarded(path, limit, |owner, reader| match owner == reader {
         true => 0o037,
@@ -190,7 +191,7 @@ fn read_guarded(
     read_bounded((file, &known), path, limit).map(Zeroizing::new)
 }
 
-/// The permissions that a secret file must not give, from who owns it and who reads it.
+/// The permission bits that a secret file must not have, given its owner's and the reader's UID.
 fn refused_bits(owner: u32, reader: u32) -> u32 {
     const ROOT: u32 = 0;
     if owner == ROOT && reader != ROOT { 0o037 } else { 0o077 }
@@ -199,30 +200,31 @@ fn refused_bits(owner: u32, reader: u32) -> u32 {
 /// Reads a file of at most `limit` bytes.
 ///
 /// # Errors
-/// When it is no regular file, is larger, or can not be read.
+/// Fails if the file is not regular, too large or unreadable.
 pub fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
     let (file, known) = open(path)?;
     read_bounded((file, &known), path, limit)
 }
 
-/// Opens a regular file, and nothing else. Whoever opens a pipe as usual waits until somebody writes into it, perhaps for ever.
+/// Opens a regular file and rejects other kinds. Uses `O_NONBLOCK`, because opening a FIFO would block until a writer
+/// appears.
 fn open(path: &Path) -> Result<(File, Metadata), FileError> {
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
     let file = file.map_err(|error| match error.raw_os_error() {
-        // So the kernel says it of sockets, and of devices that are not there.
+        // The kernel returns `ENXIO` for sockets and missing devices.
         Some(code) if code == rustix::io::Errno::NXIO.raw_os_error() => FileError::NotAFile(path.to_owned()),
         _ => failed("read", path)(error),
     })?;
-    // The open file is asked, not the path, so that nobody can exchange it in between.
+    // Stat the open file, not the path, to avoid a race with a replacement.
     let known = file.metadata().map_err(failed("read", path))?;
     if known.is_file() { Ok((file, known)) } else { Err(FileError::NotAFile(path.to_owned())) }
 }
 
-/// Reads a file as [`read`] does; `None` where there is none. One that can not be looked at is not a missing one.
+/// Like [`read`], but returns `None` if the file does not exist. An inaccessible file does not count as missing.
 ///
 /// # Errors
-/// When it is there and can not be read, or nobody can say whether it is.
+/// Fails if the file is unreadable or its existence cannot be determined.
 pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError> {
     match read(path, limit) {
         Err(error) if error.is_missing() => Ok(None),
@@ -230,16 +232,16 @@ pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError
     }
 }
 
-/// Whether there is a file.
+/// Whether the file exists.
 ///
 /// # Errors
-/// When nobody can say so.
+/// Fails if existence cannot be determined.
 pub fn is_there(path: &Path) -> Result<bool, FileError> {
     path.try_exists().map_err(failed("look for", path))
 }
 
 fn read_bounded((file, known): (File, &Metadata), path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
-    // Room for all of it, so that a secret is not copied about by a growing buffer.
+    // Allocate once, so that a growing buffer leaves no copies of a secret in memory.
     let room = usize::try_from(known.len().min(limit)).unwrap_or(0) + 1;
     let mut bytes = Vec::with_capacity(room);
     file.take(limit + 1).read_to_end(&mut bytes).map_err(failed("read", path))?;

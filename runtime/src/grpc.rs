@@ -1,7 +1,7 @@
-//! gRPC and HTTP over the [`Acceptor`], and channels to such a server.
+//! Serves gRPC and HTTP on the [`Acceptor`], and creates client channels to such servers.
 //!
-//! Every request carries as extensions: [`Peer`](crate::acceptor::Peer), [`RemoteAddr`], [`Heard`] and tonic's `TcpConnectInfo`.
-//! A call's deadline is the caller's affair: it resets the stream, which drops the handler.
+//! Every request carries these extensions: [`Peer`](crate::acceptor::Peer), [`RemoteAddr`], [`Heard`] and tonic's
+//! `TcpConnectInfo`. The client enforces call deadlines: it resets the stream, which drops the handler.
 
 mod channel;
 mod last_read;
@@ -25,19 +25,19 @@ use std::pin::pin;
 use tonic::transport::server::TcpConnectInfo;
 use tower::{Service, ServiceExt};
 
-/// Where a request's connection comes from.
+/// The remote address of a request's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteAddr(pub SocketAddr);
 
-/// Which HTTP versions a service speaks.
+/// The HTTP versions that a service supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Versions {
     Http2,
-    /// The one that the handshake agreed on; HTTP/1.1 when it agreed on none.
+    /// The version negotiated by ALPN, or HTTP/1.1 without ALPN.
     Negotiated,
 }
 
-/// Serves gRPC (HTTP/2 only) until shutdown and drain: a [`tonic::service::Routes`], or any router of its kind.
+/// Serves gRPC (HTTP/2 only) until shutdown, then drains. `service` is a [`tonic::service::Routes`] or a similar router.
 ///
 /// The acceptor's configuration should offer [`sealane_trust::tls::ALPN_H2`] and nothing else.
 pub async fn serve<S, B>(acceptor: Acceptor, service: S)
@@ -51,7 +51,7 @@ where
     acceptor.run(move |accepted| connection(accepted, service.clone(), Versions::Http2)).await;
 }
 
-/// Serves HTTP/1.1 and HTTP/2 until shutdown and drain, such as an `axum::Router`.
+/// Serves HTTP/1.1 and HTTP/2 until shutdown, then drains. `service` is, for example, an `axum::Router`.
 pub async fn serve_http<S, B>(acceptor: Acceptor, service: S)
 where
     S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
@@ -85,7 +85,7 @@ where
     let http2 = versions == Versions::Http2
         || stream.get_ref().1.alpn_protocol() == Some(sealane_trust::tls::ALPN_H2);
     let builder = builder(&limits, http2);
-    // HTTP/1.1 has a time for each head.
+    // HTTP/1.1 has its own timeout for each request head.
     let awaited = if http2 { HTTP2_PREFACE } else { 0 };
     let stream = Guarded::new(Guarded::new(stream, hearing), Opening::new(awaited, limits.handshake_timeout));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
@@ -101,7 +101,7 @@ where
     }
 }
 
-/// One version and no guessing by the first bytes, which a client could withhold for ever.
+/// Builds a server for one fixed HTTP version. Sniffing the version would wait forever for a client that sends nothing.
 fn builder(limits: &Limits, http2: bool) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
@@ -117,7 +117,7 @@ fn builder(limits: &Limits, http2: bool) -> Builder<TokioExecutor> {
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.keepalive_timeout)
-        // hyper takes no less than 8 KiB.
+        // hyper's minimum is 8 KiB.
         .max_buf_size(usize::try_from(limits.header_list).unwrap_or(usize::MAX).max(8192));
     if http2 { builder.http2_only() } else { builder.http1_only() }
 }

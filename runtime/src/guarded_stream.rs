@@ -1,13 +1,13 @@
-//! A stream that also breaks for a reason that is not its socket's.
+//! A stream wrapper whose reads can fail for other reasons than socket errors, such as a deadline.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Breaks a stream.
+/// Intercepts the reads of a stream and may fail them.
 pub(crate) trait Guard {
-    /// Reads from the stream, or says why it is over.
+    /// Reads from the stream, or returns the error that ends it.
     fn read(
         &mut self,
         stream: Pin<&mut impl AsyncRead>,
@@ -16,7 +16,7 @@ pub(crate) trait Guard {
     ) -> Poll<io::Result<()>>;
 }
 
-/// A stream that is read through a guard.
+/// A stream whose reads are checked by a guard.
 pub(crate) struct Guarded<S, G> {
     stream: S,
     guard: G,

@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// How long one address may be silent before the next one is tried in parallel.
+/// How long to wait for one address before the next one is tried in parallel.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
 
 /// Connects by name. If that stalls, it also tries each address of the name. The caller sets the timeout.
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// Tries all addresses, each a little later than the one before it.
+/// Tries all addresses in parallel, with staggered starts.
 async fn race<T, F>(
     addresses: Vec<SocketAddr>,
     mark: Option<u32>,

@@ -1,4 +1,4 @@
-//! Hedged attempts: if one is slow, the next starts beside it, and the first success wins.
+//! Hedged connection attempts: if one is slow, the next starts in parallel, and the first success wins.
 //!
 //! Invariant: an attempt sends no application data, so running several never duplicates a request.
 
@@ -13,23 +13,23 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The running attempts of one connection. Dropping it cancels them.
 pub struct HedgedAttempts<'a, K, T> {
-    /// Oldest first.
+    /// The running attempts, oldest first.
     running: Vec<(Attempt<K>, BoxFuture<'a, T>)>,
     hedge_at: Option<Instant>,
 }
 
-/// One attempt, running or finished.
+/// One hedged connection attempt, running or finished.
 #[derive(Debug)]
 pub struct Attempt<K> {
-    /// What it connects to.
+    /// The attempt's target.
     pub key: K,
-    /// Its start on the clock of [`now_ms`].
+    /// The attempt's start time, from [`now_ms`].
     pub started_ms: u64,
     started: Instant,
     hedge_delay: Duration,
 }
 
-/// What happened next.
+/// The next event of a set of hedged attempts.
 #[derive(Debug)]
 pub enum HedgeEvent<K, T> {
     /// An attempt finished.
@@ -41,17 +41,17 @@ pub enum HedgeEvent<K, T> {
 }
 
 impl<K> Attempt<K> {
-    /// The time since its start.
+    /// The time since the attempt started.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Whether it took longer than its hedge delay.
+    /// Whether the attempt has taken longer than its hedge delay.
     pub fn is_slow(&self) -> bool {
         self.elapsed() >= self.hedge_delay
     }
 
-    /// Whether it is slow, and lost to an attempt that started later.
+    /// Whether this attempt is slow and lost to one that started later.
     pub fn is_overtaken_by(&self, winner: &Self) -> bool {
         self.started < winner.started && self.is_slow()
     }
@@ -64,12 +64,12 @@ impl<K, T> Default for HedgedAttempts<'_, K, T> {
 }
 
 impl<'a, K, T> HedgedAttempts<'a, K, T> {
-    /// No attempts yet.
+    /// Creates an empty set of attempts.
     pub fn new() -> Self {
         HedgedAttempts { running: Vec::new(), hedge_at: None }
     }
 
-    /// Adds an attempt.
+    /// Starts another connection attempt.
     pub fn start(&mut self, key: K, hedge_delay: Duration, future: impl Future<Output = T> + Send + 'a) {
         let started = Instant::now();
         self.hedge_at = Some(started + hedge_delay);
@@ -105,8 +105,8 @@ mod tests {
     use super::*;
     use tokio::time::sleep;
 
-    /// Runs attempts that succeed after these seconds, with a hedge delay of 2 s. Returns the winner, when it won, and who was
-    /// overtaken.
+    /// Runs attempts that succeed after these seconds, with a hedge delay of 2 s. Returns the winner, when it won, and the
+    /// overtaken attempts.
     async fn race(seconds: &[u64]) -> (usize, u64, Vec<usize>) {
         let (mut attempts, mut waiting) = (HedgedAttempts::new(), seconds.iter().enumerate());
         let started = Instant::now();

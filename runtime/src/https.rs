@@ -1,5 +1,4 @@
-//! Requests to HTTPS servers: one connection each, and one answer, both bounded in time and size. What may be longer than
-//! memory comes piece by piece.
+//! A minimal HTTPS client: one connection per request, with limits on time and response size. Large bodies can be streamed.
 
 use crate::egress::{Egress, Stream, Target};
 use crate::error_text::causes;
@@ -18,54 +17,54 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A client, by its TLS configuration: without ALPN, or with HTTP/1.1.
+/// An HTTPS client. Its TLS configuration must offer HTTP/1.1 or no ALPN.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// Who is believed, and who we are.
+    /// The trusted roots and the client certificate.
     pub tls: Arc<ClientConfig>,
-    /// Which servers are reached through a forward proxy.
+    /// The forward proxy rules.
     pub egress: Egress,
-    /// How long connecting may take, handshake included.
+    /// The connect timeout, including the TLS handshake.
     pub connect: Duration,
-    /// How long an answer may take after that.
+    /// The timeout for the response, after connecting.
     pub answer: Duration,
-    /// How long an answer may be.
+    /// The maximum size of a response body.
     pub most: usize,
 }
 
-/// There is no answer.
+/// Why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GetError {
-    /// The request can not be made.
+    /// The URL is not a valid HTTPS URL.
     #[error("this is not the address of an HTTPS server: write https://HOST")]
     Address,
-    /// Nobody took the connection in time.
+    /// Connecting timed out.
     #[error("no connection{0} within {n} s", n = .1.as_secs())]
     NoConnection(String, Duration),
-    /// The server said nothing.
+    /// The response timed out.
     #[error("no answer within {n} s", n = .0.as_secs())]
     Silent(Duration),
-    /// The answer is too long.
+    /// The response is too large.
     #[error("the answer is larger than {0} bytes")]
     TooLarge(usize),
-    /// Anything else.
+    /// Any other request failure.
     #[error("{0}")]
     Failed(String),
 }
 
 impl Client {
-    /// The answer's status and body.
+    /// Sends a GET request and returns the status and body.
     ///
     /// # Errors
-    /// When there is none. An answer that says no is one.
+    /// Fails if there is no response. An HTTP error status is not an error here.
     pub async fn get(&self, url: &str) -> Result<(StatusCode, Bytes), GetError> {
         self.exchange(url, None).await
     }
 
-    /// The same for a POST of these bytes.
+    /// Sends a POST request and returns the status and body.
     ///
     /// # Errors
-    /// When there is none. An answer that says no is one.
+    /// Fails if there is no response. An HTTP error status is not an error here.
     pub async fn post(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), GetError> {
         self.exchange(url, Some(body)).await
     }
@@ -75,20 +74,20 @@ impl Client {
         timeout(self.answer, self.ask(stream, request)).await.map_err(|_| GetError::Silent(self.answer))?
     }
 
-    /// The answer's status, and its body as it comes: the head and each piece may take as long as a whole answer, and `most`
-    /// bounds nothing.
+    /// Sends a GET request and streams the body. The response timeout applies to the head and to each chunk.
+    /// `max_response_bytes` does not apply.
     ///
     /// # Errors
-    /// When there is none. An answer that says no is one.
+    /// Fails if there is no response. An HTTP error status is not an error here.
     pub async fn open(&self, url: &str) -> Result<(StatusCode, Coming), GetError> {
         let (head, coming) = self.fetch(url, &HeaderMap::new()).await?;
         Ok((head.status, coming))
     }
 
-    /// The same with the answer's whole head, for a request that says more.
+    /// Streams a GET request with extra headers, and returns the full response head.
     ///
     /// # Errors
-    /// As [`Client::open`].
+    /// Fails in the same cases as [`Client::open`].
     pub async fn fetch(&self, url: &str, headers: &HeaderMap) -> Result<(Parts, Coming), GetError> {
         let (stream, mut request) = self.begin(url, None).await?;
         request.headers_mut().extend(headers.clone());
@@ -104,7 +103,7 @@ impl Client {
         timeout(self.answer, asked).await.map_err(|_| GetError::Silent(self.answer))?
     }
 
-    /// A connection, and what is to be asked on it.
+    /// Connects and builds the request.
     async fn begin(
         &self,
         url: &str,
@@ -149,7 +148,7 @@ impl Client {
             })?;
             Ok::<_, GetError>((status, body.to_bytes()))
         };
-        // The connection does the work; it ends with the answer, or before it when it fails.
+        // Polling the connection drives the I/O. It ends with the response, or earlier on an error.
         let mut connection = std::pin::pin!(connection);
         let mut answer = std::pin::pin!(answer);
         tokio::select! {
@@ -162,21 +161,21 @@ impl Client {
     }
 }
 
-/// The body of an answer on its way.
+/// A streamed response body.
 #[derive(Debug)]
 pub struct Coming {
     body: Incoming,
     patience: Duration,
-    // Without it the connection may close before the answer is there.
+    // Dropping the sender could close the connection before the body arrives.
     _asker: http1::SendRequest<Full<Bytes>>,
     _work: Work,
 }
 
 impl Coming {
-    /// The next piece; `None` after the last one.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// When the connection ends before the answer does, or nothing comes for too long.
+    /// Fails if the connection closes early or a chunk times out.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, GetError> {
         loop {
             let frame = timeout(self.patience, self.body.frame()).await;
@@ -193,7 +192,7 @@ impl Coming {
     }
 }
 
-/// A connection that does its work beside whoever reads from it, and ends with them.
+/// The task that drives a connection, aborted on drop.
 #[derive(Debug)]
 struct Work(JoinHandle<Result<(), hyper::Error>>);
 
@@ -219,7 +218,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio_util::sync::CancellationToken;
 
-    /// A client, and the address of a server that answers with the path, or not at all.
+    /// Returns a client and the address of a test server that echoes the request path or never responds.
     async fn served() -> (Client, String) {
         let federation = Federation::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -272,7 +271,7 @@ mod tests {
         }
         assert_eq!((status, &body[..]), (StatusCode::OK, &b"/longer-than-sixteen"[..]));
 
-        // It accepts, by its backlog, and says nothing.
+        // The kernel accepts connections into the backlog, but nothing responds.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", silent.local_addr().unwrap());
         let hasty = Client { connect: Duration::from_secs(1), ..client.clone() };

@@ -4,16 +4,16 @@ use crate::file::{self, Access, FileError};
 use sealane_trust::key::{KeyError, PrivateKey};
 use std::path::{Path, PathBuf};
 
-/// The largest key file that is read.
+/// The maximum size of a key file, in bytes.
 const MAX_KEY_FILE: u64 = 16 * 1024;
 
 /// A key file could not be created, read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// The file could not be read or written.
+    /// The key file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// What a file holds is no key.
+    /// The file does not contain a valid key.
     #[error("{}: {_1}", .0.display())]
     In(PathBuf, Box<KeyError>),
     /// The key for a new file could not be generated.
@@ -21,10 +21,10 @@ pub enum KeyFileError {
     Generate(KeyError),
 }
 
-/// Writes the key to a file of mode 0600, whole or not at all.
+/// Writes the key atomically to a file with mode 0600.
 ///
 /// # Errors
-/// When the file can not be written.
+/// Fails if the file cannot be written.
 pub fn write(path: &Path, key: &PrivateKey) -> Result<(), KeyFileError> {
     Ok(file::write(path, key.to_pem().as_bytes(), Access::Private)?)
 }
@@ -32,7 +32,7 @@ pub fn write(path: &Path, key: &PrivateKey) -> Result<(), KeyFileError> {
 /// Reads a key file.
 ///
 /// # Errors
-/// When the file can be read by others than its owner, or holds no private key on P-256.
+/// Fails if anyone but the owner can read the file, or it holds no P-256 private key.
 pub fn read(path: &Path) -> Result<PrivateKey, KeyFileError> {
     let damaged = |source| KeyFileError::In(path.to_owned(), Box::new(source));
     PrivateKey::from_pem(&file::read_private(path, MAX_KEY_FILE)?).map_err(damaged)

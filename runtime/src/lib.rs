@@ -22,10 +22,10 @@ pub mod rate_limit;
 pub mod watch_ext;
 pub mod write_throttle;
 
-/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
+/// Exports the property test checks to the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
-    /// What a forward proxy answers.
+    /// Fuzzes the parsing of a forward proxy's response.
     pub fn proxy_answer(bytes: &[u8]) {
         crate::egress::tunnel::check::check(bytes);
     }

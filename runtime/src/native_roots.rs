@@ -7,18 +7,19 @@ use sealane_core::text::encoding;
 use sealane_trust::pem::decode;
 use sealane_trust::tls::web_client;
 
-/// The largest bundle of root certificates. Those of Linux distributions have about 250 KiB.
+/// The maximum size of a CA bundle. The bundles of Linux distributions are about 250 KiB.
 const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
 
-/// The certificate authorities that this machine believes; without any, [`web_client`] says so.
+/// Loads the system's root certificates. If there are none, [`web_client`] reports it.
 pub async fn roots_of_this_machine() -> Vec<CertificateDer<'static>> {
     let read = tokio::task::spawn_blocking(system_roots);
     let found = read.await.unwrap_or_default();
-    // Machines hold some that no library takes.
+    // System stores contain some certificates that rustls cannot use.
     found.into_iter().filter(|root| web_client(std::slice::from_ref(root)).is_ok()).collect()
 }
 
-/// The root certificates of this machine. The library skips those after a byte-order mark, so `SSL_CERT_FILE` is decoded here.
+/// The system's root certificates. `rustls_native_certs` skips certificates after a byte-order mark, so `SSL_CERT_FILE` is
+/// decoded here.
 fn system_roots() -> Vec<CertificateDer<'static>> {
     let mut roots = rustls_native_certs::load_native_certs().certs;
     let file =

@@ -1,8 +1,8 @@
-//! The parts of the agent tell each other how they are doing. Each part has watch channels of its own for that.
+//! Helpers for the watch channels on which the agent's components publish their state.
 
 use tokio::sync::watch;
 
-/// Sends a value. Receivers wake only if it differs from the last one; the result says whether it does.
+/// Sends a value, and wakes receivers only if it changed. Returns whether it did.
 pub fn tell<T: PartialEq>(channel: &watch::Sender<T>, value: T) -> bool {
     channel.send_if_modified(|told| {
         let news = *told != value;

@@ -3,27 +3,26 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Writing to disk what changes all the time takes at most one part in so many of the time,
+/// Frequent disk writes take at most one part in this many of the time.
 const SHARE: u32 = 20;
-/// but what came meanwhile does not wait for longer than this.
+/// The longest that throttling delays a pending change.
 const LONGEST_REST: Duration = Duration::from_secs(1);
 
-/// The rest after a write. It begins when the write ends, so that a change after a quiet time waits for no write of before.
+/// The pause after a write. It starts when the write ends, so a change after an idle period is not delayed.
 #[derive(Debug, Clone, Copy)]
 pub struct Rest {
     until: Instant,
 }
 
 impl Rest {
-    /// Begins after a write that took so long, for `least` in any case.
+    /// Starts the pause after a write that lasted `took`. It is at least `min_delay`.
     #[must_use]
     pub fn begin(took: Duration, least: Duration) -> Self {
         let rest = took.saturating_mul(SHARE - 1).min(LONGEST_REST);
         Rest { until: Instant::now() + rest.max(least) }
     }
 
-    /// Waits after a change until the rest is over, and for `gather` in any case: what follows from the same change is written
-    /// with it. Cancel-safe.
+    /// Waits until the pause ends, and at least `debounce`, so that related changes are written together. Cancel-safe.
     pub async fn over(self, gather: Duration) {
         sleep_until(self.until.max(Instant::now() + gather)).await;
     }

@@ -1,6 +1,6 @@
-//! Applications that others wrote: servers that are pods of a cluster, and clients. They are Debian's.
+//! Third-party servers and clients from Debian, with the servers running as pods of a cluster.
 //!
-//! Law: a server runs as an ordinary user would run it: at an address of the lab, and with all its files in the lab's directory.
+//! Invariant: a server runs as an unprivileged user, at a lab address, with all its files in the lab's directory.
 
 mod client;
 
@@ -17,15 +17,15 @@ use std::path::Path;
 use std::process::Command;
 use tokio::net::TcpStream;
 
-/// What the servers are, as services of the namespace `shop`, and their ports.
+/// The servers' service names in the namespace `shop`, and their ports.
 pub const SERVICES: [(&str, u16); 5] =
     [("web", 8080), (DATABASE, 5432), ("cache", 6379), ("mail", 2525), ("sums", 7007)];
 const DATABASE: &str = "database";
 
-/// The user that the servers are. PostgreSQL refuses to be root, and wants one that the system knows.
+/// Runs a server as the user `daemon`. PostgreSQL refuses to run as root and needs a user that the system knows.
 ///
-/// `unshare` (of util-linux) gives that name to whoever runs the tests, so that all files are theirs. It also takes along the
-/// shared memory of a server that is killed. `setpriv` binds the server to this process.
+/// `unshare` (from util-linux) maps the user who runs the tests to that name, so all files stay theirs. Its IPC namespace
+/// frees a killed server's shared memory. `setpriv` kills the server when this process ends.
 const AS_USER: [&str; 9] = [
     "--user",
     "--map-user=daemon",
@@ -38,33 +38,33 @@ const AS_USER: [&str; 9] = [
     "--",
 ];
 
-/// A web server's script that answers with the SHA-256 sum of what it is sent.
+/// A CGI script that responds with the SHA-256 of the request body.
 const SUM: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec sha256sum\n";
-/// One that answers with a file, and does not say how long it is.
+/// A CGI script that responds with a file, without a content length.
 const STREAM: &str = "printf 'Content-Type: text/plain\\r\\n\\r\\n'\nexec cat items\n";
 
-/// The programs.
+/// The third-party programs that the application tests run.
 #[derive(Debug)]
 pub struct Programs {
-    /// The client of the web and of mail.
+    /// The HTTP and SMTP client.
     pub curl: Program,
-    /// A web server.
+    /// The lighttpd web server.
     pub lighttpd: Program,
-    /// The PostgreSQL server; its clients are beside it.
+    /// The PostgreSQL server. Its clients are in the same directory.
     pub postgres: Program,
-    /// The Redis server; its clients are beside it.
+    /// The Redis server. Its clients are in the same directory.
     pub redis: Program,
-    /// A mail server.
+    /// The msmtpd mail server.
     pub msmtpd: Program,
-    /// Connects anything with anything, as client and as server.
+    /// socat, used as a generic client and server.
     pub socat: Program,
 }
 
 impl Programs {
-    /// Finds them; those that are not installed are downloaded once.
+    /// Finds the programs, downloading missing ones once.
     ///
     /// # Errors
-    /// When one can not be had, or the servers can not be run here.
+    /// Fails if a program is unavailable or user namespaces do not work.
     pub fn find() -> Result<Self> {
         let tried =
             Command::new("unshare").args(AS_USER).arg("true").output().context("cannot run unshare")?;
@@ -82,12 +82,12 @@ impl Programs {
 
     /// Starts the servers as pods of a cluster, and exports them.
     ///
-    /// The web server serves this folder: its files, their sums at `/sum.cgi`, and `items` at `/stream.cgi`. The mail server adds
-    /// each letter to the file `letters`, below a line that says for whom it is. `sums` reads until the caller ends its
-    /// direction, and then answers with the SHA-256 sum.
+    /// The web server serves this folder, with checksums at `/sum.cgi` and the file `items` at `/stream.cgi`. The mail
+    /// server appends each mail to the file `letters`, after a line with its recipients. `sums` reads until the client
+    /// half-closes, then replies with the SHA-256.
     ///
     /// # Errors
-    /// When one does not start.
+    /// Fails if a server does not start.
     pub async fn serve(&self, lab: &Lab, site: &mut Site, folder: &Path) -> Result<()> {
         for (host, (service, port)) in (30..).zip(SERVICES) {
             let listen = lab.socket(9, host, port);
@@ -101,7 +101,7 @@ impl Programs {
             site.serve("shop", service, port)?;
             let pod = PodSpec::server(service, service, lab.address(9, host), port, 15_008).of(service);
             site.start_pod(pod).await?;
-            // Nobody calls our own application yet, which gives way to theirs.
+            // Replace the demo application, which has no callers yet.
             site.pod_mut(service)?.kill_app()?;
             let name = format!("{service}-app");
             let mut process = launcher(lab, program).start(&name, &arguments(program, &words))?;
@@ -117,13 +117,14 @@ impl Programs {
     }
 }
 
-/// Ends the database in order: where it is killed, parts of it may still write while the lab's directory is removed.
+/// Stops the database cleanly. If it were killed, its child processes might still write while the lab's directory is
+/// removed.
 ///
 /// # Errors
-/// When it does not run, or does not end.
+/// Fails if the database is not running or does not stop.
 pub async fn end_database(site: &mut Site) -> Result<()> {
     let process = site.pod_mut(DATABASE)?.app.take().context("the database does not run")?;
-    // Without waiting for its clients.
+    // SIGINT is a fast shutdown, which does not wait for clients.
     process.signal(Signal::INT)?;
     let status = process.terminate().await?;
     ensure!(status.success(), "the database ended with {status}");
@@ -165,7 +166,7 @@ async fn database(lab: &Lab, program: &Program, listen: SocketAddr, folder: &Pat
     let words = ["-D", &data, "-U", "shop", "--auth", "trust", "--locale", "C", "-E", "UTF8", "--no-sync"];
     launcher(lab, &create).run(&arguments(&create, &words.map(str::to_owned))).await?;
     let (address, port) = (listen.ip().to_string(), listen.port().to_string());
-    // No socket in the file system, and no waiting for the disk.
+    // No Unix socket, and no fsync.
     let words = ["-D", &data, "-h", &address, "-p", &port, "-k", "", "-c", "fsync=off"];
     Ok(words.map(str::to_owned).to_vec())
 }
@@ -177,7 +178,7 @@ fn cache(listen: SocketAddr, folder: &Path) -> Vec<String> {
 }
 
 fn mail(listen: SocketAddr, folder: &Path) -> Vec<String> {
-    // It adds the recipients to the command.
+    // msmtpd appends the recipients to the command.
     let keep = format!("sh -c '{{ echo \"for $*\"; cat; }} >>\"$0\"' '{}'", folder.join("letters").display());
     vec![
         format!("--interface={}", listen.ip()),

@@ -1,4 +1,4 @@
-//! The binary under test: that of `SEALANE_BIN`, or the one of this build.
+//! Locates the binary under test: `SEALANE_BIN` if set, otherwise the one from this build.
 
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-/// Where the binary is; built first when it is missing or older than its sources.
+/// Returns the path of the binary under test. Builds it first if it is missing or older than its sources.
 ///
 /// # Errors
-/// When it can not be built.
+/// Fails if the build fails.
 pub fn path() -> Result<PathBuf> {
     static FOUND: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     FOUND.get_or_init(|| find().map_err(|e| format!("{e:#}"))).clone().map_err(anyhow::Error::msg)
@@ -30,9 +30,8 @@ fn find() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// A copy of a program for an image, in this folder and without symbols: of a test build they are more than half, and every
-/// node reads, hashes and keeps all that an image has. A panic still says where it was. Where there is no `strip`, this is the
-/// program itself.
+/// Copies a program into this folder without symbols, for an image. Symbols are over half of a test build, and every node
+/// reads, hashes and stores the whole image. Panics still show their location. Returns the original if `strip` is missing.
 #[must_use]
 pub fn stripped(program: &Path, folder: &Path) -> PathBuf {
     let copy = folder.join("stripped");
@@ -44,26 +43,26 @@ pub fn stripped(program: &Path, folder: &Path) -> PathBuf {
     program.to_owned()
 }
 
-/// Where Cargo puts programs of the profile that this one is of.
+/// Cargo's output directory for this program's profile.
 fn profile() -> Result<PathBuf> {
     let own = std::env::current_exe().context("no path of this program itself")?;
     let folder = own.parent().context("this program is in no folder")?;
-    // Tests are in a folder below that of the programs.
+    // Test binaries are in the subfolder `deps`.
     let profile = if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder };
     Ok(profile.to_owned())
 }
 
-/// Where Cargo keeps what programs of all profiles are made of.
+/// Cargo's target directory, shared by all profiles.
 pub(crate) fn build_folder() -> Result<PathBuf> {
     Ok(profile()?.parent().context("a profile has a folder")?.to_owned())
 }
 
-/// A binary of yesterday's sources proves nothing of today's.
+/// The newest modification time of the sources, to detect a stale binary.
 fn newest(root: &Path) -> Option<SystemTime> {
     let folders = std::fs::read_dir(root).ok()?.flatten().map(|entry| entry.path());
     folders
         .filter(|folder| folder.join("Cargo.toml").exists() && !folder.ends_with("tests"))
-        // They are built in.
+        // The charts are embedded in the binary.
         .chain([root.join("charts")])
         .filter_map(|d| in_tree(&d))
         .max()
@@ -78,10 +77,10 @@ fn in_tree(directory: &Path) -> Option<SystemTime> {
     times.max()
 }
 
-/// Cargo, as it is called from outside.
+/// A `cargo` command with the environment of a call from a shell.
 ///
-/// What it tells a test of its package would be told to build scripts too, and some, as that of ring, begin anew where that
-/// differs: half of all dependencies would be compiled again, and once more at the next call from outside.
+/// The package variables that Cargo sets for a test would reach build scripts, and some (such as ring's) rerun when they
+/// change. Half of all dependencies would be recompiled, and again at the next call from a shell.
 pub(crate) fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     let told = [
@@ -100,7 +99,7 @@ pub(crate) fn cargo() -> Command {
     }
     // `./test` sets it to get the duration of each test. Some build scripts would run again because of it.
     cargo.env_remove("RUSTC_BOOTSTRAP");
-    // Lints are for the build that the tests belong to.
+    // Do not run the linter in this nested build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").stdin(Stdio::null());
     cargo
 }

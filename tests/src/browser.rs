@@ -1,7 +1,7 @@
 //! A headless Chromium, for tests of the web pages.
 //!
-//! It is told what to do by its DevTools protocol over two pipes: JSON with a zero byte behind each message. So it listens nowhere,
-//! and no library is needed. Law: it speaks to 127.0.0.1 alone.
+//! Controlled through the DevTools protocol over two pipes, as NUL-terminated JSON messages. So it opens no port and needs
+//! no library. Invariant: it connects only to 127.0.0.1.
 
 use crate::debian::{self, Program};
 use anyhow::{Context, Result, bail, ensure};
@@ -17,12 +17,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 
-/// How long it may say nothing while something is waited for.
+/// The timeout for Chromium's next message.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// What keeps it from speaking to anybody by itself, and from asking for things that only people have.
+/// Flags that turn off Chromium's own network traffic and interactive prompts.
 const OPTIONS: [&str; 16] = [
     "--headless",
     "--remote-debugging-pipe",
@@ -42,38 +42,39 @@ const OPTIONS: [&str; 16] = [
     "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
 ];
 
-/// Where Chromium is.
+/// Locates the Chromium program.
 ///
 /// # Errors
-/// When it is neither installed nor to be had.
+/// Fails if Chromium is not installed and cannot be downloaded.
 pub fn chromium() -> Result<Program> {
     debian::with_libraries("chromium", "chromium", "usr/lib/chromium/chromium")
 }
 
-/// A running browser with one page. Dropping it ends it.
+/// A running browser with one page. Dropping it stops the browser.
 #[derive(Debug)]
 pub struct Browser {
     process: Child,
     to: ChildStdin,
     from: BufReader<ChildStdout>,
     log: PathBuf,
-    /// The last command's number.
+    /// The ID of the last DevTools command.
     last: u64,
-    /// The session of the page; none before there is one.
+    /// The page's DevTools session ID, or `None` before the page exists.
     page: Option<String>,
-    /// The documents that were loaded to their end, with their scripts.
+    /// The documents that have finished loading, including their scripts.
     loaded: BTreeSet<String>,
     complaints: Vec<String>,
 }
 
 impl Browser {
-    /// Starts it, with an empty profile.
+    /// Starts the browser with an empty profile.
     ///
     /// # Errors
-    /// When it does not start: its log says why.
+    /// Fails with Chromium's log if it does not start.
     pub async fn start(program: &Program, lab: &Lab) -> Result<Self> {
         let (profile, log) = (lab.directory("chromium")?, lab.launcher().logs().join("chromium.log"));
-        // The shell puts the pipes where the protocol wants them; setpriv (of util-linux) binds all to this process.
+        // The shell moves the pipes to the descriptors that the DevTools protocol expects. setpriv (util-linux) kills the
+        // browser when this process dies.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--", "sh", "-c"]);
         command
@@ -81,7 +82,7 @@ impl Browser {
             .arg(&program.binary)
             .args(OPTIONS);
         if rustix::process::geteuid().is_root() {
-            // Else it refuses to run as root.
+            // Without this flag, Chromium refuses to run as root.
             command.arg("--no-sandbox");
         }
         command.arg(format!("--user-data-dir={}", profile.display())).arg("about:blank");
@@ -105,10 +106,10 @@ impl Browser {
         Ok(browser)
     }
 
-    /// Goes to a URL, and waits until the page and its scripts are loaded.
+    /// Navigates to a URL, and waits until the page and its scripts are loaded.
     ///
     /// # Errors
-    /// When nobody answers there.
+    /// Fails if the page cannot be loaded.
     pub async fn open(&mut self, url: &str) -> Result<()> {
         let answer = self.tell("Page.navigate", json!({"url": url})).await?;
         ensure!(answer["errorText"].is_null(), "{url}: {}", answer["errorText"]);
@@ -119,10 +120,10 @@ impl Browser {
         Ok(())
     }
 
-    /// What a JavaScript expression gives on the page.
+    /// Evaluates a JavaScript expression on the page.
     ///
     /// # Errors
-    /// When it fails there.
+    /// Fails if the expression throws.
     pub async fn evaluate(&mut self, expression: &str) -> Result<Value> {
         let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
         let mut answer = self.tell("Runtime.evaluate", asked).await?;
@@ -130,13 +131,13 @@ impl Browser {
         Ok(answer["result"]["value"].take())
     }
 
-    /// Waits until an expression is true on the page, whichever page that is by then.
+    /// Waits until a JavaScript expression is true on the current page, even across navigations.
     ///
     /// # Errors
-    /// When it does not become true in time, with what the page says then.
+    /// Fails on timeout, with the page's text.
     pub async fn until(&mut self, expression: &str, limit: Duration) -> Result<()> {
         let start = Instant::now();
-        // While a page gives way to another one, there is nobody to ask.
+        // Evaluation fails during a navigation, so retry on errors.
         while !self.evaluate(expression).await.is_ok_and(|value| value == true) {
             if start.elapsed() > limit {
                 let text = self.evaluate("document.body.innerText").await?;
@@ -147,10 +148,10 @@ impl Browser {
         Ok(())
     }
 
-    /// Shows the page in a window of this size, in the dark or in the light.
+    /// Sets the window size and the colour scheme (dark or light).
     ///
     /// # Errors
-    /// When Chromium refuses.
+    /// Fails if Chromium rejects the command.
     pub async fn look(&mut self, (width, height): (u32, u32), scheme: &str) -> Result<()> {
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
         self.tell("Emulation.setDeviceMetricsOverride", size).await?;
@@ -158,34 +159,34 @@ impl Browser {
         self.tell("Emulation.setEmulatedMedia", features).await.map(drop)
     }
 
-    /// Writes a picture of what the window shows, as PNG.
+    /// Saves a screenshot as PNG.
     ///
     /// # Errors
-    /// When the file can not be written.
+    /// Fails if the file cannot be written.
     pub async fn picture(&mut self, file: &Path) -> Result<()> {
         let taken = self.tell("Page.captureScreenshot", json!({"format": "png"})).await?;
         let picture = BASE64.decode(taken["data"].as_str().context("there is no picture")?.as_bytes())?;
         std::fs::write(file, picture).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// What the browser has complained about since this was asked last: errors of scripts, and what was blocked or not found.
+    /// Takes the browser's errors since the last call: script errors, and blocked or missing resources.
     pub fn complaints(&mut self) -> Vec<String> {
         std::mem::take(&mut self.complaints)
     }
 
-    /// Ends it in an orderly way.
+    /// Closes the browser cleanly.
     ///
     /// # Errors
-    /// When it does not end.
+    /// Fails if it does not exit.
     pub async fn close(mut self) -> Result<()> {
         self.page = None;
-        // It may end before it has answered.
+        // The browser may exit before it responds.
         let _ = self.tell("Browser.close", json!({})).await;
         timeout(PATIENCE, self.process.wait()).await.context("Chromium does not end")??;
         Ok(())
     }
 
-    /// Gives a command, to the page if there is one, and waits for the answer.
+    /// Sends a DevTools command, to the page if there is one, and waits for the response.
     async fn tell(&mut self, method: &str, parameters: Value) -> Result<Value> {
         self.last += 1;
         let number = self.last;
@@ -206,7 +207,7 @@ impl Browser {
         }
     }
 
-    /// The next message.
+    /// Reads the next DevTools message.
     async fn hear(&mut self) -> Result<Value> {
         let mut bytes = Vec::new();
         let read = timeout(PATIENCE, self.from.read_until(0, &mut bytes)).await;
@@ -218,7 +219,7 @@ impl Browser {
             Some("Page.lifecycleEvent") if told["name"] == "load" => {
                 self.loaded.extend(told["loaderId"].as_str().map(str::to_owned));
             }
-            // The page waits for a person now.
+            // A dialog blocks the page until a user answers.
             Some("Page.javascriptDialogOpening") => bail!("the page opened a dialog: {}", told["message"]),
             Some(method) => self.complaints.extend(complaint(method, told)),
             None => {}
@@ -232,7 +233,7 @@ impl Browser {
     }
 }
 
-/// What an event complains about, if it does.
+/// The error that a DevTools event reports, if any.
 fn complaint(method: &str, told: &Value) -> Option<String> {
     match method {
         "Log.entryAdded" if told["entry"]["level"] == "error" => {
@@ -240,7 +241,7 @@ fn complaint(method: &str, told: &Value) -> Option<String> {
         }
         "Runtime.exceptionThrown" => Some(told["exceptionDetails"].to_string()),
         "Runtime.consoleAPICalled" if told["type"] == "error" => Some(told["args"].to_string()),
-        // Who goes to another page ends what this one still loads.
+        // Ignore loads that a navigation cancelled.
         "Network.loadingFailed" if told["canceled"] != true => Some(format!("not loaded: {told}")),
         _ => None,
     }

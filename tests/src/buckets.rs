@@ -1,8 +1,8 @@
-//! Buckets of three clouds for backups, emulated. Azurite speaks like Azure Blob Storage. moto speaks like Amazon S3, and so
-//! also like the XML API of Google Cloud Storage, which our client uses.
+//! Emulated object storage of three clouds, for backup tests. Azurite emulates Azure Blob Storage. moto emulates Amazon S3,
+//! and so also the XML API of Google Cloud Storage, which our client uses.
 //!
-//! Law: the emulators run in the network between the clusters, which has no way out, and clients are given credentials. So nobody
-//! asks a cloud for anything. What is installed is stated in `tests/buckets`.
+//! Invariant: no request reaches a real cloud. The emulators run in the isolated network between the clusters, and clients
+//! get explicit credentials. `tests/buckets` pins what is installed.
 
 use crate::clusters::layout::HUB;
 use crate::clusters::{Environment, command};
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-/// The files that say what is installed, and what is in them.
+/// The names and contents of the files that pin the installation.
 const SOURCES: [(&str, &str); 4] = [
     ("package.json", include_str!("../buckets/package.json")),
     ("package-lock.json", include_str!("../buckets/package-lock.json")),
@@ -26,7 +26,7 @@ const SOURCES: [(&str, &str); 4] = [
     ("prepare.py", include_str!("../buckets/prepare.py")),
 ];
 
-/// The folders for backups, and the name of each one's cloud.
+/// The backup destinations, each with the name of its cloud.
 pub const FOLDERS: [(&str, &str); 3] = [
     ("amazon", "s3://amazon/sealane"),
     ("google", "gs://google/sealane"),
@@ -35,12 +35,12 @@ pub const FOLDERS: [(&str, &str); 3] = [
 
 const MOTO: u16 = 5000;
 const AZURITE: u16 = 10_000;
-/// How long the buckets may take: `prepare.py` waits for each of the three up to a minute.
+/// The timeout for creating the buckets. `prepare.py` waits up to a minute for each of the three.
 const MAKING: Duration = Duration::from_secs(200);
-/// The account at Azurite.
+/// The Azurite storage account.
 const ACCOUNT: &str = "sealane";
 
-/// The emulators, while they run.
+/// The running object storage emulators.
 #[derive(Debug)]
 pub struct Buckets {
     variables: Vec<(&'static str, String)>,
@@ -48,17 +48,17 @@ pub struct Buckets {
     _programs: [Child; 2],
 }
 
-/// What is missing here to have them, if anything is.
+/// Names the programs that the emulators need and this machine lacks, if any.
 #[must_use]
 pub fn missing() -> Option<String> {
     let missing: Vec<&str> = ["node", "npm", "python3"].into_iter().filter(|name| !there(name)).collect();
     (!missing.is_empty()).then(|| format!("the emulators of buckets need {}", missing.join(" and ")))
 }
 
-/// Downloads the emulators, once. Gives their folder.
+/// Downloads the emulators once, and returns their directory.
 ///
 /// # Errors
-/// When they can not be had.
+/// Fails if the download fails.
 pub fn install() -> Result<PathBuf> {
     let all: String = SOURCES.iter().map(|(_, text)| *text).collect();
     let hash = tools::digits(&sealane_trust::sha256(all.as_bytes()));
@@ -85,16 +85,16 @@ pub fn install() -> Result<PathBuf> {
         );
         azurite.join().map_err(|_| anyhow!("the download of Azurite panicked"))?.and(moto)
     })?;
-    // It is in its place whole or not at all.
+    // Rename, so that the installation appears atomically.
     std::fs::rename(folder, &installed).with_context(|| format!("cannot make {}", installed.display()))?;
     Ok(installed)
 }
 
 impl Buckets {
-    /// Starts the emulators in the network between the clusters, and makes the buckets.
+    /// Starts the emulators in the network between the clusters, and creates the buckets.
     ///
     /// # Errors
-    /// When they can not be had, or do not answer.
+    /// Fails if the emulators cannot be installed or do not respond.
     pub async fn start(environment: &Environment) -> Result<Self> {
         let installed = tokio::task::spawn_blocking(install).await.context("nobody waited")??;
         let folder = tempfile::tempdir().context("no temporary folder")?;
@@ -102,7 +102,7 @@ impl Buckets {
         let accounts = format!("{ACCOUNT}:{key}");
         let begin = |name: &str, words: &[&str]| -> Result<Child> {
             let log = File::create(folder.path().join(name)).context("no log")?;
-            // They end with this process, however it ends.
+            // Kill the emulators when this process exits for any reason.
             let mut command = environment.command("setpriv")?;
             command
                 .args(["--pdeathsig", "KILL", "--"])
@@ -130,7 +130,7 @@ impl Buckets {
         Ok(buckets)
     }
 
-    /// Makes the buckets. Gives what clients have to know, as environment variables.
+    /// Creates the buckets. Returns the clients' environment variables.
     async fn prepare(
         &self,
         environment: &Environment,
@@ -164,7 +164,7 @@ impl Buckets {
         &self.variables
     }
 
-    /// The same as a Secret, for pods.
+    /// The credentials as a Secret, for pods.
     #[must_use]
     pub fn secret(&self, namespace: &str, name: &str) -> Value {
         let entries: Value = self.variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -176,7 +176,7 @@ impl Buckets {
         })
     }
 
-    /// The last that the emulators said.
+    /// The last lines of the emulators' logs.
     #[must_use]
     pub fn said(&self) -> String {
         let last = |name: &str| {

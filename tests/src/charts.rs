@@ -1,6 +1,6 @@
-//! The Helm charts: where they are, how they are rendered, and what is made from them (golden renders, tables in READMEs).
+//! Locates and renders the Helm charts, and generates files from them (golden renders, README tables).
 //!
-//! What is made is committed, and a test makes it again and compares; `--bin charts -- update` writes it.
+//! The generated files are committed, and a test regenerates and compares them. `--bin charts -- update` writes them.
 
 pub mod golden;
 pub mod packages;
@@ -12,18 +12,18 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The charts.
+/// The names of all Helm charts.
 pub const CHARTS: [&str; 3] = ["sealane-crds", "sealane-federation", "sealane-cluster"];
-/// The namespace that they are installed in.
+/// The namespace in which the charts are installed.
 pub const NAMESPACE: &str = "sealane-system";
 
-/// The value with which the chart `sealane-cluster` renders what a release has and a mere render has not: the Job that cleans
-/// up before an uninstall.
+/// The value that makes `sealane-cluster` render the pre-uninstall cleanup Job, which a release has but a plain render
+/// omits.
 pub const RELEASE: &str = "cleanup.always=true";
 /// The value with which the chart `sealane-crds` renders the CRDs, and not the Job that installs them.
 pub const WITHOUT_JOB: &str = "job.enabled=false";
 
-/// The checkout.
+/// The root directory of the repository.
 #[must_use]
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -35,10 +35,10 @@ pub fn path(chart: &str) -> PathBuf {
     root().join("charts").join(chart)
 }
 
-/// The names of a chart's values files beside its defaults, such as `values-ha`, in order.
+/// The sorted names of a chart's additional values files, such as `values-ha`.
 ///
 /// # Errors
-/// When the directory can not be read.
+/// Fails if the directory cannot be read.
 pub fn variants(chart: &str) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(path(chart)).with_context(|| format!("there is no chart {chart}"))? {
@@ -52,10 +52,10 @@ pub fn variants(chart: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// What Helm says to these arguments.
+/// Runs Helm and returns its output.
 ///
 /// # Errors
-/// With what it says on standard error, when it refuses.
+/// Fails with Helm's stderr.
 pub fn helm(arguments: &[&str]) -> Result<String> {
     let out = Command::new(HELM.path()?).args(arguments).env_remove("KUBECONFIG").output().context("helm")?;
     if !out.status.success() {
@@ -64,10 +64,10 @@ pub fn helm(arguments: &[&str]) -> Result<String> {
     String::from_utf8(out.stdout).context("helm writes no text")
 }
 
-/// Renders a chart with a values file, and with single values.
+/// Renders a chart with an optional values file and individual `--set` values.
 ///
 /// # Errors
-/// When Helm refuses it.
+/// Fails if Helm rejects the chart or values.
 pub fn render(chart: &str, variant: Option<&str>, set: &[&str]) -> Result<String> {
     let directory = path(chart).to_string_lossy().into_owned();
     let file = variant.map(|v| format!("{directory}/{v}.yaml"));
@@ -81,17 +81,17 @@ pub fn render(chart: &str, variant: Option<&str>, set: &[&str]) -> Result<String
     helm(&arguments)
 }
 
-/// The objects of a render.
+/// Parses rendered YAML into Kubernetes objects.
 ///
 /// # Errors
-/// When a document is not YAML.
+/// Fails if a document is not YAML.
 pub fn objects(render: &str) -> Result<Vec<Value>> {
     let documents = render.split("\n---\n").map(|d| d.trim_start_matches("---\n"));
     let objects = documents.map(|d| Ok(serde_saphyr::from_str::<Value>(d)?)).collect::<Result<Vec<_>>>()?;
     Ok(objects.into_iter().filter(|o| !o.is_null()).collect())
 }
 
-/// The pods that an object makes; null where it makes none.
+/// The pod spec of a workload object, or null if it has none.
 #[must_use]
 pub fn pod(object: &Value) -> &Value {
     let spec = &object["spec"];

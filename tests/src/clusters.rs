@@ -1,9 +1,9 @@
-//! Several real Kubernetes clusters on one machine, without a container engine: each node is a network, a mount and a
-//! process namespace with its own containerd, and all programs are built from their sources.
+//! Runs several real Kubernetes clusters on one machine, without a container engine. Each node has its own network, mount
+//! and PID namespaces and its own containerd. All programs are built from source.
 //!
-//! Law: everything of an environment is in its folder, in namespaces that are mounted there, and in control groups of
-//! its name; so it can be removed whole, whatever became of who started it. The machine's own network, mounts and
-//! settings are not touched. Not here: what the programs are told (`kubernetes`), where they come from (`tools`).
+//! Invariant: everything of an environment is in its folder, in namespaces mounted there, and in cgroups with its name. So
+//! it can be removed completely, even if the process that started it died. The machine's own network, mounts and settings
+//! are not changed.
 
 mod apart;
 mod capture;
@@ -53,7 +53,7 @@ pub use state::{Place, STATE};
 pub use trial::{beside_no_clusters, in_clusters, in_clusters_alone, two};
 pub use up::READY;
 
-/// Clusters that run.
+/// A set of running clusters.
 #[derive(Debug, Clone)]
 pub struct Environment {
     place: Place,
@@ -62,32 +62,31 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Brings clusters up, without Sealane. What an earlier run left that did not end well is removed first; where this
-    /// one fails, it leaves nothing. Dropping the future leaves everything: call [`down`] then.
+    /// Starts clusters without Sealane. First removes the remains of an earlier failed run, and cleans up if this run fails.
+    /// Dropping the future does not clean up: call [`down`] then.
     ///
     /// # Errors
-    /// When clusters run already, the machine lacks something, or a part does not become ready.
+    /// Fails if clusters already run, a requirement is missing, or a component does not become ready.
     pub async fn up(place: Place, plans: &[Plan]) -> Result<Self> {
         Self::begin(place, plans, None, Progress::begin()).await
     }
 
-    /// The same, for Sealane to be installed into: with its image, its namespace and its CRDs, which CoreDNS looks for when it
-    /// starts.
+    /// Starts clusters ready for installing Sealane: with its image, namespace and CRDs, which CoreDNS looks for at startup.
     ///
     /// # Errors
-    /// As [`Environment::up`].
+    /// Fails in the same cases as [`Environment::up`].
     pub async fn prepared(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
         Self::begin(place, plans, Some(product), Progress::begin()).await
     }
 
-    /// The same, and installs Sealane. Where that fails the clusters are left running, for people to look at: call [`down`]
-    /// in the end.
+    /// Starts clusters and installs Sealane. If the installation fails, the clusters keep running for inspection: call
+    /// [`down`] at the end.
     ///
     /// # Errors
-    /// As [`Environment::up`], and when Sealane does not become ready.
+    /// Fails like [`Environment::up`], and if Sealane does not become ready.
     pub async fn up_with(place: Place, plans: &[Plan], product: &Product) -> Result<Self> {
         let progress = Progress::begin();
-        // Whoever looks meanwhile sees that it is not done.
+        // Hold the lock, so that `status` shows the start as unfinished.
         let _lock = reserve(&place, progress).await?;
         let environment = Self::bring(place, plans, Some(product), progress).await?;
         environment.install(product).await.context("the clusters run, Sealane in them does not")?;
@@ -104,7 +103,7 @@ impl Environment {
         Self::bring(place, plans, product, progress).await
     }
 
-    /// The same, with the lock held.
+    /// Starts the clusters. The caller holds the lock.
     async fn bring(
         place: Place,
         plans: &[Plan],
@@ -138,10 +137,10 @@ impl Environment {
         }
     }
 
-    /// The clusters that were brought up.
+    /// Opens the running environment.
     ///
     /// # Errors
-    /// When there are none, or not all of them run.
+    /// Fails if there is none, or a node is dead.
     pub fn running(place: Place) -> Result<Self> {
         let environment = Self::left(place)?;
         if let Some(node) = environment.lost().next() {
@@ -150,10 +149,10 @@ impl Environment {
         Ok(environment)
     }
 
-    /// The clusters that were brought up, also where some of their nodes were [lost](Environment::lost) since.
+    /// Opens the environment even if some nodes are [dead](Environment::lost).
     ///
     /// # Errors
-    /// When there are none, or none of them runs.
+    /// Fails if there is none, or all nodes are dead.
     pub fn left(place: Place) -> Result<Self> {
         let Some(record) = place.record()? else {
             ensure!(
@@ -171,58 +170,59 @@ impl Environment {
         Ok(Environment { place, record, progress: Progress::begin() })
     }
 
-    /// The nodes that are dead. With its first one a cluster is lost.
+    /// The dead nodes. A cluster is lost if its first node is dead.
     pub fn lost(&self) -> impl Iterator<Item = NodePlan<'_>> {
         self.record.nodes().filter(|(_, init)| !init.lives()).map(|(node, _)| node)
     }
 
-    /// Whether a command that brings these clusters up, or takes them down, is at work.
+    /// Whether another command is starting or stopping these clusters.
     ///
     /// # Errors
-    /// When that can not be seen.
+    /// Fails if the lock cannot be checked.
     pub fn is_worked_on(&self) -> Result<bool> {
         self.place.is_worked_on()
     }
 
-    /// The clusters.
+    /// The plans of all clusters.
     pub fn plans(&self) -> impl Iterator<Item = &Plan> {
         self.record.clusters.iter().map(|c| &c.plan)
     }
 
-    /// The file with a context for each cluster, of an admin.
+    /// The kubeconfig, with an admin context for each cluster.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         self.place.kubeconfig()
     }
 
-    /// A command that runs where the API servers, and on a flat network the pods, are reached: with the kubeconfig, and
-    /// with kubectl in its PATH.
+    /// Builds a command that can reach the API servers, and the pods on a flat network. It gets the kubeconfig, and kubectl
+    /// in its PATH.
     ///
     /// # Errors
-    /// When the tools' folder is not known.
+    /// Fails if the tools' folder is unknown.
     pub fn command(&self, program: &str) -> Result<Command> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.place.hub().display())).arg("--").arg(program);
         without_proxy(&mut command).env("KUBECONFIG", self.kubeconfig()).env("PATH", path()?);
-        // Other environments have API servers at the same addresses, with other kinds of objects.
+        // Use a separate discovery cache: other environments have API servers at the same addresses with other resource
+        // kinds.
         command.env("KUBECACHEDIR", self.place.path().join("kube-cache")).env(GARBAGE.0, GARBAGE.1);
         Ok(command)
     }
 
-    /// Takes the calling thread, and what it starts, to where the API servers are reached; it stays there.
+    /// Moves the calling thread, and threads that it starts, permanently into the network between the clusters.
     ///
     /// # Errors
-    /// Without root, or when the network is gone.
+    /// Fails without root, or if the network is gone.
     pub fn enter(&self) -> Result<()> {
         let hub = File::open(self.place.hub()).context("the clusters' network is gone")?;
         rustix::thread::move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
             .context("can not enter the clusters' network")
     }
 
-    /// A command in a node: it sees the node's processes, mounts and network.
+    /// Builds a command that runs in a node's process, mount and network namespaces.
     ///
     /// # Errors
-    /// When there is no such node.
+    /// Fails if there is no such node.
     pub fn node_command(&self, node: &str, words: &[String]) -> Result<Command> {
         let found = self.record.nodes().find(|(plan, _)| plan.name() == node);
         let (_, init) = found.with_context(|| {
@@ -236,10 +236,10 @@ impl Environment {
         Ok(command)
     }
 
-    /// What a command prints in a node.
+    /// Runs a command in a node and returns its output.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// Fails with the command's error output.
     pub async fn node(&self, node: &str, words: &[&str]) -> Result<String> {
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         let mut command = self.node_command(node, &words)?;
@@ -247,10 +247,10 @@ impl Environment {
         run(&mut command.into(), QUICK).await
     }
 
-    /// What kubectl prints, in the context of a cluster.
+    /// Runs kubectl in a cluster's context and returns its output.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// Fails with kubectl's error output.
     pub async fn kubectl(&self, cluster: &str, arguments: &[&str]) -> Result<String> {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster]).args(arguments).stdin(std::process::Stdio::null());
@@ -261,7 +261,7 @@ impl Environment {
     /// Applies manifests, YAML or JSON, in a cluster.
     ///
     /// # Errors
-    /// When they are refused.
+    /// Fails if the manifests are rejected.
     pub async fn apply(&self, cluster: &str, manifests: &str) -> Result<()> {
         let mut file = tempfile::tempfile().context("no temporary file")?;
         file.write_all(manifests.as_bytes())
@@ -273,10 +273,10 @@ impl Environment {
         run(&mut command.into(), QUICK).await.map(|_| ())
     }
 
-    /// Imports an OCI archive into every node that is there; what was in it.
+    /// Imports an OCI archive into every live node. Returns the imported image names per node.
     ///
     /// # Errors
-    /// When a node refuses it.
+    /// Fails if a node rejects the archive.
     pub async fn load(&self, archive: &Path) -> Result<Vec<String>> {
         let mut said = Vec::new();
         for (node, init) in self.record.nodes().filter(|(_, init)| init.lives()) {
@@ -296,10 +296,10 @@ impl Environment {
     }
 }
 
-/// Installs the programs that clusters need, where root can.
+/// Installs the packages that clusters need. Does nothing without root.
 ///
 /// # Errors
-/// When it can not be had.
+/// Fails if the installation fails.
 pub async fn furnish() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -307,10 +307,10 @@ pub async fn furnish() -> Result<()> {
     needs::install(&|what| eprintln!("{what}")).await
 }
 
-/// Makes the images that every node has, where root can. Otherwise the first clusters wait for them.
+/// Builds the node images in advance. Does nothing without root; the first start then builds them.
 ///
 /// # Errors
-/// When one can not be made.
+/// Fails if an image cannot be built.
 pub async fn make_images() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -318,22 +318,22 @@ pub async fn make_images() -> Result<()> {
     images::archives(&|what| eprintln!("{what}")).await.map(drop)
 }
 
-/// The lock, once the machine has what is needed.
+/// Checks the machine's requirements and takes the environment's lock.
 async fn reserve(place: &Place, progress: Progress) -> Result<File> {
     needs::meet(&|what| progress.say(what)).await?;
     place.lock()
 }
 
-/// What is said of a node that was lost.
+/// The message for a dead node.
 #[must_use]
 pub fn dead(node: &str) -> String {
     format!("the node {node} is dead: take the clusters down, and bring them up again")
 }
 
-/// Takes all clusters down, and removes everything that was started or made for them; nothing where there is nothing.
+/// Stops all clusters, and removes everything that was started or created for them. Does nothing if there are none.
 ///
 /// # Errors
-/// When another command is at work, or something can not be removed.
+/// Fails if another command holds the lock, or something cannot be removed.
 pub async fn down(place: &Place) -> Result<()> {
     let _lock = place.lock()?;
     let groups = Groups::of(&place.group())?;
@@ -342,7 +342,7 @@ pub async fn down(place: &Place) -> Result<()> {
         .with_context(|| format!("can not remove {}", place.path().display()))
 }
 
-/// Removes everything of an environment but its folder and the lock in it.
+/// Removes all of an environment except its directory and lock file.
 async fn clear(place: &Place, groups: &Groups) -> Result<()> {
     groups.clear().await?;
     space::unmount(place.path()).await?;
@@ -358,7 +358,7 @@ async fn clear(place: &Place, groups: &Groups) -> Result<()> {
     Ok(())
 }
 
-/// Puts the logs of a start that failed where the next start does not remove them; what to say of it.
+/// Moves the logs of a failed start to a folder that survives cleanup. Returns a message that names it.
 fn keep_logs(place: &Place) -> String {
     let failed = place.path().join("failed");
     let _none_before = std::fs::remove_dir_all(&failed);
@@ -372,7 +372,7 @@ fn keep_logs(place: &Place) -> String {
     format!("the clusters did not come up; the logs are in {}", failed.display())
 }
 
-/// The machine's, with the tools first.
+/// The machine's `PATH`, with the tools' folders first.
 fn path() -> Result<OsString> {
     let mut folders = Vec::new();
     for tool in [&tools::KUBECTL, &tools::HELM] {

@@ -1,5 +1,5 @@
-//! A Kubernetes control plane on loopback: etcd and an API server, and the controllers where a test wants them. No
-//! node, no pod: it is ready in about three seconds, and gone with the value.
+//! A Kubernetes control plane on loopback: etcd, an API server and optionally the controller manager. It has no nodes or
+//! pods, is ready in about three seconds, and stops on drop.
 //!
 //! ```no_run
 //! # async fn f(lab: &sealane_demo::harness::Lab) -> anyhow::Result<()> {
@@ -30,36 +30,36 @@ use tokio::process::Command;
 pub use archive::Archive;
 pub use sealane_demo::harness::Process;
 
-/// The network of a lab whose addresses control planes have.
+/// The number of the lab network for control planes.
 const NETWORK: u8 = 15;
-/// The addresses of its Services; nothing makes them work.
+/// The Service CIDR. Its addresses are not routed.
 const SERVICES: &str = "10.96.0.0/16";
-/// How long a start may take, on a machine that is busy.
+/// The timeout for the control plane to start on a busy machine.
 const READY: Duration = Duration::from_secs(60);
-/// How long one kubectl may take.
+/// The timeout for one kubectl command.
 const COMMAND: Duration = Duration::from_secs(60);
 
-/// Runs a test in a lab beside others, where API servers can be had; else it is skipped, loudly.
+/// Runs a test in a lab, concurrently with others. Skips with a warning if the API server is unavailable.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn with_plane(name: &str, test: impl AsyncFnOnce(&Lab) -> Result<()>) {
     if can_run(name) {
         in_lab(test);
     }
 }
 
-/// The same, [`alone`](crate::alone).
+/// Like `with_plane`, but runs the test [`alone`](crate::alone).
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn with_plane_alone(name: &str, test: impl AsyncFnOnce(&Lab) -> Result<()>) {
     if can_run(name) {
         in_lab_alone(test);
     }
 }
 
-/// Whether API servers can be had here; else the test is skipped.
+/// Whether this machine can run API servers. If not, the test is skipped.
 fn can_run(name: &str) -> bool {
     let reason = tools::missing(&[&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL]);
     if let Some(reason) = &reason {
@@ -68,7 +68,7 @@ fn can_run(name: &str) -> bool {
     reason.is_none()
 }
 
-/// What is started.
+/// The options of a control plane.
 #[derive(Debug, Clone)]
 pub struct Shape {
     name: String,
@@ -80,7 +80,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// etcd and an API server; its context bears the name, and the places of a lab (1 to 200) are different ones.
+    /// etcd and an API server. `name` is the kubeconfig context. `place` (1 to 200) is the host number, unique within a lab.
     #[must_use]
     pub fn new(name: &str, place: u8) -> Self {
         Shape {
@@ -93,25 +93,25 @@ impl Shape {
         }
     }
 
-    /// With the controller manager: namespaces end, owners take what they own with them, ServiceAccounts exist.
+    /// Adds the controller manager, for namespace deletion, garbage collection and default ServiceAccounts.
     #[must_use]
     pub fn with_controllers(self) -> Self {
         Shape { controllers: true, ..self }
     }
 
-    /// Whose tokens name its own address as their issuer, so that its keys are found there.
+    /// Uses the API server's own address as token issuer, so that OIDC discovery finds its keys.
     #[must_use]
     pub fn issuing_under_its_address(self) -> Self {
         Shape { own_issuer: true, ..self }
     }
 
-    /// Whose tokens name this issuer.
+    /// Sets the issuer of ServiceAccount tokens.
     #[must_use]
     pub fn with_issuer(self, issuer: &'static str) -> Self {
         Shape { issuer, ..self }
     }
 
-    /// With a further argument of the API server, `--etcd-compaction-interval=1s`.
+    /// Adds an API server argument, such as `--etcd-compaction-interval=1s`.
     #[must_use]
     pub fn with(mut self, argument: &str) -> Self {
         self.arguments.push(argument.to_owned());
@@ -119,7 +119,7 @@ impl Shape {
     }
 }
 
-/// A running control plane. Dropping it ends it.
+/// A running control plane. Dropping it stops its processes.
 #[derive(Debug)]
 pub struct ControlPlane {
     shape: Shape,
@@ -128,17 +128,17 @@ pub struct ControlPlane {
     pki: Pki,
     kubeconfig: PathBuf,
     kubectl: PathBuf,
-    // In this order: whoever asks ends before who is asked.
+    // Dropped in this order, so that clients stop before their servers.
     controllers: Option<Program>,
     server: Program,
     etcd: Program,
 }
 
 impl ControlPlane {
-    /// Starts it and waits until it is ready. What is not built yet is built first, which takes minutes once.
+    /// Starts the control plane and waits until it is ready. Builds missing tools first, which takes minutes the first time.
     ///
     /// # Errors
-    /// When a tool can not be built, or a program does not become ready, with the end of its log.
+    /// Fails if a tool cannot be built, or with the log tail if a program does not become ready.
     pub async fn start(lab: &Lab, shape: Shape) -> Result<Self> {
         let address = IpAddr::V4(lab.address(NETWORK, shape.place));
         let folder = lab.directory(&format!("{}-control-plane", shape.name))?;
@@ -175,34 +175,34 @@ impl ControlPlane {
         Ok(plane)
     }
 
-    /// The name of its context.
+    /// The name of the control plane's kubeconfig context.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.shape.name
     }
 
-    /// Where the API server listens.
+    /// The API server's listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.address, arguments::PORT)
     }
 
-    /// The file with the authority by which it is verified.
+    /// The path of the API server's CA certificate.
     #[must_use]
     pub fn authority(&self) -> PathBuf {
         self.pki.folder().join("ca.pem")
     }
 
-    /// The file by which an admin reaches it.
+    /// The admin kubeconfig.
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
 
-    /// The file by which another user reaches it, who may do what RBAC says of this name and group (empty: none).
+    /// Writes a kubeconfig for a user with this name and group (empty for none), subject to RBAC.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the file cannot be written.
     pub fn kubeconfig_of(&self, user: &str, group: &str) -> Result<PathBuf> {
         let file: String = user.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
         self.pki.issue(&file, Subject { name: user, group, reached: &[] })?;
@@ -213,10 +213,10 @@ impl ControlPlane {
         Ok(path)
     }
 
-    /// What kubectl prints, as an admin.
+    /// Runs kubectl as admin and returns its output.
     ///
     /// # Errors
-    /// When it fails, with what it said, or does not end in time.
+    /// Fails on timeout, or with kubectl's stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let question = format!("{} {}", self.kubeconfig.display(), arguments.join(" "));
         pace::ask(question, self.run(arguments, None)).await
@@ -225,29 +225,30 @@ impl ControlPlane {
     /// Applies manifests: YAML or JSON.
     ///
     /// # Errors
-    /// When they are refused.
+    /// Fails if the manifests are rejected.
     pub async fn apply(&self, manifests: &str) -> Result<()> {
         let arguments = ["apply", "--server-side", "--force-conflicts", "--filename=-"];
         self.run(&arguments, Some(manifests)).await.map(|_| ())
     }
 
-    /// The API server's process, to be frozen (SIGSTOP) and continued; none while it is killed.
+    /// The API server's process, for freezing (SIGSTOP) and resuming. `None` after it was killed.
     #[must_use]
     pub fn server(&self) -> Option<&Process> {
         self.server.process()
     }
 
-    /// SIGKILL for the API server. What etcd holds stays.
+    /// Kills the API server with SIGKILL. etcd keeps its data.
     pub fn kill_server(&mut self) {
         self.server.kill();
     }
 
     /// Starts the API server again after [`ControlPlane::kill_server`], and waits until it is ready.
     ///
-    /// The controllers start anew: those that lost their API server may have ended, or ask again half a minute later.
+    /// The controller manager is restarted too: after losing its API server it may have exited, or retry only half a minute
+    /// later.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if the API server does not become ready.
     pub async fn restart_server(&mut self) -> Result<()> {
         ensure!(self.server.process().is_none(), "the API server runs");
         self.server.start()?;
@@ -259,18 +260,18 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Stops everything for a moment, and keeps what etcd holds now.
+    /// Briefly stops everything and copies etcd's data.
     ///
     /// # Errors
-    /// When it can not be copied, or the API server does not become ready again.
+    /// Fails if the copy fails or the API server does not become ready again.
     pub async fn back_up(&mut self) -> Result<()> {
         self.replace_data("etcd", "backup").await
     }
 
-    /// Stops everything, puts etcd back to where it was at [`ControlPlane::back_up`], and starts it again.
+    /// Stops the control plane, restores etcd to its state at [`ControlPlane::back_up`], and restarts it.
     ///
     /// # Errors
-    /// When there is no backup, or the API server does not become ready again.
+    /// Fails if there is no backup or the API server does not become ready again.
     pub async fn restore(&mut self) -> Result<()> {
         self.replace_data("backup", "etcd").await
     }
@@ -294,7 +295,7 @@ impl ControlPlane {
         let (server, etcd) = (&mut self.server, &mut self.etcd);
         let looked = until(&what, READY, async || {
             if let Some(end) = etcd.end().or_else(|| server.end()) {
-                // No reason to go on waiting.
+                // A program has exited, so stop waiting.
                 return Ok(Some(Err(end)));
             }
             ask::ready(address, &authority).await.map(|()| Some(Ok(())))
@@ -338,10 +339,10 @@ fn certificates(folder: &Path, address: IpAddr) -> Result<Pki> {
 }
 
 fn server_words(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
-    // Nobody reaches the Service `kubernetes` on loopback, and an endpoint with such an address is refused.
+    // The Service `kubernetes` is unused here, and a loopback endpoint would be rejected.
     let mut more = vec!["--endpoint-reconciler-type=none".to_owned()];
     if !shape.controllers {
-        // Nobody makes the ServiceAccount `default`, which this plugin wants of every pod.
+        // Without the controller manager there is no ServiceAccount `default`, which this plugin requires for every pod.
         more.push("--disable-admission-plugins=ServiceAccount".to_owned());
     }
     more.extend_from_slice(&shape.arguments);

@@ -1,5 +1,5 @@
-//! Programs of Debian's packages, for tests that need them. Nothing is installed: a package is downloaded once, and unpacked
-//! beside the tools that are built.
+//! Provides programs from Debian packages to tests. Nothing is installed: a package is downloaded once, and unpacked into
+//! the tool cache.
 
 use crate::tools::cache;
 use anyhow::{Context, Result, ensure};
@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// Where a program is: on this machine, or unpacked from its package.
+/// Returns the path of a program, either installed on this machine or unpacked from its package.
 ///
 /// # Errors
-/// When it is not installed, and the package can not be had.
+/// Fails if the program is not installed and the package cannot be downloaded.
 pub fn program(package: &str, name: &str) -> Result<PathBuf> {
     if let Some(installed) = installed(name) {
         return Ok(installed);
@@ -31,22 +31,22 @@ fn installed(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
-/// A program, and what its environment must have.
+/// A program with the environment variables that it needs.
 #[derive(Debug, Clone)]
 pub struct Program {
-    /// Its binary.
+    /// The path of the program's binary.
     pub binary: PathBuf,
-    /// Where it finds what this machine lacks.
+    /// Variables that point to the unpacked libraries and fonts.
     pub environment: Vec<(&'static str, OsString)>,
 }
 
 impl Program {
-    /// Another program of the same package, or of one that it depends on.
+    /// Locates another program from the same package, or from one of its dependencies.
     ///
     /// # Errors
-    /// When it is neither beside this one nor in `PATH`.
+    /// Fails if it is neither in the same folder nor in `PATH`.
     pub fn beside(&self, name: &str) -> Result<Self> {
-        // What is in PATH may be a link to where the package has its programs.
+        // The entry in PATH may be a symlink into the package's program directory.
         let own = self.binary.canonicalize().with_context(|| format!("no {}", self.binary.display()))?;
         let binary = Some(own.with_file_name(name)).filter(|path| path.is_file()).or_else(|| installed(name));
         let binary = binary.with_context(|| format!("{name} is not beside {}", own.display()))?;
@@ -54,12 +54,11 @@ impl Program {
     }
 }
 
-/// The same as [`program`], for one that needs libraries which this machine may lack, too. `inside` says where the package has the
-/// binary: what is in `/usr/bin` may be a script that looks for the rest of the package in its usual place. A folder `*` in it is
-/// named after a version.
+/// Like [`program`], but also downloads missing libraries. `inside` is the binary's path in the package, because the file in
+/// `/usr/bin` may be a wrapper script with fixed paths. A `*` in it stands for a version folder.
 ///
 /// # Errors
-/// As [`program`].
+/// Fails in the same cases as [`program`].
 pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<Program> {
     if let Some(binary) = installed(name).or_else(|| find(Path::new("/"), inside)) {
         return Ok(Program { binary, environment: Vec::new() });
@@ -82,7 +81,7 @@ pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<Program
     Ok(Program { binary, environment })
 }
 
-/// A package's file below a folder; where there are several versions, one of them.
+/// Finds a package's file below a directory. If there are several versions, returns any one.
 fn find(folder: &Path, inside: &str) -> Option<PathBuf> {
     let Some((above, below)) = inside.split_once("/*/") else {
         return Some(folder.join(inside)).filter(|path| path.is_file());
@@ -91,7 +90,7 @@ fn find(folder: &Path, inside: &str) -> Option<PathBuf> {
     versions.map(|version| version.path().join(below)).filter(|path| path.is_file()).max()
 }
 
-/// What would have to be installed for a package.
+/// The packages that installing this one would add.
 fn missing(package: &str) -> Result<Vec<String>> {
     let mut command = Command::new("apt-get");
     command.env("LC_ALL", "C").args(["--simulate", "--no-install-recommends", "install", package]);
@@ -100,21 +99,21 @@ fn missing(package: &str) -> Result<Vec<String>> {
     Ok(missing)
 }
 
-/// The packages that `apt-get --simulate` would install.
+/// Parses the packages to install from the output of `apt-get --simulate`.
 fn to_install(said: &str) -> Vec<String> {
     let lines = said.lines().filter_map(|line| line.strip_prefix("Inst "));
     lines.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
-/// Only one at a time can make the lists of packages anew.
+/// Only one thread at a time can update apt's package lists.
 static APT: Mutex<()> = Mutex::new(());
 
-/// Downloads packages and unpacks them into one folder, all or nothing.
+/// Downloads packages and unpacks them atomically into one directory.
 fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String>>) -> Result<()> {
     let above = folder.parent().context("it has no place")?;
     std::fs::create_dir_all(above).with_context(|| format!("cannot create {}", above.display()))?;
     let work = tempfile::tempdir_in(above)?;
-    // Nothing is half-changed under this lock.
+    // Poisoning is harmless, because no partial change is left under this lock.
     let _alone = APT.lock().unwrap_or_else(PoisonError::into_inner);
     if folder.exists() {
         return Ok(());
@@ -126,7 +125,7 @@ fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String
         run(command.args(limits).arg("download").args(packages()?).current_dir(work.path()))
     };
     if download().is_err() {
-        // The lists may be missing or old. Where they can not be made anew, the second attempt says what is wrong.
+        // The package lists may be missing or stale. If the update fails, the second download reports the error.
         let _ = run(Command::new("apt-get").arg("update"));
         download()?;
     }
@@ -137,13 +136,13 @@ fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String
         run(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(&unpacked))?;
     }
     match std::fs::rename(&unpacked, folder) {
-        // Another test was quicker.
+        // Another test unpacked it first.
         Err(_) if folder.exists() => Ok(()),
         renamed => renamed.with_context(|| format!("cannot create {}", folder.display())),
     }
 }
 
-/// Runs a command to its end, and gives what it printed.
+/// Runs a command to completion, and returns its output.
 fn run(command: &mut Command) -> Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot run {program}"))?;

@@ -1,4 +1,4 @@
-//! Strangers: connections that say nothing, garbage, or the right thing far too slowly.
+//! Misbehaving unauthenticated clients for tests: they send nothing, send garbage, or send far too slowly.
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// How long a connection may take: room for the kernel's second and third try, when a queue was full for a moment.
+/// The connect timeout. It leaves time for two SYN retransmissions if the backlog was briefly full.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// Raises the number of open files to what the machine allows, and says how many that is.
+/// Raises the open file limit to the machine's maximum, and returns the new limit.
 ///
 /// # Errors
-/// When it can not be raised.
+/// Fails if the limit cannot be raised.
 pub fn raise_open_files() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let new = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -25,10 +25,10 @@ pub fn raise_open_files() -> Result<u64> {
     Ok(limit.maximum.unwrap_or(u64::MAX))
 }
 
-/// Connects from an address of one's own, so that nobody else is taken for the stranger.
+/// Connects from a dedicated source address, so that per-source limits affect no other client.
 ///
 /// # Errors
-/// When the connection is refused.
+/// Fails if the connection is refused or times out.
 pub async fn connect_from(source: IpAddr, target: SocketAddr) -> Result<TcpStream> {
     let socket = TcpSocket::new_v4().context("no socket")?;
     socket.set_reuseaddr(true).context("no reuse")?;
@@ -37,8 +37,7 @@ pub async fn connect_from(source: IpAddr, target: SocketAddr) -> Result<TcpStrea
     connect.await.context("not accepted in time")?.context("refused")
 }
 
-/// Opens up to `count` connections that never say anything, some hundreds at a time: those that were accepted, and why
-/// others were not.
+/// Opens up to `count` idle connections, a few hundred at a time. Returns the accepted ones and the counts of each error.
 pub async fn half_open(
     source: IpAddr,
     target: SocketAddr,
@@ -64,10 +63,10 @@ pub async fn half_open(
     (open, refused)
 }
 
-/// A ClientHello as a proxy says it, of somebody who has no certificate.
+/// A ClientHello like a proxy's, from a client without a certificate.
 ///
 /// # Errors
-/// When the name can not be asked for.
+/// Fails if the server name is invalid.
 pub fn client_hello(name: &str) -> Result<Vec<u8>> {
     let mut config = ClientConfig::builder_with_provider(sealane_trust::tls::provider())
         .with_protocol_versions(&[&version::TLS13])?
@@ -80,22 +79,22 @@ pub fn client_hello(name: &str) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// What became of a connection on which a stranger spoke.
+/// How the peer reacted to a misbehaving client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// The peer ended it, after saying this many bytes.
+    /// The peer closed the connection after sending this many bytes.
     Ended(usize),
-    /// It is still open.
+    /// The connection is still open.
     Open,
 }
 
-/// Says something, then reads until the peer ends the connection or the time is over.
+/// Sends bytes, then reads until the peer closes or the timeout expires.
 ///
 /// # Errors
-/// When there is no connection at all.
+/// Fails if connecting fails.
 pub async fn say(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Duration) -> Result<Ending> {
     let mut stream = connect_from(source, target).await?;
-    // The peer may end it in the middle of what is said.
+    // The peer may close during the write.
     let _ = tokio::time::timeout(limit, stream.write_all(bytes)).await;
     let mut answer = Vec::new();
     match tokio::time::timeout(limit, stream.read_to_end(&mut answer)).await {
@@ -104,10 +103,10 @@ pub async fn say(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Durati
     }
 }
 
-/// Says one byte a second, and gives how long the peer bore it.
+/// Sends one byte per second, and returns the time until the peer closed.
 ///
 /// # Errors
-/// When there is no connection at all, or the peer bears it for longer than the limit.
+/// Fails if connecting fails, or the connection stays open beyond the limit.
 pub async fn drip(source: IpAddr, target: SocketAddr, bytes: &[u8], limit: Duration) -> Result<Duration> {
     let mut stream = connect_from(source, target).await?;
     let start = std::time::Instant::now();

@@ -1,4 +1,4 @@
-//! Certificates as no honest issuer makes them, signed by keys that an attacker has: those of its own cluster.
+//! Invalid certificates for negative tests, signed with keys that a cluster's own operator holds.
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
@@ -17,59 +17,59 @@ use sealane_trust::{CertificateDer, clock, pem};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long what is forged here is valid.
+/// The lifetime of the test certificates.
 const LIFE: Duration = Duration::from_secs(3600);
 
-/// A cluster's own authority, with its key: who runs the cluster has it.
+/// Loads a cluster's CA with its key, which the cluster's operator has.
 ///
 /// # Errors
-/// When its files can not be read.
+/// Fails if its files cannot be read.
 pub fn authority(site: &Site) -> Result<Authority> {
     let directory = site.state().join("ca");
     let read = |name: &str| std::fs::read(directory.join(name)).with_context(|| name.to_owned());
     Ok(Authority::load(&read("root.pem")?, &read("root.key")?)?)
 }
 
-/// The identity of an agent towards the servers, as it lies on its disk.
+/// Loads an agent's federation identity from its disk.
 ///
 /// # Errors
-/// When its file can not be read.
+/// Fails if its file cannot be read.
 pub fn agent(site: &Site) -> Result<Identity> {
     let text = std::fs::read(site.state().join("agent.pem")).context("agent.pem")?;
     Ok(Identity::new(pem::certificates(&text)?, &PrivateKey::from_pem(&text)?)?)
 }
 
-/// The key of that identity.
+/// Loads the key of an agent's federation identity.
 ///
 /// # Errors
-/// When its file can not be read.
+/// Fails if its file cannot be read.
 pub fn agent_key(site: &Site) -> Result<PrivateKey> {
     Ok(PrivateKey::from_pem(&std::fs::read(site.state().join("agent.pem")).context("agent.pem")?)?)
 }
 
-/// The federation's roots, as an agent has them.
+/// The federation's root certificates, read from an agent's state directory.
 ///
 /// # Errors
-/// When its file can not be read.
+/// Fails if its file cannot be read.
 pub fn roots(site: &Site) -> Result<Bundle> {
     let text = std::fs::read(site.state().join("federation.pem")).context("federation.pem")?;
     Ok(Bundle::new(TrustDomain::parse("sealane.local")?, pem::certificates(&text)?)?)
 }
 
-/// A certificate request that asks for an identity of the asker's choice.
+/// A CSR that requests an arbitrary SPIFFE ID.
 ///
 /// # Errors
-/// When it can not be made.
+/// Fails if the CSR cannot be created.
 pub fn request(key: &PrivateKey, id: &str) -> Result<Vec<u8>> {
     let mut params = rcgen::CertificateParams::default();
     params.subject_alt_names = vec![SanType::URI(id.try_into()?)];
     Ok(params.serialize_request(key)?.der().to_vec())
 }
 
-/// An export of one port.
+/// A sample export with one port.
 ///
 /// # Errors
-/// When its names are refused.
+/// Fails if a name is invalid.
 pub fn export() -> Result<Export> {
     let port = Port { name: "http".parse()?, protocol: Protocol::Tcp, port: 80, app_protocol: None };
     let spec = ExportSpec {
@@ -86,11 +86,10 @@ pub fn export() -> Result<Export> {
     Ok(Export { spec: Ok(spec), importers: None, created: Millis(0) })
 }
 
-/// A leaf for any identity, also of another trust domain, signed by an authority; behind it the authority's chain and
-/// then whatever else is to be presented.
+/// A leaf for any identity, even in another trust domain, followed by the CA's chain and `appended`.
 ///
 /// # Errors
-/// When it can not be made.
+/// Fails if the certificate cannot be created.
 pub fn identity(by: &Authority, id: &str, appended: &[CertificateDer<'static>]) -> Result<Identity> {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -107,11 +106,10 @@ pub fn identity(by: &Authority, id: &str, appended: &[CertificateDer<'static>]) 
     Ok(Identity::new(chain.collect(), &key)?)
 }
 
-/// An authority of one's own that calls itself an intermediate under the root of a trust domain; its chain ends before
-/// its own root.
+/// An intermediate CA under a lookalike root of the trust domain. Its chain omits that root.
 ///
 /// # Errors
-/// When it can not be made.
+/// Fails if the certificate cannot be created.
 pub fn intermediate(domain: &TrustDomain) -> Result<Authority> {
     let validity = Validity::starting(clock::now(), LIFE);
     let root = Authority::root(domain, "Sealane federation root", validity)?;
@@ -120,10 +118,10 @@ pub fn intermediate(domain: &TrustDomain) -> Result<Authority> {
     Ok(Authority::new(chain[..1].to_vec(), key)?)
 }
 
-/// An identity that its own authority issued, whose time was over a minute ago.
+/// A properly issued identity that expired a minute ago.
 ///
 /// # Errors
-/// When it can not be made.
+/// Fails if the certificate cannot be created.
 pub fn expired(by: &Authority, id: &SpiffeId) -> Result<Identity> {
     let now = clock::now().0;
     let validity = Validity { not_before: Millis(now - 120_000), not_after: Millis(now - 60_000) };
@@ -132,10 +130,10 @@ pub fn expired(by: &Authority, id: &SpiffeId) -> Result<Identity> {
     Ok(Identity::new(by.issue(key.public(), &leaf)?.chain, &key)?)
 }
 
-/// A signing certificate for a key that is no authority's: a leaf that took the right to sign upon itself.
+/// A CA certificate signed by a leaf, which has no right to sign.
 ///
 /// # Errors
-/// When it can not be made.
+/// Fails if the certificate cannot be created.
 pub fn signing_leaf(holder: &Identity, key: &PrivateKey, domain: &TrustDomain) -> Result<Authority> {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();

@@ -1,8 +1,8 @@
-//! Released versions, for tests of upgrades and mixed versions: built from the history of this checkout, once, into the cache of
-//! the tools.
+//! Builds released versions for upgrade and mixed-version tests. Each is built once, from this checkout's history, into the
+//! tool cache.
 //!
-//! Law: nothing is fetched from anywhere but crates, and this build's own artifacts stay what they are. Where the history is
-//! not there (a shallow clone, a tarball), nothing stands in for the former version: a test says that it can not run.
+//! Invariant: only crates are downloaded, and this build's own artifacts are not changed. Without the Git history (a shallow
+//! clone, a tarball) there is no substitute for the release, and the test is skipped.
 
 use crate::{binary, charts, tools};
 use anyhow::{Context, Result, ensure};
@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// Features that dependencies have in a build of today's workspace. Without them, Cargo would compile these dependencies
-/// again, and all that depend on them: rustls and the types of Kubernetes.
+/// The features that dependencies have in a build of the current workspace. Without them, Cargo would recompile these
+/// dependencies and all their dependents, such as rustls and the Kubernetes types.
 const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
 
 /// The commit of the first release.
@@ -23,25 +23,25 @@ const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
 /// Which released version a test needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// The first one: it has no sessions, command version 3, and a StatefulSet as its gateway.
+    /// The first release. It has no sessions, uses command version 3, and runs its gateway as a StatefulSet.
     First,
-    /// The one that `tests/former-commit` names.
+    /// The release that `tests/former-commit` names.
     Latest,
 }
 
-/// A version to upgrade from.
+/// A released version to upgrade from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Former {
-    /// What it is called: charts and image bear it.
+    /// The version name of its charts and image.
     pub version: String,
-    /// Its `sealane`.
+    /// The path of its `sealane` binary.
     pub binary: PathBuf,
-    /// The directory of its charts.
+    /// The directory of the release's charts.
     pub charts: PathBuf,
 }
 
 impl Former {
-    /// A commit, as it is in the cache, or will be.
+    /// The cache paths for a commit, which may not be built yet.
     fn of(commit: &str) -> Result<Self> {
         let short = commit.get(..12).context("a hash is longer")?;
         let folder = tools::cache()?.join(format!("former-{short}"));
@@ -53,10 +53,10 @@ impl Former {
     }
 }
 
-/// Why the former version can not be had here, if it can not: it is not built, and the history does not hold it.
+/// Why the release is unavailable, if it is neither built nor in the Git history.
 #[must_use]
 pub fn missing(release: Release) -> Option<String> {
-    // What else is wrong is said by whoever looks for it.
+    // `find` reports any other error.
     let commit = commit(release).ok()?;
     if Former::of(&commit).ok()?.binary.exists() {
         return None;
@@ -71,10 +71,10 @@ fn absent(commit: &str, why: &anyhow::Error) -> String {
     )
 }
 
-/// The former version; built first where it is not there.
+/// Returns the release, building it first if needed.
 ///
 /// # Errors
-/// When it is [`missing`] or can not be built, or the cache's place is not known.
+/// Fails if the release is [`missing`] or cannot be built, or the cache directory is unknown.
 pub fn find(release: Release) -> Result<Former> {
     let commit = commit(release)?;
     let former = Former::of(&commit)?;
@@ -86,7 +86,7 @@ pub fn find(release: Release) -> Result<Former> {
     Ok(former)
 }
 
-/// The whole hash of a release's commit.
+/// The full commit hash of a release.
 fn commit(release: Release) -> Result<String> {
     if release == Release::First {
         return Ok(FIRST_COMMIT.to_owned());
@@ -99,10 +99,10 @@ fn commit(release: Release) -> Result<String> {
     Ok(stated.to_owned())
 }
 
-/// Whether the history of this checkout holds a commit; the error says why not, in Git's words.
+/// Checks that a commit is in this checkout's history.
 ///
 /// # Errors
-/// When it does not.
+/// Fails with Git's message if it is not.
 pub fn is_known(commit: &str) -> Result<()> {
     let asked = git().args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).output();
     let asked = asked.context("can not run git")?;
@@ -116,7 +116,7 @@ fn git() -> Command {
     git
 }
 
-/// Builds it: the program is put in its place last, so that what is there is whole.
+/// Builds a release. The binary is moved into place last, so its presence means that the build is complete.
 fn make(commit: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("can not make {}", folder.display()))?;
     // One lock for all releases: their crates have the same names in the build directory.
@@ -155,13 +155,13 @@ fn remove(folder: &Path) -> Result<()> {
     }
 }
 
-/// Its sources, out of the history.
+/// Extracts a commit's sources.
 pub(crate) fn unpack(commit: &str, source: &Path) -> Result<()> {
     std::fs::create_dir_all(source).with_context(|| format!("can not make {}", source.display()))?;
     let mut archive =
         git().args(["archive", commit]).stdout(Stdio::piped()).spawn().context("can not run git")?;
     let bytes = archive.stdout.take().context("git has no output")?;
-    // With the time of now: Cargo takes a file that is older than an artifact for one that is in it.
+    // Set mtimes to now, because Cargo assumes that a file older than an artifact is unchanged.
     let unpacked = Command::new("tar").args(["-x", "-m", "-C"]).arg(source).stdin(bytes).status();
     let archived = archive.wait().context("git was not waited for")?;
     let unpacked = unpacked.context("can not run tar")?;
@@ -169,7 +169,7 @@ pub(crate) fn unpack(commit: &str, source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives the former sources today's profiles: dependencies that are built in another way would have to be built again.
+/// Copies today's Cargo profiles into the old sources, so that dependencies need no rebuild.
 fn build_alike(source: &Path) -> Result<()> {
     let profiles = "\n[profile.";
     let read = |folder: &Path| {
@@ -185,9 +185,9 @@ fn build_alike(source: &Path) -> Result<()> {
 
 /// Builds `sealane` with the artifacts of this build's dependencies, which takes a minute or two instead of many.
 ///
-/// Cargo knows a package of a workspace by its path in the workspace: former and present crates would be the same to it,
-/// and take each other's place. What keeps them apart is a setting that only crates of the workspace have, of which
-/// nothing else depends, and that nobody chooses.
+/// Cargo identifies workspace packages by their relative path, so old and current crates would overwrite each other's
+/// artifacts. A debug-info setting keeps them apart: it applies only to workspace crates, and no other build uses that
+/// value.
 fn cargo(source: &Path, target: &Path) -> Result<()> {
     let mut cargo = binary::cargo();
     cargo.current_dir(source);
@@ -195,14 +195,14 @@ fn cargo(source: &Path, target: &Path) -> Result<()> {
     cargo.args(["build", "--locked", "-p", "sealane", "-p", "sealane-trust", "--bin", "sealane"]);
     cargo.args(["--features", FEATURES]);
     cargo.env("CARGO_PROFILE_DEV_DEBUG", "line-directives-only").env("CARGO_INCREMENTAL", "0");
-    // Programs go to one place, and all that they are made of to another.
+    // Put the binaries in a separate target directory, but share the intermediate artifacts.
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", binary::build_folder()?);
     let status = cargo.status().context("can not run cargo")?;
     ensure!(status.success(), "`cargo build` failed ({status})");
     Ok(())
 }
 
-/// Said also where a test's output is kept back: whoever waits wants to know for what.
+/// Prints directly to stderr, bypassing the test's output capture, so that a waiting user sees progress.
 fn say(what: &str) {
     let _nobody_reads = writeln!(std::io::stderr(), "{what}");
 }

@@ -1,4 +1,4 @@
-//! HAProxy as a TCP load balancer with one target, in the place of a cloud's.
+//! HAProxy as a TCP load balancer with one target, standing in for a cloud load balancer.
 
 use crate::PATIENCE;
 use crate::debian::with_libraries;
@@ -7,7 +7,7 @@ use sealane_demo::harness::{Lab, Launcher, Process, http, wait};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The port of the statistics, at the frontend's address.
+/// The port of HAProxy's statistics page, at the frontend's address.
 const STATS_PORT: u16 = 8404;
 
 /// How a load balancer forwards to its targets and checks them.
@@ -23,7 +23,7 @@ pub struct TargetGroup {
     pub health_check_path: Option<String>,
 }
 
-/// A running HAProxy. Dropping it ends it.
+/// A running HAProxy. Dropping it stops the process.
 #[derive(Debug)]
 pub struct Haproxy {
     process: Process,
@@ -34,7 +34,7 @@ impl Haproxy {
     /// Listens at `frontend`, and connects from its address. `target` lists the target's listeners.
     ///
     /// # Errors
-    /// When HAProxy is not available, or the target has no listener at a port of the group.
+    /// Fails if HAProxy is unavailable, or the target has no listener on a port of the group.
     pub fn start(
         lab: &Lab,
         frontend: SocketAddr,
@@ -59,10 +59,10 @@ impl Haproxy {
     /// Waits until a health check of the target has passed.
     ///
     /// # Errors
-    /// With the last check's result, when none passes in time.
+    /// Fails on timeout, with the last check's result.
     pub async fn wait_healthy(&self) -> Result<()> {
         let passed = wait::until_true("the load balancer's health check passes", PATIENCE, async || {
-            // `status` would not do: it is UP before the first check.
+            // Do not use `status`: it is UP before the first check.
             let stats = self.target_stats().await?;
             let result = stats.get("check_status").context("no check_status")?;
             ensure!(result.ends_with("OK"), "the check ended with {result} {:?}", stats.get("check_code"));
@@ -71,10 +71,10 @@ impl Haproxy {
         passed.await.map(drop).with_context(|| self.process.said())
     }
 
-    /// How many connections it has forwarded. Health checks do not count.
+    /// The number of connections that HAProxy has forwarded, excluding health checks.
     ///
     /// # Errors
-    /// When HAProxy does not answer.
+    /// Fails if HAProxy does not respond.
     pub async fn connections(&self) -> Result<u64> {
         Ok(self.target_stats().await?.get("stot").context("no stot")?.parse()?)
     }

@@ -1,4 +1,4 @@
-//! A server that stands in another's place, presents whatever chain it is given, and keeps what it is told.
+//! A test TLS server that takes over another server's address, presents any given chain, and records what clients send.
 
 use anyhow::{Context, Result};
 use sealane_trust::rustls::ServerConfig;
@@ -11,31 +11,31 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// All that is kept of what was heard.
+/// The maximum number of recorded bytes.
 const MAX_HEARD: usize = 4 * 1024 * 1024;
-/// How long one connection is listened to.
+/// How long one connection is recorded.
 const LISTENED: Duration = Duration::from_secs(5);
 
-/// What came to an impostor.
+/// What clients sent to an impostor server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// Handshakes that the other side finished: it took us for whom it looked for.
+    /// The handshakes that clients completed, accepting the certificate.
     pub believed: u64,
-    /// Handshakes that the other side broke off.
+    /// The handshakes that clients aborted.
     pub refused: u64,
-    /// Every byte that was said after a handshake.
+    /// All bytes received after handshakes.
     pub bytes: Vec<u8>,
 }
 
 impl Heard {
-    /// Whether something was said.
+    /// Whether the received bytes contain this text.
     #[must_use]
     pub fn has(&self, text: &[u8]) -> bool {
         self.bytes.windows(text.len()).any(|w| w == text)
     }
 }
 
-/// A running impostor. Dropping it ends it.
+/// A running impostor server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Impostor {
     address: SocketAddr,
@@ -46,10 +46,10 @@ pub struct Impostor {
 }
 
 impl Impostor {
-    /// Stands at an address, once whoever stood there has left it.
+    /// Listens at an address as soon as it is free.
     ///
     /// # Errors
-    /// When the address does not become free.
+    /// Fails if the address stays in use.
     pub async fn at(address: SocketAddr, identity: &Identity, protocols: &[&[u8]]) -> Result<Self> {
         let bind = async || TcpListener::bind(address).await.map(Some).context("can not take the place");
         let (listener, _) =
@@ -62,19 +62,19 @@ impl Impostor {
         Ok(Impostor { address, protocols, presented, heard, task })
     }
 
-    /// Presents another identity to whoever comes from now on.
+    /// Presents another identity to new connections.
     pub fn present(&self, identity: &Identity) {
         *self.presented.lock().unwrap_or_else(PoisonError::into_inner) =
             presenting(identity, &self.protocols);
     }
 
-    /// Where it stands.
+    /// The listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What came so far.
+    /// The traffic recorded so far.
     #[must_use]
     pub fn heard(&self) -> Heard {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -111,7 +111,7 @@ async fn listen(stream: TcpStream, acceptor: TlsAcceptor, heard: Arc<Mutex<Heard
     let note =
         |change: &dyn Fn(&mut Heard)| change(&mut heard.lock().unwrap_or_else(PoisonError::into_inner));
     let Ok(mut stream) = acceptor.accept(stream).await else { return note(&|h| h.refused += 1) };
-    // A server of HTTP/2 speaks first, and is told nothing before: an empty frame of settings.
+    // The HTTP/2 client waits for the server's first bytes, so send an empty SETTINGS frame.
     if stream.get_ref().1.alpn_protocol() == Some(tls::ALPN_H2) {
         let _ = stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await;
     }

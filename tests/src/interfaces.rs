@@ -13,33 +13,33 @@ use sealane_demo::harness::{Lab, wait};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The name of the list in the folder of a released version.
+/// The file name of the interface list in a released version's directory.
 const FILE: &str = "interfaces.txt";
 
 /// Entries such as `flag sealane status --watch`. The first word is the kind.
 pub type Interfaces = BTreeSet<String>;
 
-/// Reads the list in the folder of a released version.
+/// Reads the interface list from a released version's directory.
 ///
 /// # Errors
-/// When the file is missing.
+/// Fails if the file is missing.
 pub fn read(folder: &Path) -> Result<Interfaces> {
     let path = folder.join(FILE);
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-/// Writes the list of a version into `folder`, from its program and its source tree.
+/// Collects a version's interface list from its binary and source tree, and writes it into `folder`.
 ///
 /// # Errors
-/// When the program does not run, or a file of the source tree cannot be read.
+/// Fails if the program does not run, or a source file cannot be read.
 pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()> {
     let mut samples = Vec::new();
     for _ in 0..2 {
         let lab = Lab::new(program.clone(), &std::env::temp_dir(), "info")?;
         samples.push(running::Scenario::start(&lab).await?.settled().await?);
     }
-    // What only one of two federations shows depends on timing, or is a generated name.
+    // Keep only entries that both runs show. Others depend on timing or are generated names.
     let mut all = &samples[0] & &samples[1];
     all.extend(command_line::collect(&program, &Interfaces::new())?);
     all.extend(sources::collect(source)?);
@@ -50,7 +50,7 @@ pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()>
 /// The entries of `released` that the lab's program and the source tree no longer have.
 ///
 /// # Errors
-/// As [`write`].
+/// Fails in the same cases as [`write`].
 pub async fn missing(released: &Interfaces, lab: &Lab, source: &Path) -> Result<Interfaces> {
     let mut missing = released - &sources::collect(source)?;
     missing = &missing - &command_line::collect(lab.launcher().binary(), released)?;

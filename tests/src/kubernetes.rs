@@ -1,5 +1,4 @@
-//! What every Kubernetes control plane of the tests has in common, on loopback or in a node's namespaces: its
-//! certificates, its programs' arguments, and how to ask it.
+//! Code shared by all test control planes, on loopback or in a node: certificates, program arguments and readiness checks.
 
 pub mod arguments;
 pub mod ask;
@@ -7,5 +6,5 @@ pub mod kubeconfig;
 pub(crate) mod pace;
 pub mod pki;
 
-/// An environment variable for Kubernetes' programs: they collect garbage less often, and take memory instead of the processor.
+/// Makes Kubernetes' programs collect garbage less often, trading memory for CPU.
 pub const GARBAGE: (&str, &str) = ("GOGC", "400");

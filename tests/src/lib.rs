@@ -1,7 +1,7 @@
-//! The harness of the end-to-end tests: which binary they drive, and how they share the machine.
+//! The end-to-end test harness. It selects the binary under test, and controls how tests share the machine.
 //!
-//! Law: a test sees the product as an operator does, through its commands, its ports and its files; what it waits for
-//! has a deadline, and what it can not do here it says loudly (and fails by it with `CI=true`).
+//! Invariant: a test sees the product as an operator does, through its commands, ports and files. Every wait has a timeout.
+//! A test that cannot run here is skipped with a warning, and fails with `CI=true`.
 
 pub mod applications;
 pub mod benchmark;
@@ -40,25 +40,25 @@ use std::io::Write;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-/// How long a change may take to arrive before a test gives up.
+/// The default timeout for a change to take effect in a test.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time to live of a lease.
 pub const TTL: Duration = Duration::from_secs(5);
 
-/// Held by the one test that has the machine for itself, or by all that share it. A test that failed leaves nothing behind
-/// that another could stumble over.
+/// Write-locked by a test that needs the whole machine, read-locked by all others. Poisoning is ignored, because a failed
+/// test leaves no state behind.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// Whether `./test` runs another process of tests at the same time.
+/// Whether `./test` runs another test process at the same time.
 fn is_shared() -> bool {
     std::env::var_os("SEALANE_SHARED").is_some()
 }
 
-/// Runs one test while no other of this process runs: it takes all that the machine has, or measures what that would spoil.
+/// Runs a test while no other test of this process runs, because it needs the whole machine or measures timing.
 ///
 /// # Panics
-/// When the test fails, or when `./test` runs another process of tests at the same time.
+/// Panics if the test fails, or if `./test` runs another test process at the same time.
 pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
     assert!(
         !is_shared(),
@@ -68,32 +68,32 @@ pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
     run(test);
 }
 
-/// Runs one test beside others that share the machine.
+/// Runs a test concurrently with others.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn beside_others(test: impl AsyncFnOnce() -> Result<()>) {
     let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
     run(test);
 }
 
-/// Runs one test in a lab of its own, [`beside_others`]; where it fails, its logs are printed.
+/// Runs one test in its own lab, [`beside_others`]. Prints the logs if the test fails.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn in_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) {
     beside_others(async || with_lab(test).await);
 }
 
-/// The same, [`alone`].
+/// Runs a test in its own lab, [`alone`].
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn in_lab_alone(test: impl AsyncFnOnce(&Lab) -> Result<()>) {
     alone(async || with_lab(test).await);
 }
 
-/// Runs a test on a runtime of its own.
+/// Runs a test on its own Tokio runtime.
 fn run(test: impl AsyncFnOnce() -> Result<()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(test()));
@@ -111,10 +111,10 @@ async fn with_lab(test: impl AsyncFnOnce(&Lab) -> Result<()>) -> Result<()> {
     result
 }
 
-/// Says that a test can not run here, and why; with `CI=true` that is a failure.
+/// Reports that a test is skipped, and why. With `CI=true` this fails the test.
 ///
 /// # Panics
-/// With `CI=true`.
+/// Panics if `CI=true`.
 pub fn skip(test: &str, reason: &str) {
     let line = format!("{test}: {reason}");
     assert!(
@@ -129,38 +129,38 @@ pub fn skip(test: &str, reason: &str) {
     }
 }
 
-/// A caller's cluster and a server's, each in a network of its own: `east` calls `shop/echo` of `west`.
+/// Two clusters in separate networks: `east` calls `shop/echo` in `west`.
 #[derive(Debug)]
 pub struct Pair {
-    /// The servers.
+    /// The federation servers.
     pub federation: Federation,
-    /// Calls.
+    /// The client cluster.
     pub east: Site,
-    /// Serves.
+    /// The server cluster.
     pub west: Site,
 }
 
 impl Pair {
-    /// Sets it up with that many servers; `shop/echo` is exported and answered.
+    /// Starts the pair with this many servers, and waits until `shop/echo` responds.
     ///
     /// # Errors
-    /// When any part does not come up.
+    /// Fails if a component does not start.
     pub async fn new(lab: &Lab, servers: usize) -> Result<Self> {
         Self::with(lab, servers, SiteSpec::new("east", 1), SiteSpec::new("west", 3)).await
     }
 
-    /// The same, with clusters of another set-up.
+    /// Starts the pair with custom cluster specs.
     ///
     /// # Errors
-    /// When any part does not come up.
+    /// Fails if a component does not start.
     pub async fn with(lab: &Lab, servers: usize, east: SiteSpec, west: SiteSpec) -> Result<Self> {
         Self::of(lab, Federation::of(lab, servers).await?, east, west).await
     }
 
-    /// The same, of a federation that runs.
+    /// Starts the pair in a running federation.
     ///
     /// # Errors
-    /// When any part does not come up.
+    /// Fails if a component does not start.
     pub async fn of(lab: &Lab, federation: Federation, east: SiteSpec, west: SiteSpec) -> Result<Self> {
         let (mut east, mut west) =
             tokio::try_join!(Site::enrol(&federation, lab, east), Site::enrol(&federation, lab, west))?;
@@ -179,7 +179,7 @@ impl Pair {
     /// Waits until `east`'s call to `shop/echo` is answered by this application.
     ///
     /// # Errors
-    /// When it is not in time.
+    /// Fails on timeout.
     pub async fn answered(&self, by: &str) -> Result<Duration> {
         let what = format!("shop/echo is answered by {by}");
         sealane_demo::harness::wait::until_true(&what, PATIENCE, async || {
@@ -189,10 +189,10 @@ impl Pair {
     }
 }
 
-/// One request of a cluster's client to a service of the namespace `shop`.
+/// Sends one request from a cluster's client to a service in the namespace `shop`.
 ///
 /// # Errors
-/// When there is no good answer.
+/// Fails without a valid response.
 pub async fn call(site: &Site, service: &str) -> Result<sealane_demo::echo_app::Greeting> {
     sealane_demo::topology::World::call(site, service).await
 }

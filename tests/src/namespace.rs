@@ -1,18 +1,18 @@
-//! Tests that are root of a user and network namespace of their own, where the kernel's packet filter is theirs.
+//! Runs tests as root of their own user and network namespace, where they control nftables.
 
 use crate::{binary, skip};
 use anyhow::{Context, Result, ensure};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// The exit code of the script when the namespace can not be set up.
+/// The script's exit code when the namespace cannot be set up.
 const NOT_HERE: i32 = 77;
 
-/// Runs an ignored test of this binary in a namespace that these commands of `ip` prepared; skips it, loudly, where it
-/// can not be had.
+/// Runs an ignored test of this binary in a namespace set up by these `ip` commands. Skips with a warning if namespaces are
+/// unavailable.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
     let prepared: String = prepared.iter().map(|command| format!("ip {command} && ")).collect();
     let script = format!(
@@ -31,7 +31,7 @@ pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
             let text = String::from_utf8_lossy(&output.stdout);
             assert!(text.contains("1 passed"), "nothing ran in the namespace: {text}");
         }
-        // 1 is unshare's own, where the kernel refuses a namespace; a test that fails ends with 101.
+        // unshare exits with 1 if the kernel refuses a namespace. A failed test exits with 101.
         Ok(output) if !matches!(output.status.code(), Some(1 | NOT_HERE)) => {
             panic!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         }
@@ -39,10 +39,10 @@ pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
     }
 }
 
-/// Has the kernel's packet filter take these rules.
+/// Applies nftables rules.
 ///
 /// # Errors
-/// When it refuses them.
+/// Fails if `nft` rejects them.
 pub fn filter(rules: &str) -> Result<()> {
     let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn().context("nft")?;
     nft.stdin.take().context("no stdin")?.write_all(rules.as_bytes())?;

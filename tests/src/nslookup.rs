@@ -1,24 +1,24 @@
-//! What BIND's `nslookup` prints, as suites read it.
+//! Parses the output of BIND's `nslookup`.
 
 use std::collections::BTreeSet;
 
 /// One SRV record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Service {
-    /// The port.
+    /// The SRV record's port.
     pub port: u16,
-    /// The name, without its final dot.
+    /// The target name, without its trailing dot.
     pub target: String,
 }
 
-/// The addresses of the answer: the server's own, which comes before the first empty line, is none of them.
+/// The addresses in the answer, without the DNS server's own, which precedes the first empty line.
 #[must_use]
 pub fn addresses(text: &str) -> BTreeSet<String> {
     let lines = answer(text).filter_map(|line| line.strip_prefix("Address: "));
     lines.map(|address| address.trim().to_owned()).collect()
 }
 
-/// The SRV records of the answer, as often as they are there.
+/// The SRV records in the answer, sorted, with duplicates.
 #[must_use]
 pub fn services(text: &str) -> Vec<Service> {
     let mut found: Vec<Service> = answer(text).filter_map(service).collect();
@@ -26,7 +26,7 @@ pub fn services(text: &str) -> Vec<Service> {
     found
 }
 
-/// Whether the server said that there is no such name, or nothing of the kind that was asked for.
+/// Whether the answer is NXDOMAIN or has no records of the requested type.
 #[must_use]
 pub fn nothing(text: &str) -> bool {
     text.contains("server can't find") || text.contains("No answer")
@@ -36,7 +36,7 @@ fn answer(text: &str) -> impl Iterator<Item = &str> {
     text.lines().skip_while(|line| !line.trim().is_empty())
 }
 
-/// `NAME service = PRIORITY WEIGHT PORT TARGET.`
+/// Parses a line of the form `NAME service = PRIORITY WEIGHT PORT TARGET.`
 fn service(line: &str) -> Option<Service> {
     let (_, record) = line.split_once("service = ")?;
     let words: Vec<&str> = record.split_whitespace().collect();

@@ -1,9 +1,9 @@
-//! Container images without a container engine: an OCI archive, written from what is to be in it.
+//! Writes container images as OCI archives, without a container engine.
 //!
-//! Law: the same content is the same bytes, hence the same digest: no clock, no machine's user, no order of a directory
-//! enters an image. Layers are not compressed: a compressor's next version would change every digest.
+//! Invariant: images are reproducible. Timestamps, local users and directory order never affect the bytes or the digest.
+//! Layers are uncompressed, because a new compressor version would change every digest.
 //!
-//! `ctr images import`, `podman load`, `docker load`, `skopeo` and `kind load image-archive` read what is written here.
+//! `ctr images import`, `podman load`, `docker load`, `skopeo` and `kind load image-archive` can read these archives.
 
 mod elf;
 pub mod layer;
@@ -21,30 +21,30 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// What is in an image, and how it is run.
+/// A container image: its contents and runtime configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Image {
-    /// Under which names it is imported, in full: `docker.io/library/sealane:0.1.0`.
+    /// The image's full names after import, such as `docker.io/library/sealane:0.1.0`.
     pub names: Vec<String>,
-    /// The program and its first arguments; none where a pod states the whole command.
+    /// The program and its first arguments. Empty if the pod specifies the whole command.
     pub entrypoint: Vec<String>,
-    /// The arguments that a pod's `args` take the place of.
+    /// The default arguments, which a pod's `args` replace.
     pub command: Vec<String>,
-    /// `UID:GID`; empty for root.
+    /// The user to run as, `UID:GID`. Empty for root.
     pub user: String,
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
-    /// Where the program starts; empty for `/`.
+    /// The working directory. Empty for `/`.
     pub directory: String,
     /// Labels, such as `org.opencontainers.image.version`.
     pub labels: BTreeMap<String, String>,
-    /// For which kind of machine it is, as images name it (`amd64`); empty for this machine's.
+    /// The CPU architecture in OCI terms (`amd64`). Empty means this machine's.
     pub architecture: String,
-    /// From the lowest to the uppermost.
+    /// The image's layers, from bottom to top.
     pub layers: Vec<Layer>,
 }
 
-/// One part of an archive, named by what it is.
+/// A content-addressed blob of an archive.
 struct Blob {
     digest: String,
     bytes: Vec<u8>,
@@ -79,23 +79,23 @@ const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
 impl Image {
-    /// Writes the image as an OCI archive, and says its digest (`sha256:…`, that of the manifest).
+    /// Writes the image as an OCI archive, and returns the digest of its manifest (`sha256:…`).
     ///
     /// # Errors
-    /// When a name is not whole, or the file can not be written.
+    /// Fails if a name is not fully qualified or the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<String> {
         to_file(path, |out| self.write_to(out))
     }
 
-    /// The same, to anything that takes bytes.
+    /// Writes the OCI archive to a writer, and returns its digest.
     ///
     /// # Errors
-    /// When a name is not whole, or the writer refuses.
+    /// Fails if a name is not fully qualified or the write fails.
     pub fn write_to(&self, out: &mut impl Write) -> Result<String> {
         write_together_to(std::slice::from_ref(self), out)
     }
 
-    /// The image as the parts of an archive.
+    /// Converts the image to the parts of an OCI archive.
     fn parts(&self) -> Result<Parts> {
         for name in &self.names {
             whole(name)?;
@@ -144,12 +144,12 @@ impl Image {
 /// Writes several images as one OCI archive, in which a layer that they share is stored once.
 ///
 /// # Errors
-/// When there is no image, a name is not whole, or the file can not be written.
+/// Fails without images, if a name is not fully qualified, or if the file cannot be written.
 pub fn write_together(images: &[Image], path: &Path) -> Result<()> {
     to_file(path, |out| write_together_to(images, out)).map(drop)
 }
 
-/// Gives the digest of the first image.
+/// Writes several images as one archive, and returns the digest of the first.
 fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
     let all = images.iter().map(Image::parts).collect::<Result<Vec<_>>>()?;
     let first = all.first().context("there is no image to write")?;
@@ -167,11 +167,11 @@ fn write_together_to(images: &[Image], out: &mut impl Write) -> Result<String> {
     Ok(first.manifest.id())
 }
 
-/// Writes one image for several kinds of machine as an OCI archive, and says its digest: that of the list from which each
-/// machine takes its own. The names are those of the first. An engine that keeps images of one platform only can not load it.
+/// Writes a multi-platform image as an OCI archive, and returns the digest of its index. Uses the first image's names. An
+/// engine that supports only single-platform images cannot load it.
 ///
 /// # Errors
-/// When two images are for the same kind of machine, a name is not whole, or the file can not be written.
+/// Fails if two images have the same platform, a name is not fully qualified, or the file cannot be written.
 pub fn write_platforms(images: &[Image], path: &Path) -> Result<String> {
     to_file(path, |out| write_platforms_to(images, out))
 }
@@ -202,9 +202,9 @@ fn write_platforms_to(images: &[Image], out: &mut impl Write) -> Result<String> 
     Ok(list.id())
 }
 
-/// An image as the parts of an archive.
+/// The parts of an OCI archive for one image.
 struct Parts {
-    /// How an index names the manifest.
+    /// The manifest's descriptor for an index.
     entry: Value,
     manifest: Blob,
     config: Blob,
@@ -217,7 +217,8 @@ impl Parts {
     }
 }
 
-/// An entry once for every name; containerd takes the name from the first annotation, others the tag from the second.
+/// Repeats an index entry for each image name. containerd reads the name from the first annotation; other tools read the tag
+/// from the second.
 fn named(names: &[String], entry: &Value) -> Vec<Value> {
     let with = |annotations: Value| {
         let mut entry = entry.clone();
@@ -235,7 +236,7 @@ fn index(manifests: &[Value]) -> Value {
     json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": manifests})
 }
 
-/// Writes an archive: what says where to begin, then each part once.
+/// Writes an archive: the index files, then each blob once.
 fn archive(out: &mut impl Write, head: &[(&str, Value)], mut blobs: Vec<&Blob>) -> Result<()> {
     let mut tar = tar::Writer::new(out);
     tar.file("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#)?;
@@ -250,7 +251,7 @@ fn archive(out: &mut impl Write, head: &[(&str, Value)], mut blobs: Vec<&Blob>) 
     tar.finish()
 }
 
-/// The architecture, as images name it.
+/// This machine's architecture, by its OCI name.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -259,7 +260,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// A name that containerd finds again under the name that a pod asks for: registry, path and tag.
+/// Checks that a name has registry, path and tag, so that containerd finds it under the name that a pod uses.
 fn whole(name: &str) -> Result<()> {
     let (path, tag) = name.rsplit_once(':').unwrap_or((name, ""));
     let registry = path.split('/').next().unwrap_or_default();

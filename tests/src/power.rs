@@ -1,21 +1,21 @@
-//! Power cuts: servers run under the library of `tests/shim/power.c`, which keeps beside each server's directory what
-//! would be on its disk; a cut replaces the directory by that.
+//! Simulated power cuts. Servers preload `tests/shim/power.c`, which keeps a copy of the durable data next to each server's
+//! directory. A cut replaces the directory with that copy.
 
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// What a cut leaves of what no call had made durable.
+/// What a power cut does to unsynced data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing.
+    /// All of it is lost.
     All,
-    /// About half of the pages and names, in any order, by a seed.
+    /// About half of the pages and directory entries are lost, chosen by this seed.
     Some(u64),
 }
 
-/// What the disk lies about, to show that a test would notice.
+/// A deliberately broken fsync, to prove that a test would notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lie {
     /// fsync and fdatasync do nothing.
@@ -24,7 +24,7 @@ pub enum Lie {
     Names,
 }
 
-/// The environment of a server whose power can be cut.
+/// The environment variables for a server with simulated power cuts.
 #[must_use]
 pub fn environment(library: &Path, loss: Loss, lie: Option<Lie>) -> Vec<(String, String)> {
     let mode = match loss {
@@ -43,10 +43,10 @@ pub fn environment(library: &Path, loss: Loss, lie: Option<Lie>) -> Vec<(String,
     variables
 }
 
-/// Replaces the directory of a killed server by what was on its disk.
+/// Replaces a killed server's directory with its durable data.
 ///
 /// # Errors
-/// When the server did not run under the library.
+/// Fails if the server did not run with the library.
 pub fn cut(directory: &Path) -> Result<()> {
     let disk = directory.with_added_extension("disk");
     let root = fs::read_to_string(disk.join("root")).context("there is no disk: no server ran on it")?;
@@ -70,7 +70,7 @@ fn restore(disk: &Path, inode: &str, to: &Path) -> Result<()> {
             restore(disk, inode, &path)?;
         } else {
             let content = disk.join("f").join(inode);
-            // As is a file whose content was never synced.
+            // A file that was never synced is empty too.
             if content.exists() { fs::copy(&content, &path).map(drop) } else { fs::write(&path, "") }
                 .with_context(|| format!("can not restore {}", path.display()))?;
         }

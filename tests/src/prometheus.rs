@@ -1,4 +1,4 @@
-//! A real Prometheus that reads the processes of a lab, with the alerts that the charts have.
+//! A real Prometheus that scrapes a lab's processes and evaluates the charts' alerts.
 
 use crate::charts::path;
 use crate::{PATIENCE, debian};
@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The package that has the programs.
+/// The Debian package with the Prometheus programs.
 const PACKAGE: &str = "prometheus";
-/// The network of a lab that it is in.
+/// The number of its lab network.
 const NETWORK: u8 = 14;
 
 /// The charts with alerts and dashboards.
@@ -23,10 +23,10 @@ pub fn rules(chart: &str) -> PathBuf {
     path(chart).join("monitoring/rules.yaml")
 }
 
-/// The alerts of a chart, as its file has them.
+/// Reads a chart's alert rules from its file.
 ///
 /// # Errors
-/// When it is no file of rules.
+/// Fails if the file is not a valid rules file.
 pub fn alerts(chart: &str) -> Result<Vec<Value>> {
     let file = rules(chart);
     let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -39,7 +39,7 @@ pub fn alerts(chart: &str) -> Result<Vec<Value>> {
 /// The dashboards of a chart, by the names of their files.
 ///
 /// # Errors
-/// When a file can not be read.
+/// Fails if a file cannot be read.
 pub fn dashboards(chart: &str) -> Result<Vec<(String, Value)>> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(path(chart).join("monitoring"))? {
@@ -54,15 +54,15 @@ pub fn dashboards(chart: &str) -> Result<Vec<(String, Value)>> {
     Ok(all)
 }
 
-/// Where `promtool` is, which judges rules.
+/// The path of `promtool`, which checks rules.
 ///
 /// # Errors
-/// When it is neither installed nor to be had.
+/// Fails if it is not installed and cannot be downloaded.
 pub fn promtool() -> Result<PathBuf> {
     debian::program(PACKAGE, "promtool")
 }
 
-/// A running Prometheus. Dropping it ends it.
+/// A running Prometheus. Dropping it stops the process.
 #[derive(Debug)]
 pub struct Prometheus {
     address: SocketAddr,
@@ -70,10 +70,10 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts one that reads the servers of a federation, and the agents, gateways and sidecars of these clusters.
+    /// Starts a Prometheus that scrapes a federation's servers, and the agents, gateways and sidecars of these clusters.
     ///
     /// # Errors
-    /// When it can not be had, or does not reach one of them.
+    /// Fails if Prometheus is unavailable or cannot scrape a target.
     pub async fn of(lab: &Lab, federation: &Federation, sites: &[&Site]) -> Result<Self> {
         let pods = sites.iter().flat_map(|site| site.pods.values()).map(|pod| pod.admin);
         let jobs: [(&str, Vec<SocketAddr>); 3] = [
@@ -84,13 +84,13 @@ impl Prometheus {
         Self::start(lab, &jobs).await
     }
 
-    /// Starts one that reads these processes every second, by the names of their jobs.
+    /// Starts a Prometheus that scrapes these jobs every second.
     async fn start(lab: &Lab, jobs: &[(&str, Vec<SocketAddr>)]) -> Result<Self> {
         let binary = debian::program(PACKAGE, "prometheus")?;
         let (folder, address) = (lab.directory("prometheus")?, lab.socket(NETWORK, 90, 9090));
         let config = folder.join("prometheus.yaml");
         std::fs::write(&config, serde_json::to_vec_pretty(&configuration(jobs))?)?;
-        // Others' programs do not know our environment variable: setpriv (of util-linux) binds them to this process.
+        // Third-party programs do not exit with their parent, so `setpriv` (from util-linux) sets a parent-death signal.
         let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().to_owned(), "off");
         let words = [
             "--pdeathsig".to_owned(),
@@ -113,10 +113,10 @@ impl Prometheus {
         Ok(prometheus)
     }
 
-    /// What an expression gives now.
+    /// Runs an instant PromQL query.
     ///
     /// # Errors
-    /// When Prometheus does not understand it, or does not answer.
+    /// Fails if the query is invalid or Prometheus does not respond.
     pub async fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let answer = http::get(self.address, &format!("/api/v1/query?query={}", encoded(expression))).await?;
         let said: Value = serde_json::from_slice(&answer.body)
@@ -128,7 +128,7 @@ impl Prometheus {
     /// The codes of the problems for which an alert is pending or fires.
     ///
     /// # Errors
-    /// When Prometheus does not answer.
+    /// Fails if Prometheus does not respond.
     pub async fn alerting(&self) -> Result<BTreeSet<String>> {
         let alerts = self.query("ALERTS").await?;
         let code = |alert: &Value| alert["metric"]["code"].as_str().map(str::to_owned);
@@ -138,20 +138,20 @@ impl Prometheus {
     /// Whether an alert is pending or fires for a problem of this code and subject.
     ///
     /// # Errors
-    /// When Prometheus does not answer.
+    /// Fails if Prometheus does not respond.
     pub async fn alerts_of(&self, code: &str, subject: &str) -> Result<bool> {
         let alerts = self.query(&format!("ALERTS{{code=\"{code}\"}}")).await?;
         Ok(alerts.iter().any(|alert| concerns(&alert["metric"], subject)))
     }
 }
 
-/// Whether the labels of an alert name nothing else than the subject. Alerts that count problems name nothing.
+/// Whether all of an alert's identifying labels match the subject. Alerts that only count problems have none.
 fn concerns(labels: &Value, subject: &str) -> bool {
     let mut named = ["service", "cluster", "server"].into_iter().filter_map(|label| labels[label].as_str());
     named.all(|name| subject.split(' ').any(|word| word == name))
 }
 
-/// JSON is YAML.
+/// Builds the configuration as JSON, which is valid YAML.
 fn configuration(jobs: &[(&str, Vec<SocketAddr>)]) -> Value {
     let jobs = jobs.iter().map(|(job, addresses)| {
         let targets: Vec<String> = addresses.iter().map(ToString::to_string).collect();

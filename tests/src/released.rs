@@ -1,8 +1,7 @@
-//! What released versions left on the disks of a small federation: how such directories are written, and how they are found
-//! again.
+//! Writes and reads fixtures of the data directories that released versions left in a small federation.
 //!
-//! `tests/released/COMMIT` has the directories of every part as the version of that commit left them, `written`, the second at
-//! which it did, and `answers.json`, what it said of them. Certificates end: whoever opens the directories sets the clock back.
+//! `tests/released/COMMIT` holds each component's directory as that version left it, `written` with the time in seconds, and
+//! `answers.json` with the version's CLI output. The certificates expire, so tests set the clock back.
 
 use crate::PATIENCE;
 use anyhow::{Context, Result, ensure};
@@ -17,29 +16,29 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The addresses of the federation, which are in its files.
+/// The federation's address block, which its files refer to.
 const PLACE: (u8, u8) = (255, 0);
-/// The file with the second at which the directories were written.
+/// The file with the Unix time at which the fixture was written.
 const WRITTEN: &str = "written";
-/// The file with what the version said of them.
+/// The file with the version's answers to the queries.
 const ANSWERS: &str = "answers.json";
-/// The file with what later versions say otherwise, because it was wrong: where, and why.
+/// The file that lists answers that later versions corrected, with the reasons.
 const CORRECTED: &str = "corrected.json";
-/// The backup, of versions that have the command.
+/// The file name of the backup, for versions that have the `backup` command.
 const BACKUP: &str = "federation.backup";
-/// What `sealane history` said, of versions that have the command.
+/// The output of `sealane history`, for versions that have the command.
 const HISTORY: &str = "history.json";
-/// What nobody reads again: used tokens, locks, what agents write anew, and the log's next file.
+/// Files that the fixture omits: used tokens, locks, output that agents regenerate, and the log's spare segment.
 const LEFT_OUT: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
-/// The end of the log is cut at a multiple of this, after all that was written.
+/// Log files are truncated to a multiple of this after their last written byte.
 const PAGE: usize = 4096;
-/// What a cluster has beside its pods.
+/// Additional manifests of the cluster `west`.
 const WEST: &str = include_str!("../released/west.yaml");
-/// The public key of nobody: the point that the curve P-256 begins with.
+/// A dummy public key: the generator point of P-256.
 pub(crate) const JWKS: &str = r#"{"keys": [{"kty": "EC", "use": "sig", "alg": "ES256", "crv": "P-256", "kid": "nobody",
     "x": "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY", "y": "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}"#;
 
-/// What is asked, before and after.
+/// The CLI queries whose answers are compared between versions.
 const QUESTIONS: [&str; 18] = [
     "clusters",
     "clusters east",
@@ -61,26 +60,26 @@ const QUESTIONS: [&str; 18] = [
     "endpoints shop/echo --from east",
 ];
 
-/// The folder of all of them.
+/// The folder of all release fixtures.
 #[must_use]
 pub fn folder() -> PathBuf {
     crate::charts::root().join("tests/released")
 }
 
-/// What one version left.
+/// The fixture of one released version.
 #[derive(Debug, Clone)]
 pub struct Released {
-    /// The folder, called by the commit.
+    /// The folder, named after the commit.
     pub folder: PathBuf,
-    /// When it was written, in seconds since 1970.
+    /// The Unix time at which the fixture was written, in seconds.
     pub written: i64,
 }
 
 impl Released {
-    /// All that there are.
+    /// All fixtures.
     ///
     /// # Errors
-    /// When a folder is not whole.
+    /// Fails if a fixture is incomplete.
     pub fn all() -> Result<Vec<Self>> {
         let entries = std::fs::read_dir(folder())?.collect::<Result<Vec<_>, _>>()?;
         let mut folders: Vec<PathBuf> = entries.iter().map(std::fs::DirEntry::path).collect();
@@ -96,50 +95,50 @@ impl Released {
         Ok(Released { folder, written })
     }
 
-    /// Copies everything into a lab, as private as it was.
+    /// Copies the fixture into a lab with owner-only permissions.
     ///
     /// # Errors
-    /// When it can not be copied.
+    /// Fails if the copy fails.
     pub fn lay_out(&self, lab: &Lab) -> Result<()> {
         copy(&self.folder, lab.path(), 0o700, 0o600)
     }
 
-    /// By how many seconds the clock is to be set ahead (mostly it is less than none), so that it is a minute after the
-    /// directories were written. By then the servers accept a new session of each agent at once.
+    /// The clock offset in seconds (usually negative) that makes it one minute after the fixture was written. By then the
+    /// servers accept a new session from each agent at once.
     ///
     /// # Errors
-    /// When this machine's clock is before 1970.
+    /// Fails if this machine's clock is before 1970.
     pub fn shift(&self) -> Result<i64> {
         Ok(self.written + 60 - now()?)
     }
 
-    /// What the version said.
+    /// The version's recorded answers.
     ///
     /// # Errors
-    /// When the file is not there.
+    /// Fails if the file is missing.
     pub fn answers(&self) -> Result<BTreeMap<String, Value>> {
         Ok(serde_json::from_slice(&std::fs::read(self.folder.join(ANSWERS))?)?)
     }
 
-    /// Its backup, if the version could write one.
+    /// The path of the fixture's backup, if the version could write one.
     #[must_use]
     pub fn backup(&self) -> Option<PathBuf> {
         Some(self.folder.join(BACKUP)).filter(|path| path.exists())
     }
 
-    /// The entries of its history; none if the version kept no history.
+    /// The fixture's history entries. Empty if the version kept no history.
     ///
     /// # Errors
-    /// When the file is damaged.
+    /// Fails if the file is malformed.
     pub fn history(&self) -> Result<Vec<Value>> {
         let path = self.folder.join(HISTORY);
         Ok(if path.exists() { serde_json::from_slice(&std::fs::read(path)?)? } else { Vec::new() })
     }
 
-    /// Which of it was wrong, and why.
+    /// The recorded answers that were wrong, with the reasons.
     ///
     /// # Errors
-    /// When the file is damaged.
+    /// Fails if the file is malformed.
     pub fn corrected(&self) -> Result<BTreeMap<String, String>> {
         let path = self.folder.join(CORRECTED);
         if !path.exists() {
@@ -153,10 +152,10 @@ fn now() -> Result<i64> {
     Ok(i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?)
 }
 
-/// The addresses that all these directories name; waits until no other run has them.
+/// Reserves the address block that all fixtures use, waiting while another run holds it.
 ///
 /// # Errors
-/// When another run keeps them.
+/// Fails on timeout.
 pub async fn block() -> Result<Block> {
     let free = wait::until("nobody else opens these directories", 5 * PATIENCE, async || {
         Ok(Block::hold(PLACE.0, PLACE.1))
@@ -164,13 +163,13 @@ pub async fn block() -> Result<Block> {
     Ok(free.await?.0)
 }
 
-/// The cluster that calls.
+/// The spec of the calling cluster.
 #[must_use]
 pub fn east() -> SiteSpec {
     SiteSpec::new("east", 1)
 }
 
-/// The cluster that serves. It may not export from `bank`.
+/// The spec of the serving cluster. It may not export from `bank`.
 #[must_use]
 pub fn west() -> SiteSpec {
     let words = |text: &str| text.split(' ').map(str::to_owned).collect();
@@ -181,22 +180,22 @@ pub fn west() -> SiteSpec {
     }
 }
 
-/// The pod of `east`, which calls `shop/echo`.
+/// The client pod in `east`, which calls `shop/echo`.
 #[must_use]
 pub fn client(lab: &Lab) -> PodSpec {
     PodSpec::client("client", "client", lab.address(8, 10), 15_008).calling("echo", 80, 18_001)
 }
 
-/// The pod of `west`, which serves it.
+/// The pod in `west` that serves `shop/echo`.
 #[must_use]
 pub fn echo(lab: &Lab) -> PodSpec {
     PodSpec::server("echo-1", "echo", lab.address(9, 10), 8080, 15_008).of("echo")
 }
 
-/// Asks the servers all questions, as an administrator does.
+/// Runs all query commands as administrator.
 ///
 /// # Errors
-/// When one is not answered.
+/// Fails if a command fails.
 pub async fn ask(federation: &Federation) -> Result<BTreeMap<String, Value>> {
     let mut answers = BTreeMap::new();
     for question in QUESTIONS {
@@ -210,16 +209,16 @@ pub async fn ask(federation: &Federation) -> Result<BTreeMap<String, Value>> {
 /// The entries of the history, oldest first.
 ///
 /// # Errors
-/// When the servers do not answer.
+/// Fails if the servers do not respond.
 pub async fn history(federation: &Federation) -> Result<Vec<Value>> {
     let answer: Value = serde_json::from_str(&federation.sealane(&["history", "--output=json"]).await?)?;
     answer["entries"].as_array().cloned().context("the history has no entries")
 }
 
-/// What the agent of a cluster wrote: each file as a value.
+/// The output files of a cluster's agent, parsed.
 ///
 /// # Errors
-/// When a file can not be read.
+/// Fails if a file cannot be read.
 pub fn written(site: &Site) -> Result<BTreeMap<String, Value>> {
     let mut found = BTreeMap::new();
     for kind in ["serviceimports", "endpointslices", "serviceexports"] {
@@ -234,10 +233,10 @@ pub fn written(site: &Site) -> Result<BTreeMap<String, Value>> {
     Ok(found)
 }
 
-/// Has a program of another version make a small federation, and keeps what it leaves in `folder`.
+/// Runs a small federation with another version's binary, and saves its data in `folder`.
 ///
 /// # Errors
-/// When any part does not do what it should.
+/// Fails if any step fails.
 pub async fn write(program: PathBuf, folder: &Path) -> Result<()> {
     let lab = &Lab::at(block().await?, program, &std::env::temp_dir(), "info", &[])?;
     let written = run(lab, folder).await;
@@ -248,7 +247,7 @@ pub async fn write(program: PathBuf, folder: &Path) -> Result<()> {
 }
 
 async fn run(lab: &Lab, folder: &Path) -> Result<()> {
-    // Small files, and snapshots of which the log goes on.
+    // Use small segments, and snapshot often so that the log continues from a snapshot.
     let options = ["--snapshot-entries", "20", "--segment-bytes", "32768"];
     let mut federation = Federation::with_options(lab, 1, &options).await?;
     let mut gone = Site::enrol(&federation, lab, SiteSpec::new("gone", 5)).await?;
@@ -311,7 +310,7 @@ async fn run(lab: &Lab, folder: &Path) -> Result<()> {
     Ok(std::fs::write(folder.join(WRITTEN), format!("{}\n", now()?))?)
 }
 
-/// Adds a cluster as an Admission object does, which takes commands of version 5 and records of version 4. No command does that.
+/// Adds a cluster as an Admission object does, which needs command version 5 and record version 4. No CLI command does this.
 async fn declare_cluster(federation: &Federation) -> Result<()> {
     let keys = GivenKeys { name: "https://issuer.example.org".to_owned(), jwks: JWKS.into() };
     let request = AddClusterRequest {
@@ -326,7 +325,7 @@ async fn declare_cluster(federation: &Federation) -> Result<()> {
     Ok(())
 }
 
-/// Stops the servers first, so that nothing is written of the others' end.
+/// Stops the servers first, so that they do not record the other processes' shutdown.
 async fn stop(federation: &mut Federation, sites: [&mut Site; 2]) -> Result<()> {
     let mut all: Vec<Process> = federation.servers.iter_mut().filter_map(|s| s.process.take()).collect();
     for site in sites {
@@ -342,7 +341,7 @@ async fn stop(federation: &mut Federation, sites: [&mut Site; 2]) -> Result<()> 
     Ok(())
 }
 
-/// Copies a file, or a folder with all that is in it but [`LEFT_OUT`].
+/// Copies a file, or a directory recursively, except for [`LEFT_OUT`].
 fn copy(from: &Path, to: &Path, folders: u32, files: u32) -> Result<()> {
     let what = || format!("can not copy {} to {}", from.display(), to.display());
     if from.is_file() {

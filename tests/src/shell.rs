@@ -1,16 +1,16 @@
-//! The shell commands of a page, and the words of each. Only what the documentation writes is understood: quotes, comments,
-//! redirections, here-documents, and commands that follow each other.
+//! Extracts shell commands from a documentation page and splits them into words. Supports only what the docs use: quotes,
+//! comments, redirections, here-documents and command sequences.
 
-/// What follows one prompt.
+/// One prompt's input and output in a `console` block.
 #[derive(Debug)]
 pub struct Entry {
-    /// All its lines.
+    /// The full text of the console entry.
     pub text: String,
-    /// What the page says that it prints.
+    /// The output that the page shows.
     pub prints: Vec<String>,
 }
 
-/// What the `console` blocks of a page have people type.
+/// The entries of a page's `console` blocks.
 #[must_use]
 pub fn entries(page: &str) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
@@ -38,7 +38,7 @@ pub fn entries(page: &str) -> Vec<Entry> {
     found
 }
 
-/// Whether the next line belongs to it too.
+/// Whether the entry continues on the next line.
 fn is_open(text: &str) -> bool {
     let mut lines = text.lines();
     let first = lines.next().unwrap_or_default();
@@ -48,10 +48,10 @@ fn is_open(text: &str) -> bool {
     }
 }
 
-/// The commands of an entry, each as its words; none while a quote or a line is not at its end.
+/// Splits an entry into commands and words. Returns `None` if a quote or line continuation is still open.
 #[must_use]
 pub fn commands(text: &str) -> Option<Vec<Vec<String>>> {
-    // What follows a here-document's first line is its text.
+    // The lines after the start of a here-document are data, not commands.
     let text = if text.contains("<<") { text.lines().next()? } else { text };
     let mut reading = Reading { commands: vec![Vec::new()], ..Reading::default() };
     let mut chars = text.chars();
@@ -93,7 +93,7 @@ pub fn commands(text: &str) -> Option<Vec<Vec<String>>> {
 struct Reading {
     commands: Vec<Vec<String>>,
     word: Option<String>,
-    /// Whether the next word names a file that the shell opens.
+    /// Whether the next word is the target of a redirection.
     is_file: bool,
 }
 

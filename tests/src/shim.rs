@@ -1,4 +1,4 @@
-//! Libraries to preload, compiled from `tests/shim` where they are needed.
+//! Compiles the preload libraries in `tests/shim` on demand.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::Lab;
@@ -6,13 +6,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Why a test that needs one is skipped.
+/// The skip reason for tests that need a preload library.
 pub const NO_COMPILER: &str = "there is no C compiler (cc, gcc or clang) for the library that it preloads";
 
 /// Compiles a library into the lab; `None` where there is no C compiler.
 ///
 /// # Errors
-/// When the compiler refuses it.
+/// Fails if compilation fails.
 pub fn build(lab: &Lab, name: &str) -> Result<Option<PathBuf>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim").join(name).with_extension("c");
     let library = lab.path().join(name).with_extension("so");
@@ -33,10 +33,10 @@ pub fn build(lab: &Lab, name: &str) -> Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Runs a test in a lab of its own with one of the libraries; skips it, loudly, where there is no C compiler.
+/// Runs a test in its own lab with a preload library. Skips with a warning if there is no C compiler.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn in_lab_with(name: &str, test: &str, body: impl AsyncFnOnce(&Lab, &Path) -> Result<()>) {
     crate::in_lab(async |lab| match build(lab, name)? {
         Some(library) => body(lab, &library).await,

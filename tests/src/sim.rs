@@ -1,13 +1,12 @@
 //! A deterministic simulation: three real replicas on simulated disks, clocks and network, in one thread.
 //!
-//! Real are the driver's rounds, the step machine over raft, the domain's state, the wire's conversions, and the
-//! clients' rules of retrying. Simulated are time (it jumps to the next event), disks (a crash loses what was not
-//! synced), the network (it drops, delays, reorders, duplicates and partitions) and the processes (they crash between
-//! any two effects, pause, and stand behind slow disks).
+//! The driver loop, the raft state machine, the domain state, the wire conversions and the clients' retry rules are real.
+//! Simulated are time (it jumps to the next event), disks (a crash loses unsynced writes), the network (drops, delays,
+//! reordering, duplicates, partitions) and processes (crashes between any two effects, pauses, slow disks).
 //!
-//! Law: one seed, one history. Nothing here asks a clock, a hasher or a thread for anything that a history could show.
+//! Invariant: a seed determines its history. No real clock, random hasher or thread scheduling may affect it.
 //!
-//! What is claimed of every history is in [`check`], one property a file. After the faults the network heals, and the
+//! [`check`] has the properties that every history must satisfy, one per file. After the faults the network heals, and the
 //! federation must converge.
 
 pub mod check;
@@ -30,48 +29,48 @@ pub use sweep::sweep;
 
 use std::fmt;
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The seed.
+    /// The seed of the simulation run.
     pub seed: u64,
-    /// The hash of everything that happened.
+    /// The hash of all events of the run.
     pub hash: u64,
-    /// What was counted.
+    /// Event counts.
     pub counts: Counts,
-    /// What did not hold.
+    /// The violated property, if any.
     pub violation: Option<Violation>,
-    /// The last things that happened.
+    /// The last lines of the trace.
     pub tail: Vec<String>,
 }
 
-/// What a history was made of; a simulation without faults and writes would prove nothing.
+/// Event counts of a history. A simulation without faults and writes would prove nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Simulated milliseconds.
+    /// The simulated time, in milliseconds.
     pub simulated_ms: u64,
-    /// Commands acknowledged to clients.
+    /// The number of commands acknowledged to clients.
     pub acknowledged: u64,
-    /// Attempts beyond the first.
+    /// The number of retries.
     pub retries: u64,
-    /// Reads answered.
+    /// The number of answered reads.
     pub reads: u64,
-    /// Crashes, those of a whole site counted for each server.
+    /// The number of server crashes. A crash of a whole site counts once per server.
     pub crashes: u64,
-    /// Restarts whose image was too old or did not open, so that the state was made anew from a snapshot.
+    /// Restarts that rebuilt the state from a snapshot, because the restart image was too old or unreadable.
     pub anew: u64,
-    /// Changes of leader.
+    /// The number of leader changes.
     pub leaders: u64,
-    /// Snapshots installed from a peer.
+    /// The number of snapshots installed from a peer.
     pub installs: u64,
-    /// Messages between servers.
+    /// The number of messages between servers.
     pub messages: u64,
-    /// How often a disk became full.
+    /// The number of times that a disk became full.
     pub full: u64,
 }
 
 impl Counts {
-    /// The counts of two histories together.
+    /// Sums the counts of two runs.
     #[must_use]
     pub fn and(self, other: Counts) -> Counts {
         Counts {
@@ -103,8 +102,7 @@ impl fmt::Display for Counts {
 }
 
 impl Outcome {
-    /// What a reader needs where a property did not hold: the last that happened, the sentence, the way to see it
-    /// again.
+    /// The report of a violation: the trace tail, the message and the replay command.
     #[must_use]
     pub fn complaint(&self, broken: Option<&str>) -> Option<String> {
         let violation = self.violation.as_ref()?;
@@ -114,13 +112,13 @@ impl Outcome {
     }
 }
 
-/// The defect of a name, as the command line gives it.
+/// Looks up a defect by its command-line name.
 #[must_use]
 pub fn fault(name: &str) -> Option<Fault> {
     Fault::ALL.iter().find(|(known, ..)| *known == name).map(|(_, fault, _)| *fault)
 }
 
-/// Runs the history of a seed. One in which something panics does not hold, whatever it was.
+/// Runs the history of a seed. Any panic counts as a violation.
 #[must_use]
 pub fn run(seed: u64, fault: Option<Fault>) -> Outcome {
     std::panic::catch_unwind(|| world::World::new(seed, fault).run()).unwrap_or_else(|panic| Outcome {

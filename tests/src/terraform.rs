@@ -1,7 +1,7 @@
-//! The Terraform modules: where they are, and what judges them without a cloud.
+//! Finds the Terraform modules and tests them without a cloud.
 //!
-//! Law: Terraform asks no provider but [`provider`], in an environment without anybody's credentials. What is not judged so: what
-//! a cloud itself refuses, and whether a cloud's load balancer does what its annotations say.
+//! Invariant: Terraform talks only to the fake [`provider`], in an environment without credentials. So these tests cannot
+//! show what a real cloud rejects, or whether its load balancer honours the annotations.
 
 pub mod bench;
 pub mod objects;
@@ -16,16 +16,16 @@ use crate::charts::root;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
-/// The folder of all modules.
+/// The directory of all Terraform modules.
 #[must_use]
 pub fn modules() -> PathBuf {
     root().join("terraform")
 }
 
-/// Every module and example, as a path below that folder, in order.
+/// The sorted paths of all modules and examples, relative to the modules directory.
 ///
 /// # Errors
-/// When a folder can not be read.
+/// Fails if a folder cannot be read.
 pub fn all() -> Result<Vec<String>> {
     let mut found = Vec::new();
     find(&modules(), Path::new(""), &mut found)?;
@@ -33,7 +33,7 @@ pub fn all() -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Folders with a `main.tf`.
+/// Finds all directories with a `main.tf`.
 fn find(root: &Path, below: &Path, found: &mut Vec<String>) -> Result<()> {
     let folder = root.join(below);
     if folder.join("main.tf").exists() {

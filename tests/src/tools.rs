@@ -1,9 +1,9 @@
-//! Programs that others wrote and nobody ships: Kubernetes, etcd, CoreDNS, Helm, OpenTofu, kind. They are built from Go modules,
-//! once, into a cache outside the checkout.
+//! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu and kind. They are built once from Go modules,
+//! into a cache outside the checkout.
 //!
-//! Law: what is built is stated in `tests/tools`, by go.mod, go.sum and the programs of our own there, and the cache's
-//! folder bears their hash; a tool is in its place whole or not at all. OpenTofu needs a module of its own, `tests/tofu`, because
-//! it replaces a library. kind has one too, `tests/kind`. Not here: what the tools are used for.
+//! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
+//! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
+//! kind has `tests/kind`.
 
 mod build;
 
@@ -11,10 +11,10 @@ use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
-/// Where the tools are built; without it `~/.cache/sealane-tools`.
+/// The environment variable for the tool cache. The default is `~/.cache/sealane-tools`.
 pub const CACHE: &str = "SEALANE_TOOLS";
 
-/// One program.
+/// A third-party tool that is built from Go source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tool {
     name: &'static str,
@@ -22,99 +22,98 @@ pub struct Tool {
     module: Module,
 }
 
-/// Which module states a program.
+/// The Go module that pins a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Module {
-    /// `tests/tools`.
+    /// The Go module in `tests/tools`.
     Tools,
-    /// `tests/tofu`.
+    /// The Go module in `tests/tofu`.
     Tofu,
-    /// `tests/kind`.
+    /// The Go module in `tests/kind`.
     Kind,
 }
 
 impl Tool {
-    /// The name of its binary.
+    /// The name of the tool's binary.
     #[must_use]
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Where its binary is; built first where it is missing, which takes from seconds to minutes and is said on
-    /// standard error.
+    /// The path of the binary. Builds it first if needed, which takes seconds to minutes and prints progress to stderr.
     ///
     /// # Errors
-    /// When Go is missing, or does not build it.
+    /// Fails if Go is missing or the build fails.
     pub fn path(&self) -> Result<PathBuf> {
         make(&[self])?;
         self.binary()
     }
 
-    /// The folder of its binary, and of the other tools, if it is built.
+    /// The directory with the binaries of this and the other tools, if this tool is built.
     ///
     /// # Errors
-    /// When the cache's place is not known.
+    /// Fails if the cache directory is unknown.
     pub fn folder(&self) -> Result<Option<PathBuf>> {
         let binary = self.binary()?;
         Ok(binary.parent().filter(|_| binary.exists()).map(Path::to_owned))
     }
 
-    /// Where its binary is, or will be.
+    /// The path of the tool's binary, whether or not it is built yet.
     fn binary(&self) -> Result<PathBuf> {
         Ok(bin(self.module)?.join(self.name))
     }
 
-    /// The same as [`Tool::path`], without blocking the thread that asks.
+    /// The async version of [`Tool::path`].
     ///
     /// # Errors
-    /// As [`Tool::path`].
+    /// Fails in the same cases as [`Tool::path`].
     pub async fn ready(&'static self) -> Result<PathBuf> {
         tokio::task::spawn_blocking(|| self.path()).await.context("the build was not waited for")?
     }
 }
 
-/// The store of the API server.
+/// etcd, the API server's store.
 pub static ETCD: Tool = Tool { name: "etcd", package: "go.etcd.io/etcd/server/v3", module: Module::Tools };
-/// The API server.
+/// The Kubernetes API server.
 pub static API_SERVER: Tool =
     Tool { name: "kube-apiserver", package: "k8s.io/kubernetes/cmd/kube-apiserver", module: Module::Tools };
-/// Deployments, owner references, namespaces, ServiceAccounts, EndpointSlices: all that a cluster does by itself.
+/// The controller manager: Deployments, garbage collection, namespaces, ServiceAccounts and EndpointSlices.
 pub static CONTROLLERS: Tool = Tool {
     name: "kube-controller-manager",
     package: "k8s.io/kubernetes/cmd/kube-controller-manager",
     module: Module::Tools,
 };
-/// Which pod goes to which node.
+/// The scheduler.
 pub static SCHEDULER: Tool =
     Tool { name: "kube-scheduler", package: "k8s.io/kubernetes/cmd/kube-scheduler", module: Module::Tools };
-/// Runs the pods of a node.
+/// The kubelet, which runs a node's pods.
 pub static KUBELET: Tool =
     Tool { name: "kubelet", package: "k8s.io/kubernetes/cmd/kubelet", module: Module::Tools };
-/// Makes the addresses of Services work on a node.
+/// kube-proxy, which routes Service addresses on a node.
 pub static KUBE_PROXY: Tool =
     Tool { name: "kube-proxy", package: "k8s.io/kubernetes/cmd/kube-proxy", module: Module::Tools };
-/// The command of Kubernetes' users, without its translations.
+/// kubectl, without its translations.
 pub static KUBECTL: Tool = Tool { name: "kubectl", package: "./kubectl", module: Module::Tools };
-/// The DNS server of clusters.
+/// CoreDNS, the clusters' DNS server.
 pub static COREDNS: Tool = Tool { name: "coredns", package: "./coredns", module: Module::Tools };
-/// Installs charts.
+/// Helm, which installs the charts.
 pub static HELM: Tool = Tool { name: "helm", package: "helm.sh/helm/v4/cmd/helm", module: Module::Tools };
-/// What holds a pod's namespaces.
+/// The pause program, which holds a pod's namespaces.
 pub static PAUSE: Tool = Tool { name: "pause", package: "./pause", module: Module::Tools };
-/// Checks Terraform modules, where nobody installed Terraform.
+/// OpenTofu, used if Terraform is not installed.
 pub static TOFU: Tool =
     Tool { name: "tofu", package: "github.com/opentofu/opentofu/cmd/tofu", module: Module::Tofu };
-/// Checks the configs of the lab that people run on Docker.
+/// kind, to check the configs of the Docker-based lab.
 pub static KIND: Tool = Tool { name: "kind", package: "sigs.k8s.io/kind", module: Module::Kind };
 
 /// Every tool that clusters need.
 pub static ALL: [&Tool; 10] =
     [&ETCD, &API_SERVER, &KUBECTL, &CONTROLLERS, &SCHEDULER, &KUBELET, &KUBE_PROXY, &COREDNS, &PAUSE, &HELM];
 
-/// Builds those of them that are missing, in one go: that is quicker than one after the other.
+/// Builds the missing tools in one `go build`, which is faster than one by one.
 ///
 /// # Errors
-/// When Go is missing, or does not build them.
+/// Fails if Go is missing or the build fails.
 pub fn make(tools: &[&Tool]) -> Result<()> {
     for module in [Module::Tools, Module::Tofu, Module::Kind] {
         let tools: Vec<&Tool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
@@ -127,33 +126,33 @@ pub fn make(tools: &[&Tool]) -> Result<()> {
     Ok(())
 }
 
-/// The same, without blocking the thread that asks.
+/// Builds the missing tools on a blocking thread.
 ///
 /// # Errors
-/// As [`make`].
+/// Fails in the same cases as [`make`].
 pub async fn ready(tools: &'static [&'static Tool]) -> Result<()> {
     tokio::task::spawn_blocking(|| make(tools)).await.context("the build was not waited for")?
 }
 
-/// Why these can not be had here, if they can not: they are not built, and there is no Go.
+/// Why these tools are unavailable, if they are not built and Go is missing.
 #[must_use]
 pub fn missing(tools: &[&'static Tool]) -> Option<String> {
     let built = |tool: &&Tool| tool.binary().is_ok_and(|binary| binary.exists());
     (!tools.iter().all(built) && !build::go_is_there()).then(|| build::NO_GO.to_owned())
 }
 
-/// What the tools are made of, as one word that changes with it.
+/// A short hash of the tools' sources.
 ///
 /// # Errors
-/// When the module is not where it was when this was compiled.
+/// Fails if the module has moved since this crate was compiled.
 pub fn version() -> Result<String> {
     hash(&sources(Module::Tools))
 }
 
-/// The cache's folder.
+/// The tool cache directory.
 ///
 /// # Errors
-/// When neither the variable nor a home is set.
+/// Fails if neither `SEALANE_TOOLS` nor `HOME` is set.
 pub fn cache() -> Result<PathBuf> {
     if let Some(folder) = std::env::var_os(CACHE) {
         return std::path::absolute(folder).context("no working directory");
@@ -163,7 +162,7 @@ pub fn cache() -> Result<PathBuf> {
     Ok(Path::new(&home).join(".cache/sealane-tools"))
 }
 
-/// Where the tools of a module are, or will be.
+/// The directory for the binaries of a Go module's tools.
 fn bin(module: Module) -> Result<PathBuf> {
     Ok(cache()?.join(format!("programs-{}", hash(&sources(module))?)).join("bin"))
 }
@@ -177,7 +176,7 @@ fn sources(module: Module) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }
 
-/// The first 12 hexadecimal digits of the hash of a module: of go.mod, go.sum and its own Go files.
+/// The first 12 hexadecimal digits of the hash of a Go module's go.mod, go.sum and Go files.
 fn hash(sources: &Path) -> Result<String> {
     let files = files(sources, &["mod", "sum", "go"])?;
     ensure!(!files.is_empty(), "{} is no Go module", sources.display());
@@ -188,15 +187,15 @@ fn hash(sources: &Path) -> Result<String> {
     Ok(digits(&hash.finalize()))
 }
 
-/// The first 12 hexadecimal digits of a hash, by which what is made of other sources has another name.
+/// The first 12 hexadecimal digits of a hash, for cache names.
 pub(crate) fn digits(hash: &[u8]) -> String {
     hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The files below a folder that have one of these extensions, in a stated order. Hidden folders are left out.
+/// Lists the files below a directory that have one of these extensions, in a deterministic order. Skips hidden directories.
 ///
 /// # Errors
-/// When a folder can not be read.
+/// Fails if a folder cannot be read.
 pub fn files(folder: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).with_context(|| format!("there is no {}", folder.display()))? {
@@ -214,7 +213,7 @@ pub fn files(folder: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The version that a module's go.mod requires of another, `v1.37.1`.
+/// The version of `module` that a go.mod requires, such as `v1.37.1`.
 fn required(sources: &Path, module: &str) -> Result<String> {
     let path = sources.join("go.mod");
     let text = std::fs::read_to_string(&path).with_context(|| format!("can not read {}", path.display()))?;

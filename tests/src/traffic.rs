@@ -1,10 +1,10 @@
-//! Applications of a test: one that answers, and clients that ask again and again and count what fails.
+//! Test applications: a server, and clients that send requests in a loop and count failures.
 //!
-//! Law: a connection has one attempt, and so has its name where the pod says so; whatever is lost is counted. So has a
-//! question, but where it got no answer and came from a port that another one came from not long before: kube-proxy leads it
-//! to whoever answered that one, also where that pod has just ended. Then it has a second attempt, from a new port, as every
-//! resolver makes it, and that is counted and told. Only what fails before the first success is not counted: names need a
-//! moment to be known.
+//! Invariant: a connection gets one attempt, as does its name lookup if the pod is so configured, and every loss is counted.
+//! A DNS query also gets one attempt, unless it goes unanswered from a recently used source port: conntrack sends such a
+//! query to the previous backend, even if that pod has just ended. It is then retried from a new port, as resolvers do, and
+//! the retry is counted and logged. Failures before the first success do not count, because names take a moment to
+//! propagate.
 
 mod count;
 mod health;
@@ -26,57 +26,57 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// How long one request may take, its name included.
+/// The timeout for one request, including name resolution.
 const LIMIT: Duration = Duration::from_secs(8);
-/// How long one datagram is waited for.
+/// The timeout for one datagram.
 const DATAGRAM: Duration = Duration::from_millis(1500);
-/// How often a client says how far it is.
+/// How often a client prints its counts.
 const SAY: Duration = Duration::from_secs(1);
-/// The longest answer that is read.
+/// The maximum response size, in bytes.
 const ANSWER: usize = 1024;
 
-/// Answers every connection with a line, until the process is killed. It takes no notice of SIGTERM: an application that is
-/// taken out of service has to answer until its clients have heard of it.
+/// Answers every connection with a line, until the process is killed. Ignores SIGTERM, because a terminating application
+/// must keep serving until its clients have the endpoint update.
 ///
 /// # Errors
-/// When it can not listen.
+/// Fails if it cannot listen.
 pub async fn serve(listen: SocketAddr, text: String) -> Result<()> {
     let listener = TcpListener::bind(listen).await.with_context(|| format!("can not listen on {listen}"))?;
     let line = format!("{text}\n");
     loop {
-        // Who is gone before it was accepted is nobody's error.
+        // Ignore clients that disconnected before the accept.
         let Ok((mut stream, _)) = listener.accept().await else { continue };
         let line = line.clone();
         tokio::spawn(async move { timeout(LIMIT, stream.write_all(line.as_bytes())).await });
     }
 }
 
-/// What a client asks for, each time anew.
+/// The request that a client repeats.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// A new connection to `HOST:PORT`, and an answer that begins so.
+    /// A new connection to `HOST:PORT`, whose response must have the expected prefix.
     Call {
-        /// The name is looked up each time.
+        /// The target address. Its name is resolved for each request.
         target: String,
-        /// The beginning of the answer.
+        /// The expected prefix of the response.
         expected: String,
     },
-    /// A question to a DNS server, from any port.
+    /// A DNS query from an ephemeral port.
     Resolve {
-        /// Where it is.
+        /// The DNS server's address.
         server: SocketAddr,
-        /// The question, as it is sent.
+        /// The encoded query.
         packet: Vec<u8>,
-        /// Where it was sent from.
+        /// The source ports used so far.
         ports: Ports,
     },
 }
 
 impl Request {
-    /// For the IPv4 address of a name.
+    /// A query for the A record of a name.
     ///
     /// # Errors
-    /// When the name is none.
+    /// Fails if the name is invalid.
     pub fn resolve(server: SocketAddr, name: &str) -> Result<Self> {
         let mut question = Message::new(0x5ea1, MessageType::Query, OpCode::Query);
         question.add_query(Query::query(Name::from_ascii(name).context("no name")?, RecordType::A));
@@ -84,7 +84,7 @@ impl Request {
         Ok(Request::Resolve { server, packet, ports: Ports::default() })
     }
 
-    /// One request.
+    /// Sends one request.
     async fn once(self) -> Result<Success> {
         match self {
             Request::Call { target, expected } => {
@@ -110,13 +110,13 @@ async fn resolved(server: SocketAddr, packet: &[u8], ports: &Ports) -> Result<Su
     }
 }
 
-/// Begins a request in every period, whatever becomes of those before, and prints what came of them.
+/// Starts a request every period without waiting for earlier ones, and prints the results.
 ///
 /// # Errors
-/// When nothing can be printed.
+/// Fails if stdout cannot be written.
 pub async fn repeat(request: Request, period: Duration) -> Result<()> {
     let (mut begin, mut say) = (interval(period), interval(SAY));
-    // A machine that stood still for a while does not get all at once what it missed.
+    // After a stall, do not send the missed requests in a burst.
     begin.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut under_way = JoinSet::new();
     let mut counter = Counter::default();
@@ -155,14 +155,14 @@ async fn connection(target: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// Asks; what came instead where no answer did. A wrong answer is an error.
+/// Sends a DNS query. Returns a description if there was no answer. A wrong answer is an error.
 async fn ask(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> Result<Option<&'static str>> {
     socket.connect(server).await.context("can not connect")?;
     socket.send(packet).await.context("can not ask")?;
     let mut buffer = [0; ANSWER];
     let length = match timeout(DATAGRAM, socket.recv(&mut buffer)).await {
         Err(_) => return Ok(Some("no answer")),
-        // A host says that nobody listens there.
+        // ICMP port unreachable.
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(Some("a refusal")),
         Ok(received) => received.context("can not receive")?,
     };

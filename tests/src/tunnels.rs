@@ -1,4 +1,4 @@
-//! A forward proxy for HTTP: it opens tunnels (CONNECT), counts them by their targets, and may refuse them.
+//! An HTTP forward proxy for tests. It opens CONNECT tunnels, counts them by target, and can refuse them.
 
 use crate::kubernetes::pki::Pki;
 use anyhow::{Context, Result};
@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// A running proxy. Dropping it ends it; tunnels that are open go on.
+/// A running forward proxy. Dropping it stops the listener; open tunnels continue.
 #[derive(Debug)]
 pub struct Tunnels {
     address: SocketAddr,
@@ -25,26 +25,26 @@ pub struct Tunnels {
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// How often each target was asked for.
+    /// The number of CONNECT requests for each target.
     targets: Mutex<BTreeMap<String, usize>>,
-    /// The last user and password, as they were sent.
+    /// The last credentials that a client sent, unmodified.
     authorization: Mutex<Option<String>>,
     refuses: AtomicBool,
 }
 
 impl Tunnels {
-    /// Listens on an address.
+    /// Starts the forward proxy on an address.
     ///
     /// # Errors
-    /// When the address can not be listened on.
+    /// Fails if the address cannot be bound.
     pub async fn start(address: SocketAddr) -> Result<Self> {
         Self::over(address, None).await
     }
 
-    /// The same, of a proxy to which TLS is spoken: by the certificate of this name.
+    /// Listens with TLS, using the certificate of this name.
     ///
     /// # Errors
-    /// When the certificate can not be used, or the address not be listened on.
+    /// Fails if the certificate is unusable or the address cannot be bound.
     pub async fn start_secured(address: SocketAddr, pki: &Pki, name: &str) -> Result<Self> {
         let file = pki.folder().join(name);
         let chain = pem::certificates(&std::fs::read(file.with_extension("pem"))?)?;
@@ -65,7 +65,7 @@ impl Tunnels {
             while let Ok((client, _)) = listener.accept().await {
                 let (seen, tls) = (Arc::clone(&shared), tls.clone());
                 tokio::spawn(async move {
-                    // A client that hangs up is no news.
+                    // Ignore errors from clients that disconnect.
                     let _ = match tls {
                         Some(tls) => serve(tls.accept(client).await?, &seen).await,
                         None => serve(client, &seen).await,
@@ -77,24 +77,24 @@ impl Tunnels {
         Ok(Tunnels { address, seen, task })
     }
 
-    /// Where it listens.
+    /// The proxy's listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// From now on it refuses every tunnel, or none.
+    /// Sets whether every tunnel is refused.
     pub fn refuse(&self, refuses: bool) {
         self.seen.refuses.store(refuses, Ordering::Relaxed);
     }
 
-    /// How often each target was asked for, by HOST:PORT.
+    /// The number of CONNECT requests for each HOST:PORT.
     #[must_use]
     pub fn targets(&self) -> BTreeMap<String, usize> {
         self.seen.targets.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the last client sent as `Proxy-Authorization`.
+    /// The last `Proxy-Authorization` header that a client sent.
     #[must_use]
     pub fn authorization(&self) -> Option<String> {
         self.seen.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone()

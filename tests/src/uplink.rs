@@ -1,4 +1,4 @@
-//! A hand-made agent: what its certificate lets it write, and what not.
+//! A minimal catalog client, to test what an agent's certificate authorizes it to write.
 
 use anyhow::{Context, Result};
 use sealane_core::command::CatalogChange;
@@ -18,13 +18,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Messages on their way: one write at a time.
+/// Enough for one write at a time.
 const OUTGOING: usize = 8;
 
-/// A channel to a server under an identity.
+/// Opens a gRPC channel to a server with the given identity.
 ///
 /// # Errors
-/// When the address is malformed.
+/// Fails if the address is malformed.
 pub fn dial(server: SocketAddr, identity: &Identity, roots: &Bundle) -> Result<Channel> {
     let policy = Arc::new(FederationPeers::servers(roots.clone()));
     let tls = tls::client_config(Some(identity), policy, &[ALPN_H2]);
@@ -40,10 +40,10 @@ pub struct Uplink {
 }
 
 impl Uplink {
-    /// Opens a session.
+    /// Opens a catalog session.
     ///
     /// # Errors
-    /// When the server refuses.
+    /// Fails if the server refuses.
     pub async fn open(channel: Channel, session: [u8; 16], instance: [u8; 16]) -> Result<Self, Status> {
         let (requests, outgoing) = mpsc::channel(OUTGOING);
         let open = wire::Open {
@@ -61,10 +61,10 @@ impl Uplink {
         }
     }
 
-    /// Writes, and gives what the state refused of it.
+    /// Writes changes and returns the ones that were refused.
     ///
     /// # Errors
-    /// When the server ends the session, or answers something else.
+    /// Fails if the server ends the session or sends an unexpected reply.
     pub async fn write(&mut self, changes: &[CatalogChange]) -> Result<CatalogResult> {
         self.sequence += 1;
         let changes = changes.iter().map(Wire::to_wire).collect();

@@ -1,4 +1,4 @@
-//! The Helm charts, by Helm itself: what they render, what they refuse, and that they agree with the code and the docs.
+//! Tests of the Helm charts with real Helm: what they render and reject, and that they agree with the code and the docs.
 
 #[path = "charts/monitoring.rs"]
 mod monitoring;
@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tracing_subscriber::EnvFilter;
 
-/// A gateway, and where others dial it.
+/// Values for a gateway with its public address.
 const GATEWAY: &str = "gateway.enabled=true,cluster.gatewayAddresses={gw.example.org:15443}";
 
-/// The web pages for people who sign in.
+/// Values for the web UI with sign-in.
 const WEB: &[&str] = &[
     "web.enabled=true",
     "web.certificateSecret=pages",
@@ -32,7 +32,7 @@ const WEB: &[&str] = &[
     "web.adminGroups={ops}",
 ];
 
-/// Whether the tests of this file can run; said loudly where they can not.
+/// Whether Helm is available. Otherwise skips the test with a warning.
 fn ready(test: &str) -> bool {
     match tools::missing(&[&HELM]) {
         Some(reason) => {
@@ -43,7 +43,7 @@ fn ready(test: &str) -> bool {
     }
 }
 
-/// Every object that any chart renders with any values file, and what only a release has.
+/// Every object that any chart renders with any values file, including release-only objects.
 fn everything() -> Result<Vec<(String, Value)>> {
     let mut all = Vec::new();
     for golden in Golden::all()? {
@@ -112,7 +112,7 @@ fn the_readmes_say_what_the_comments_say() -> Result<()> {
     Ok(())
 }
 
-/// The subcommand that a container runs, if the program understands all of its arguments.
+/// The subcommand that a container runs. Fails unless the program accepts all of its arguments.
 fn understood(container: &Value, object: &Value) -> Result<String> {
     let arguments = container["args"].as_array().context("a container without arguments")?;
     let arguments = arguments.iter().filter_map(Value::as_str).map(|a| match a.contains("$(") {
@@ -121,7 +121,7 @@ fn understood(container: &Value, object: &Value) -> Result<String> {
     });
     let mut line = vec!["sealane"];
     line.extend(arguments.collect::<Result<Vec<_>>>()?);
-    // What the environment of a pod says.
+    // The values that the pod's environment provides.
     let own = format!("{}-0", object["metadata"]["name"].as_str().unwrap_or_default());
     if line[1] == "kubernetes" && ["enter", "attend"].contains(&line[2]) {
         line.extend(["--pod", &own]);
@@ -158,7 +158,7 @@ fn the_image_is_stated_in_one_way() -> Result<()> {
             );
         }
     }
-    // What `--bin image` builds is what the charts ask for.
+    // The charts must reference the image that `--bin image` builds.
     assert_eq!(product::default_name(), format!("docker.io/library/sealane:{}", env!("CARGO_PKG_VERSION")));
     for chart in CHARTS {
         let stated = std::fs::read_to_string(path(chart).join("Chart.yaml"))?;
@@ -231,7 +231,7 @@ fn no_pod_may_do_more_than_the_restricted_standard_allows() -> Result<()> {
     Ok(())
 }
 
-/// OpenShift refuses pods that choose a user id. With the same values, other clusters still run them as the image's user.
+/// OpenShift rejects pods that set a user ID. With the same values, other clusters still run them as the image's user.
 #[test]
 fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
     if !ready("openshift_chooses_the_user_of_every_pod") {
@@ -250,7 +250,7 @@ fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
         };
         let (ours, theirs) =
             (BTreeSet::from([product::USER.to_string()]), BTreeSet::from(["null".to_owned()]));
-        // What `helm install` finds, and Argo CD states.
+        // `helm install` discovers this API version, and Argo CD passes it.
         let found = ["--api-versions", "security.openshift.io/v1"];
         assert_eq!(users(&[])?, ours, "{chart}");
         assert_eq!(users(&found)?, theirs, "{chart}");
@@ -260,7 +260,7 @@ fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
     Ok(())
 }
 
-/// The rows of the table under a heading of a document, without its head.
+/// The rows of the table under a heading of a document, without the header row.
 fn table(document: &str, heading: &str) -> Result<Vec<Vec<String>>> {
     let text = std::fs::read_to_string(root().join(document)).with_context(|| document.to_owned())?;
     let at = text.find(heading).with_context(|| format!("{document} has no {heading}"))?;
@@ -269,19 +269,19 @@ fn table(document: &str, heading: &str) -> Result<Vec<Vec<String>>> {
     Ok(lines.skip(2).map(cells).collect())
 }
 
-/// `agent 7450/TCP`, from a list of ports.
+/// Formats a list of ports as lines such as `agent 7450/TCP`.
 fn ports(of: &Value, number: &str, owner: &str) -> Vec<String> {
     let ports = of["ports"].as_array().into_iter().flatten();
     ports.map(|p| format!("{owner} {}/{}", p[number], p["protocol"].as_str().unwrap_or("TCP"))).collect()
 }
 
-/// The ports that a NetworkPolicy lets somebody connect to; none for other objects.
+/// The ingress ports of a NetworkPolicy. Empty for other objects.
 fn let_in(policy: &Value) -> impl Iterator<Item = &Value> {
     let rules = policy["spec"]["ingress"].as_array().into_iter().flatten();
     rules.flat_map(|rule| rule["ports"].as_array().into_iter().flatten())
 }
 
-/// Who limits what pods may connect to writes the policies by this table.
+/// Users write their egress policies from this table.
 #[test]
 fn the_docs_let_servers_and_backups_reach_what_they_call() -> Result<()> {
     let rows = table("docs/kubernetes/networkpolicies.md", "## If you limit what")?;
@@ -314,7 +314,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
             let name = object["metadata"]["name"].as_str().context("a Service has a name")?;
             rendered.extend(ports(&object["spec"], "port", &format!("Service {name}")));
         }
-        // A container can not state a range of ports.
+        // A container spec cannot declare a port range.
         for port in let_in(object).filter(|port| !port["endPort"].is_null()) {
             let component = &object["spec"]["podSelector"]["matchLabels"]["app.kubernetes.io/component"];
             let component = component.as_str().context("a NetworkPolicy is for a component")?;
@@ -327,7 +327,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
     Ok(())
 }
 
-/// One row for each resource that a rule names.
+/// One table row for each resource in an object's RBAC rules.
 fn rules(object: &Value) -> Vec<String> {
     let words = |value: &Value| {
         value
@@ -393,7 +393,7 @@ fn every_right_is_in_the_golden_list_with_the_code_that_needs_it() -> Result<()>
     Ok(())
 }
 
-/// The clusters of the tests have no network that enforces policies: a port that one forgot would be missed by users alone.
+/// The test clusters do not enforce NetworkPolicies, so only users would notice a forgotten port.
 #[test]
 fn network_policies_let_in_what_the_pods_serve_and_nothing_else() -> Result<()> {
     if !ready("network_policies_let_in_what_the_pods_serve_and_nothing_else") {
@@ -413,7 +413,7 @@ fn network_policies_let_in_what_the_pods_serve_and_nothing_else() -> Result<()> 
                 .flat_map(|container| container["ports"].as_array().into_iter().flatten())
                 .map(|port| format!("{}/{}", port["containerPort"], port["protocol"]))
                 .collect();
-            // Ranges are compared with the docs.
+            // Port ranges are compared with the docs.
             let let_in: BTreeSet<String> = let_in(policy)
                 .filter(|port| port["endPort"].is_null())
                 .map(|port| format!("{}/{}", port["port"], port["protocol"]))
@@ -471,7 +471,7 @@ fn services_have_the_families_that_their_pods_hear() -> Result<()> {
     ];
     for (chart, values) in cases {
         let v4 = || json!(["IPv4"]);
-        // What hears every address has one of the family that the cluster has, be it IPv6 alone.
+        // A wildcard listener serves whichever family the cluster has, even IPv6 only.
         let heard = [
             ("", "SingleStack", Value::Null),
             ("0.0.0.0", "SingleStack", v4()),
@@ -498,7 +498,7 @@ fn services_have_the_families_that_their_pods_hear() -> Result<()> {
     Ok(())
 }
 
-/// The Secret that an upgrade makes was there before: nobody may found a federation upon it.
+/// In an upgrade the Secret existed before, so no server may found a new federation with it.
 #[test]
 fn only_an_install_makes_a_secret_that_is_new() -> Result<()> {
     if !ready("only_an_install_makes_a_secret_that_is_new") {

@@ -1,5 +1,5 @@
-//! Our own tests for every row of the conformance suite of the Multi-Cluster Services API (R: required, O: optional),
-//! and for what it leaves untested (X), in real clusters with Sealane installed. See docs/conformance.md.
+//! Sealane's own tests for every row of the Multi-Cluster Services API conformance suite (R: required, O: optional), and for
+//! behaviour that the suite does not test (X). They run in real clusters with Sealane installed. See docs/conformance.md.
 #![allow(clippy::unwrap_used)] // tests
 
 #[path = "conformance/beyond.rs"]
@@ -37,7 +37,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use world::{Act, Ground, Skipped, World};
 
-/// How many specs run at once where nobody says: they wait most of the time.
+/// The default number of concurrent specs. They mostly wait.
 const AT_ONCE: usize = 4;
 /// The variable in which `./test` names the tier that it runs. Without it, the specs run in all sets of clusters.
 const TIER: &str = "SEALANE_TIER";
@@ -48,7 +48,7 @@ macro_rules! specs {
     };
 }
 
-/// All of them; those that take long first.
+/// All specs, slowest first.
 const SPECS: [(&str, Act); 39] = specs![
     lifecycle::r14_unexported_is_inaccessible,
     traffic::o11_only_the_exporter_answers,
@@ -91,10 +91,10 @@ const SPECS: [(&str, Act); 39] = specs![
     nodes::x12_traffic_distribution_takes_effect,
 ];
 
-/// What is tried instead of the rows of the same number where pods of one cluster do not reach those of another.
+/// Replacements for the rows of the same number when clusters are on separate networks.
 const APART: [(&str, Act); 1] = specs![names::o7_headless_name_leads_to_all_ready_pods,];
 
-/// The rows for clusters of one kind: the suite's own ones everywhere.
+/// The specs for one kind of environment. The official suite's rows run in all.
 fn rows(ground: Ground) -> Vec<(&'static str, Act)> {
     let suite = SPECS.into_iter().filter(|(name, _)| !name.starts_with('x'));
     match ground {
@@ -131,7 +131,7 @@ fn main() -> ExitCode {
     ended.fold(ExitCode::SUCCESS, |before, this| if before == ExitCode::SUCCESS { this } else { before })
 }
 
-/// Runs the specs for clusters of one kind.
+/// Runs the specs for one kind of environment.
 fn conform(arguments: &Arguments, ground: Ground) -> ExitCode {
     let run = Arc::new(Run { ground, ..Run::default() });
     let trials = rows(ground).into_iter().map(|(name, act)| {
@@ -149,7 +149,7 @@ fn conform(arguments: &Arguments, ground: Ground) -> ExitCode {
     }
 }
 
-/// Why no clusters can run here.
+/// The reason why this machine cannot run clusters, if any.
 fn missing() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("nodes are made of namespaces, which needs root".to_owned());
@@ -160,7 +160,7 @@ fn missing() -> Option<String> {
     tools::missing(&[&tools::API_SERVER, &tools::KUBELET, &tools::COREDNS])
 }
 
-/// One run of some specs.
+/// One run of a set of conformance specs.
 #[derive(Debug, Default)]
 struct Run {
     ground: Ground,
@@ -173,7 +173,7 @@ const SKIPPED: &str = "SKIPPED";
 const FAILED: &str = "FAILED";
 
 impl Run {
-    /// Runs a spec in clusters that the first one brings up.
+    /// Runs a spec. The first one starts the clusters.
     fn spec(&self, name: &'static str, act: Act) -> Result<Completion, Failed> {
         let world = self.world()?;
         let start = Instant::now();
@@ -205,7 +205,7 @@ impl Run {
         world.clone().ok_or_else(|| Failed::from("the clusters were taken down"))
     }
 
-    /// Prints how long each took, and how much conforms.
+    /// Prints each spec's duration and the conformance totals.
     fn report(&self) {
         let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
         done.sort();
@@ -222,7 +222,7 @@ impl Run {
         }
     }
 
-    /// Takes down what was brought up.
+    /// Removes the clusters.
     fn end(&self) -> Result<()> {
         let Some(Ok(world)) = self.world.get() else { return Ok(()) };
         let world = world.lock().unwrap_or_else(PoisonError::into_inner).take();

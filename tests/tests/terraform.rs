@@ -1,4 +1,4 @@
-//! The Terraform modules, by Terraform or OpenTofu itself: against the schemas of the real providers, and without a cloud.
+//! Tests of the Terraform modules, run by Terraform or OpenTofu against the real providers' schemas, without a cloud.
 
 #[path = "terraform/hub.rs"]
 mod hub;
@@ -20,13 +20,14 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 
-/// What lets the clusters of an example with servers join at once.
+/// The variable that lets the clusters of an example with servers join in the first apply.
 const JOINING: &str = "-var=federation_file=tests/federation.json";
 
-/// Where `tests/terraform/hubs` is copied to, so that it is applied like an example.
+/// The path to which `tests/terraform/hubs` is copied, so that it is applied like an example.
 const HUBS: &str = "examples/hubs";
 
-/// Each example, what lets all of its clusters join at once, and who may be called from the internet.
+/// Each example, the variable that lets all its clusters join in the first apply, and whether it may be reachable from the
+/// internet.
 const EXAMPLES: [(&str, &str, Reach); 4] = [
     (HUBS, "-var=federation_file=../two-clusters/tests/federation.json", Reach::Private),
     ("examples/one-more-cluster", "-var=shared=tests", Reach::Public),
@@ -50,7 +51,7 @@ const CHANGES: [(&str, &str, &[&str]); 2] = [
     ),
 ];
 
-/// Whether the tests of this file can run; said loudly where they can not.
+/// Whether the tests of this file can run. Reports a skip if not.
 fn ready(test: &str) -> bool {
     match bench::missing() {
         Some(reason) => {
@@ -61,7 +62,7 @@ fn ready(test: &str) -> bool {
     }
 }
 
-/// Does the same with each, with as many at once as there are processors.
+/// Runs `work` on each item, with one thread per processor.
 fn each<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let left = Mutex::new(things.iter());
     let next = || left.lock().expect("nobody panics while choosing").next();
@@ -80,11 +81,11 @@ fn each<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result
 
 /// Validates a module, and runs its tests.
 fn judge(trial: &Trial, module: &str) -> Result<()> {
-    // Only modules that use others have something to install.
+    // Only modules that call other modules have something to install.
     if module.starts_with("examples/") {
         trial.terraform(module, &["init", "-backend=false"])?.good()?;
     }
-    // It gets a provider under a second name, which Terraform validates only where the module is used, and in its tests.
+    // This module takes a provider alias, which Terraform validates only in callers and in the module's tests.
     if module != "cluster-join" {
         trial.terraform(module, &["validate"])?.good()?;
     }
@@ -125,10 +126,11 @@ fn every_module_and_example_is_valid_and_passes_its_tests() -> Result<()> {
     each(&all()?, |module| judge(&trial, module).with_context(|| module.clone()))
 }
 
-/// An example, who may be called from the internet, its state, and the plan that follows a [change](CHANGES), if it has one.
+/// An example, whether it may be reachable from the internet, its state, and the plan after its [change](CHANGES), if it has
+/// one.
 type Applied = (&'static str, Reach, Value, Value);
 
-/// The states of all examples, once they are applied to the stand-ins. Each is applied once for all tests that look at it.
+/// The states of all examples after an apply with mock providers. Each is applied once and shared by all tests.
 fn states() -> Result<&'static [Applied]> {
     static STATES: OnceLock<Result<Vec<Applied>, String>> = OnceLock::new();
     let states = STATES.get_or_init(|| apply().map_err(|error| format!("{error:#}")));

@@ -1,4 +1,4 @@
-//! Bundles: the roots of one trust domain, and nobody else's.
+//! Trust bundles: the root certificates of exactly one trust domain.
 
 use crate::svid;
 use rustls_pki_types::{CertificateDer, TrustAnchor};
@@ -7,10 +7,10 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The most roots that a bundle may hold.
+/// The maximum number of roots in a bundle.
 pub const MAX_ROOTS: usize = 8;
 
-/// The SHA-256 of a root certificate's DER: what a join token pins.
+/// The SHA-256 hash of a root certificate's DER. Join tokens pin this hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RootHash(pub [u8; 32]);
 
@@ -47,27 +47,27 @@ impl FromStr for RootHash {
     }
 }
 
-/// A set of roots that was refused.
+/// Why a set of root certificates is not a valid bundle.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleError {
-    /// There are none, or more than [`MAX_ROOTS`].
+    /// The bundle has no roots, or more than [`MAX_ROOTS`].
     #[error("the bundle has {0} roots; it must have 1 to 8")]
     Count(usize),
-    /// One of them is no certificate.
+    /// A root is not a valid certificate.
     #[error("root {0} of the bundle is not a well-formed certificate of at most 16 KiB")]
     Malformed(usize),
-    /// One of them may not sign certificates.
+    /// A root may not sign certificates.
     #[error("root {0} of the bundle is not a signing certificate (CA with keyCertSign)")]
     NotSigning(usize),
-    /// They do not all name the same trust domain.
+    /// The roots do not all name the same trust domain.
     #[error("the certificates are not the root certificates of one cluster")]
     NotOneDomain,
 }
 
-/// The roots of one trust domain. Cheap to clone.
+/// A trust bundle: the root certificates of one trust domain. Cheap to clone.
 ///
-/// A root is trusted because it is here: its own expiry is not looked at (X509-SVID section 5; a bundle's owner
-/// withdraws a root by publishing a bundle without it).
+/// A root is trusted because it is in the bundle; its expiry is not checked (X509-SVID section 5). The owner withdraws a
+/// root by publishing a bundle without it.
 #[derive(Clone)]
 pub struct Bundle(Arc<Inner>);
 
@@ -78,10 +78,10 @@ struct Inner {
 }
 
 impl Bundle {
-    /// Makes a bundle of 1 to 8 signing certificates.
+    /// Creates a bundle from 1 to 8 CA certificates.
     ///
     /// # Errors
-    /// When there are none or too many, or one of them is no signing certificate.
+    /// Fails if there are no roots or too many, or if one is not a signing certificate.
     pub fn new(trust_domain: TrustDomain, roots: Vec<CertificateDer<'static>>) -> Result<Self, BundleError> {
         if roots.is_empty() || roots.len() > MAX_ROOTS {
             return Err(BundleError::Count(roots.len()));
@@ -99,10 +99,10 @@ impl Bundle {
         Ok(Bundle(Arc::new(Inner { trust_domain, roots, anchors })))
     }
 
-    /// Makes a bundle of roots that name their trust domain themselves, as those of clusters do.
+    /// Makes a bundle from roots that contain their trust domain, as cluster roots do.
     ///
     /// # Errors
-    /// As [`Bundle::new`], and when they do not all name the same one.
+    /// Fails like [`Bundle::new`], and if the roots name different trust domains.
     pub fn of_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, BundleError> {
         let first = roots.first().ok_or(BundleError::Count(0))?;
         let trust_domain = svid::root_domain(first).ok_or(BundleError::NotOneDomain)?;
@@ -112,13 +112,13 @@ impl Bundle {
         Bundle::new(trust_domain, roots)
     }
 
-    /// The trust domain whose roots these are.
+    /// The bundle's trust domain.
     #[must_use]
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.0.trust_domain
     }
 
-    /// The roots.
+    /// The root certificates.
     #[must_use]
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.0.roots

@@ -1,37 +1,37 @@
-//! The wall clock, read in one place.
+//! The only module that reads the wall clock.
 
 use sealane_core::time::Millis;
 pub use sealane_core::time::spoken;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Now, by the wall clock. A clock set before 1970 reads as 1970, so that every certificate is "not yet valid".
+/// The current wall-clock time. A clock set before 1970 reads as 1970, so that every certificate is "not yet valid".
 #[must_use]
 pub fn now() -> Millis {
     of(SystemTime::now())
 }
 
-/// An instant of the wall clock as milliseconds; before 1970 reads as 1970.
+/// Converts a wall-clock time to Unix milliseconds. Times before 1970 become 0.
 #[must_use]
 pub fn of(time: SystemTime) -> Millis {
     let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     Millis(u64::try_from(ms).unwrap_or(u64::MAX))
 }
 
-/// An instant as people read it: RFC 3339 in UTC.
+/// Formats a time as RFC 3339 in UTC.
 #[must_use]
 pub fn rfc3339(at: Millis) -> String {
     let ms = i64::try_from(at.0).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
-/// An instant as RFC 3339 writes it, with any offset; `None` where it is none, or before 1970.
+/// Parses an RFC 3339 time with any offset. Returns `None` if it is invalid or before 1970.
 #[must_use]
 pub fn parse(text: &str) -> Option<Millis> {
     let at: jiff::Timestamp = text.parse().ok()?;
     u64::try_from(at.as_millisecond()).ok().map(Millis)
 }
 
-/// A span in whole milliseconds, saturating.
+/// A duration in whole milliseconds, saturating.
 #[must_use]
 pub fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)

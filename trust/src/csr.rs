@@ -1,6 +1,6 @@
-//! Certificate signing requests: proof that the asker holds a key, and nothing else.
+//! Certificate signing requests (CSRs). A CSR only proves that the requester holds a key.
 //!
-//! What a request asks for (subject, SANs, usages) is ignored: the issuer decides who the key speaks for.
+//! The requested subject, SANs and usages are ignored: the issuer decides the identity.
 
 use crate::key::{PrivateKey, PublicKey};
 use crate::pem;
@@ -9,30 +9,30 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::oid_registry::OID_SIG_ECDSA_WITH_SHA256;
 use x509_parser::prelude::FromDer;
 
-/// The largest request that is looked at.
+/// The maximum size of a CSR in bytes.
 pub const MAX_CSR: usize = 8 * 1024;
 
-/// A request that was refused or could not be made.
+/// Why a CSR was rejected or could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// It is longer than [`MAX_CSR`].
+    /// The CSR is larger than [`MAX_CSR`].
     #[error("the certificate request is larger than 8 KiB")]
     TooLarge,
-    /// It is no PKCS #10 request.
+    /// The input is not a PKCS #10 request.
     #[error("this is not a PKCS #10 certificate request")]
     Malformed,
-    /// Its key is not on P-256.
+    /// The CSR's key is not on P-256.
     #[error("the certificate request's key is not on the curve P-256")]
     NotP256,
-    /// It was not signed by its own key.
+    /// The CSR is not signed by its own key.
     #[error("the certificate request is not signed by its own key")]
     BadSignature,
-    /// Our own key did not sign.
+    /// Signing with the local key failed.
     #[error("cannot sign the certificate request: {0}")]
     Sign(String),
 }
 
-/// A request whose signature by its own key was checked.
+/// A CSR whose self-signature has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Csr {
     der: Vec<u8>,
@@ -40,10 +40,10 @@ pub struct Csr {
 }
 
 impl Csr {
-    /// Makes a request for a key.
+    /// Creates a CSR for a key.
     ///
     /// # Errors
-    /// When the key does not sign.
+    /// Fails if signing fails.
     pub fn create(key: &PrivateKey) -> Result<Self, CsrError> {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -51,10 +51,10 @@ impl Csr {
         Ok(Csr { der: request.der().to_vec(), key: *key.public() })
     }
 
-    /// Parses a request in DER or PEM and checks its signature.
+    /// Parses a CSR in DER or PEM and verifies its signature.
     ///
     /// # Errors
-    /// When it is too large, malformed, not on P-256 or not signed by its own key.
+    /// Fails if the CSR is too large, malformed, not on P-256 or not signed by its own key.
     pub fn parse(bytes: &[u8]) -> Result<Self, CsrError> {
         if bytes.len() > MAX_CSR {
             return Err(CsrError::TooLarge);
@@ -85,19 +85,19 @@ impl Csr {
         Ok(Csr { der: der.to_vec(), key })
     }
 
-    /// The request as DER.
+    /// The CSR as DER.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.der
     }
 
-    /// The request as PEM.
+    /// The CSR as PEM.
     #[must_use]
     pub fn pem(&self) -> String {
         pem::encode("CERTIFICATE REQUEST", &self.der)
     }
 
-    /// The key that the request is for.
+    /// The public key in the CSR.
     #[must_use]
     pub fn public_key(&self) -> &PublicKey {
         &self.key

@@ -24,7 +24,7 @@ pub fn id(path: &str) -> SpiffeId {
     SpiffeId::parse(&format!("spiffe://fed.example/{path}")).unwrap()
 }
 
-/// A root, and the intermediate of a server under it.
+/// A federation's root CA and one server's intermediate CA.
 pub struct Federation {
     pub root: Authority,
     pub issuing: Authority,
@@ -38,7 +38,7 @@ impl Federation {
 
     pub fn of(domain: &TrustDomain) -> Self {
         let now = clock::now();
-        // Old enough to have signed what has expired meanwhile.
+        // Backdated, so that tests can issue certificates that have already expired.
         let since = Millis(now.0 - clock::millis(100 * DAY));
         let lasting =
             |span: Duration| Validity { not_before: since, not_after: now.plus(clock::millis(span)) };
@@ -52,7 +52,7 @@ impl Federation {
         Bundle::new(self.root.trust_domain().clone(), vec![self.root.root_certificate().clone()]).unwrap()
     }
 
-    /// A leaf that is valid for a span from now.
+    /// Issues a leaf that is valid from now for the given duration.
     pub fn leaf(&self, path: &str, span: Duration) -> (Issued, PrivateKey) {
         self.leaf_within(path, Validity::starting(clock::now(), span))
     }
@@ -70,7 +70,7 @@ impl Federation {
         Identity::new(issued.chain, &key).unwrap()
     }
 
-    /// A leaf as no honest issuer makes it, with the chain behind it.
+    /// Signs a leaf with arbitrary, possibly invalid parameters, and returns its chain.
     pub fn forged(&self, change: impl FnOnce(&mut rcgen::CertificateParams)) -> Vec<CertificateDer<'static>> {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();

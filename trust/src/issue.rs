@@ -1,8 +1,8 @@
-//! Issuing: a root, intermediates under it, and leaves that speak for one SPIFFE ID.
+//! Certificate issuance: root CAs, intermediate CAs, and leaves for one SPIFFE ID.
 //!
-//! Signing certificates carry `spiffe://<trust domain>`, keyCertSign and basicConstraints (X509-SVID sections 3
-//! and 4); a root has path length 1 and an intermediate 0. A leaf has exactly one URI SAN and may be used on both
-//! sides of TLS. Nothing is taken from a request but its key. A certificate never outlives the one that signs it.
+//! CA certificates carry `spiffe://<trust domain>`, keyCertSign and basicConstraints (X509-SVID sections 3 and 4). A root
+//! has path length 1 and an intermediate 0. A leaf has exactly one URI SAN and is valid for both TLS clients and servers.
+//! Only the public key is taken from a CSR. A certificate never outlives its issuer.
 
 use crate::clock;
 use crate::key::{KeyError, PrivateKey, PublicKey};
@@ -21,57 +21,58 @@ use std::time::Duration;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::x509::X509Name;
 
-/// How far a certificate's begin lies before its issue at most, for clocks that lag.
+/// The maximum backdating of `notBefore`, to tolerate slow clocks.
 pub const BACKDATE: Duration = Duration::from_secs(60);
-/// The part of a short certificate's life that its begin lies before its issue: were it the full [`BACKDATE`], half of
-/// a life of a minute would be over at its issue, and its holder would renew without a pause.
+/// A short-lived certificate is backdated by its lifetime divided by this. With the full [`BACKDATE`], a one-minute
+/// certificate would be at half-life when issued, and its holder would renew continuously.
 const BACKDATE_PART: u32 = 8;
 
-/// What ends later than this does not end soon, however long it lasts.
+/// A certificate with more time left than this never counts as expiring soon.
 const SOON: Duration = Duration::from_secs(90 * 86_400);
 
-/// The most DNS names that a leaf may carry.
+/// The maximum number of DNS SANs in a leaf.
 pub const MAX_DNS_SANS: usize = 16;
 
-/// The last second that X.509 can write (9999-12-31T23:59:59Z), in milliseconds.
+/// The latest time that X.509 can encode (9999-12-31T23:59:59Z), in milliseconds.
 const LAST: u64 = 253_402_300_799_000;
 
-/// A certificate that was not issued, or an authority that could not be loaded.
+/// Why a certificate could not be issued, or a CA could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The issuer's own certificate is out of date, so nothing that it signs would be valid.
+    /// The issuer's own certificate has expired, so no certificate that it signs would be valid.
     #[error("the certificate of the issuer expired")]
     IssuerExpired,
-    /// The validity is empty or beyond what X.509 can write.
+    /// The validity period is empty or ends later than X.509 can encode.
     #[error("the certificate would be valid for no time, or beyond the year 9999")]
     BadValidity,
-    /// The SPIFFE ID is of another trust domain than the issuer's.
+    /// The SPIFFE ID is not in the issuer's trust domain.
     #[error("{id} does not belong to the issuer's trust domain {trust_domain}")]
     ForeignIdentity {
-        /// The refused id.
+        /// The rejected SPIFFE ID.
         id: SpiffeId,
         /// The issuer's trust domain.
         trust_domain: TrustDomain,
     },
-    /// More than [`MAX_DNS_SANS`] DNS names.
+    /// The certificate would have more than [`MAX_DNS_SANS`] DNS names.
     #[error("a certificate can have at most 16 DNS names")]
     TooManyNames,
-    /// The issuer is not allowed to have other authorities below it.
+    /// The issuer is an intermediate CA, which may not sign other CAs.
     #[error("only a root can sign the certificate of an issuer")]
     NotARoot,
-    /// The chain does not begin with a signing certificate of a trust domain, each signed by the next.
+    /// The issuer's chain does not start with a trust domain's CA certificate, or a certificate is not signed by the next
+    /// one.
     #[error("the issuer's certificate cannot be used: {0}")]
     BadAuthority(&'static str),
-    /// The key is not the certificate's.
+    /// The private key does not match the certificate.
     #[error("the private key does not belong to the issuer's certificate")]
     WrongKey,
-    /// The PEM text is refused.
+    /// The PEM text is invalid.
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    /// The key is refused.
+    /// The key is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// No random bytes for a serial number.
+    /// The random source failed while generating a serial number.
     #[error(transparent)]
     Random(#[from] crate::RandomError),
     /// The certificate could not be encoded or signed.
@@ -79,24 +80,24 @@ pub enum IssueError {
     Encode(#[source] rcgen::Error),
 }
 
-/// From when until when a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// The first instant.
+    /// The start of the validity period.
     pub not_before: Millis,
-    /// The last instant.
+    /// The end of the validity period, inclusive.
     pub not_after: Millis,
 }
 
 impl Validity {
-    /// Valid for a span from now on, and for an eighth of it before, [`BACKDATE`] at most.
+    /// A validity from now for `span`, backdated by an eighth of it and by at most [`BACKDATE`].
     #[must_use]
     pub fn starting(now: Millis, span: Duration) -> Self {
         let not_before = Millis(now.0.saturating_sub(clock::millis(BACKDATE.min(span / BACKDATE_PART))));
         Validity { not_before, not_after: now.plus(clock::millis(span)) }
     }
 
-    /// That of a certificate; `None` where it is none.
+    /// Reads a certificate's validity. Returns `None` if the certificate is malformed.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = svid::x509(certificate).ok()?;
@@ -104,8 +105,8 @@ impl Validity {
         Some(Validity { not_before: svid::millis(not_before), not_after: svid::millis(not_after) })
     }
 
-    /// Whether little is left: less than a quarter of the whole, and than 90 days. What is renewed at half of its life has been
-    /// renewed by then.
+    /// Whether less than a quarter of the lifetime and less than 90 days remain. A certificate that renews at half-life
+    /// should never get there.
     #[must_use]
     pub fn is_ending(self, now: Millis) -> bool {
         let left = self.not_after.since(now);
@@ -113,27 +114,28 @@ impl Validity {
     }
 }
 
-/// What a leaf certificate is to say.
+/// The contents of a leaf certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf {
-    /// Who it speaks for.
+    /// The subject's identity.
     pub spiffe_id: SpiffeId,
     /// The cluster's id, for a cluster's agent.
     pub cluster_id: Option<ClusterId>,
-    /// When it is valid; cut at the issuer's own end.
+    /// The validity, clamped to the issuer's expiry.
     pub validity: Validity,
-    /// DNS names, for clients that are not ours (a webhook's API server); ours verify the SPIFFE ID.
+    /// DNS SANs for third-party clients, such as the API server that calls a webhook. Sealane's clients verify the SPIFFE
+    /// ID.
     pub dns_sans: Vec<DnsName>,
 }
 
-/// A certificate as issued.
+/// A newly issued leaf certificate with its chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The leaf, the intermediates and the root: what its holder presents.
+    /// The chain that the certificate's owner presents: leaf, intermediates and root.
     pub chain: Vec<CertificateDer<'static>>,
     /// The leaf's serial number.
     pub serial: Serial,
-    /// When it ends, which may be before what was asked for.
+    /// The expiry, which may be earlier than requested.
     pub not_after: Millis,
 }
 
@@ -145,7 +147,7 @@ impl Issued {
     }
 }
 
-/// A signing certificate with its key and the chain up to its root.
+/// A CA certificate with its private key and the chain up to its root.
 #[derive(Clone)]
 pub struct Authority {
     chain: Vec<CertificateDer<'static>>,
@@ -166,10 +168,10 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes the root of a trust domain, with a new key.
+    /// Creates the root CA of a trust domain, with a new key.
     ///
     /// # Errors
-    /// When the validity makes no sense or the operating system gives no random bytes.
+    /// Fails if the validity is invalid or the OS provides no random bytes.
     pub fn root(
         trust_domain: &TrustDomain,
         common_name: &str,
@@ -178,10 +180,10 @@ impl Authority {
         Authority::self_signed(signing_params(trust_domain, common_name, validity, 1)?)
     }
 
-    /// The same for a root that may take the place of an earlier one: it states which sequence number its bundle has.
+    /// Creates a root that may replace an earlier one. Its subject holds the bundle's sequence number.
     ///
     /// # Errors
-    /// As [`Authority::root`].
+    /// Fails in the same cases as [`Authority::root`].
     pub fn numbered_root(
         trust_domain: &TrustDomain,
         common_name: &str,
@@ -199,10 +201,10 @@ impl Authority {
         Authority::new(vec![certificate.into()], key)
     }
 
-    /// Takes a chain (the authority's own certificate first, its root last) with its key.
+    /// Creates a CA from its key and its chain (own certificate first, root last).
     ///
     /// # Errors
-    /// When the first certificate is no signing certificate of a trust domain or the key is not its own.
+    /// Fails if the first certificate is not a trust domain's signing certificate, or the key does not match it.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKey) -> Result<Self, IssueError> {
         let refuse = IssueError::BadAuthority;
         let own = chain.first().ok_or(refuse("the chain is empty"))?;
@@ -229,26 +231,26 @@ impl Authority {
         Ok(Authority { chain, key, trust_domain, not_after, may_delegate })
     }
 
-    /// Loads an authority from its PEM texts: the chain (own certificate first, root last) and the PKCS #8 key.
+    /// Loads a CA from PEM: the chain (own certificate first, root last) and the PKCS #8 key.
     ///
     /// # Errors
-    /// As [`Authority::new`], and when either text is damaged.
+    /// Fails like [`Authority::new`], and if either text is malformed.
     pub fn load(chain_pem: &[u8], key_pem: &[u8]) -> Result<Self, IssueError> {
         Authority::new(pem::certificates(chain_pem)?, PrivateKey::from_pem(key_pem)?)
     }
 
-    /// Makes an intermediate for a key of ours: an authority that signs leaves only.
+    /// Creates an intermediate CA for a local key. It can sign only leaves.
     ///
     /// # Errors
-    /// When this authority is itself an intermediate or its time is over.
+    /// Fails if this CA is an intermediate or has expired.
     pub fn intermediate(&self, key: PrivateKey, name: &str, validity: Validity) -> Result<Self, IssueError> {
         Authority::new(self.certify_intermediate(key.public(), name, validity)?, key)
     }
 
-    /// Signs an intermediate for someone else's key; the result is its chain.
+    /// Signs an intermediate CA certificate for a public key, and returns the intermediate's chain.
     ///
     /// # Errors
-    /// When this authority is itself an intermediate or its time is over.
+    /// Fails if this CA is an intermediate or has expired.
     pub fn certify_intermediate(
         &self,
         key: &PublicKey,
@@ -262,11 +264,11 @@ impl Authority {
         self.sign(params, key)
     }
 
-    /// Signs the key of the authority that comes after this one, under that one's own name: whoever trusts this one and is shown
-    /// the result trusts what that one signs, too. Verifiers do not look at the path length of an anchor, so neither does this.
+    /// Cross-signs the next CA's key under that CA's own name. A verifier that trusts this CA and sees the result also
+    /// trusts what the next CA signs. Path length is not checked here, because verifiers ignore it on a trust anchor.
     ///
     /// # Errors
-    /// When the other one is of another trust domain, or this authority's time is over.
+    /// Fails if the next CA is in another trust domain, or this CA has expired.
     pub fn vouch_for(&self, next: &Authority) -> Result<CertificateDer<'static>, IssueError> {
         if next.trust_domain != self.trust_domain {
             return Err(IssueError::BadAuthority("it is of another trust domain"));
@@ -280,32 +282,32 @@ impl Authority {
         Ok(self.sign(params, next.key.public())?.swap_remove(0))
     }
 
-    /// Issues a leaf for a key.
+    /// Issues a leaf certificate for a public key.
     ///
     /// # Errors
-    /// When the id is of another trust domain, the validity makes no sense or this authority's time is over.
+    /// Fails if the ID is in another trust domain, the validity is invalid, or this CA has expired.
     pub fn issue(&self, key: &PublicKey, leaf: &Leaf) -> Result<Issued, IssueError> {
         self.issue_stating(key, leaf, None)
     }
 
-    /// The same for a cluster's agent whose keys are of a later generation than the first.
+    /// Issues an agent's leaf with the cluster's key generation in its subject, unless that is 0.
     ///
     /// # Errors
-    /// As [`Authority::issue`].
+    /// Fails in the same cases as [`Authority::issue`].
     pub fn issue_of(&self, key: &PublicKey, leaf: &Leaf, generation: u32) -> Result<Issued, IssueError> {
         let stated = (generation > 0).then(|| (generation_qualifier(), generation.to_string()));
         self.issue_stating(key, leaf, stated)
     }
 
-    /// The same for the proxy of one pod, which the certificate states.
+    /// Issues a proxy's leaf with its pod's UID in the subject.
     ///
     /// # Errors
-    /// As [`Authority::issue`].
+    /// Fails in the same cases as [`Authority::issue`].
     pub fn issue_to_pod(&self, key: &PublicKey, leaf: &Leaf, pod: &PodUid) -> Result<Issued, IssueError> {
         self.issue_stating(key, leaf, Some((user_id(), pod.to_string())))
     }
 
-    /// `stated` is what the subject says besides.
+    /// `extra_attribute` is added to the subject.
     fn issue_stating(
         &self,
         key: &PublicKey,
@@ -341,7 +343,7 @@ impl Authority {
         Ok(Issued { chain: self.sign(params, key)?, serial, not_after: whole_seconds(validity.not_after) })
     }
 
-    /// The chain: this authority's own certificate first, its root last.
+    /// The CA's chain: its own certificate first, the root last.
     #[must_use]
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
@@ -359,25 +361,25 @@ impl Authority {
         self.chain.last().expect("Authority::new refuses an empty chain")
     }
 
-    /// The sequence number that the root states for its bundle, where it states one.
+    /// The bundle sequence number in the root certificate, if it has one.
     #[must_use]
     pub fn sequence(&self) -> Option<u64> {
         svid::sequence(self.root_certificate())
     }
 
-    /// The key.
+    /// The CA's private key.
     #[must_use]
     pub fn key(&self) -> &PrivateKey {
         &self.key
     }
 
-    /// The trust domain that it signs for.
+    /// The CA's trust domain.
     #[must_use]
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
 
-    /// When its own certificate ends.
+    /// When this CA's certificate expires.
     #[must_use]
     pub fn not_after(&self) -> Millis {
         self.not_after
@@ -403,7 +405,7 @@ impl Authority {
     }
 }
 
-/// A name, to be written once more: certificates are chained by its very bytes.
+/// Copies a distinguished name exactly, because chain building compares its bytes.
 fn same_name(name: &X509Name<'_>) -> Result<DistinguishedName, IssueError> {
     let odd = || IssueError::BadAuthority("its subject has something else than UTF-8 or printable text");
     let mut same = DistinguishedName::new();
@@ -436,7 +438,7 @@ fn uri(text: &str) -> Result<SanType, IssueError> {
     Ok(SanType::URI(text.try_into().map_err(IssueError::Encode)?))
 }
 
-/// What every certificate has: validity, a random serial number and the organisation.
+/// The parameters common to all certificates: validity, a random serial number and the organisation.
 fn base_params(validity: Validity) -> Result<rcgen::CertificateParams, IssueError> {
     if validity.not_before >= validity.not_after || validity.not_after.0 > LAST {
         return Err(IssueError::BadValidity);
@@ -446,7 +448,7 @@ fn base_params(validity: Validity) -> Result<rcgen::CertificateParams, IssueErro
     params.not_before = epoch + Duration::from_secs(validity.not_before.0 / 1000);
     params.not_after = epoch + Duration::from_secs(validity.not_after.0 / 1000);
     let mut serial = crate::random::<16>()?;
-    // Positive and of full length, so that its DER is these 16 bytes.
+    // Make the serial number positive and full-length, so that its DER encoding is exactly these 16 bytes.
     serial[0] = serial[0] & 0x7f | 0x40;
     params.serial_number = Some(serial.to_vec().into());
     params.distinguished_name = rcgen::DistinguishedName::new();

@@ -1,8 +1,8 @@
-//! Join tokens, and the first contact of someone who holds nothing but one.
+//! Join tokens, and server verification for a client that has only a token.
 //!
-//! The text is `sealane-join-v1.` and base64url without padding of: kind (1 byte: 1 cluster, 2 server), federation id
-//! (16), secret (32), hash of the root (32), count of endpoints (1), each endpoint as its length (1) and text, and the
-//! first 4 bytes of the SHA-256 of all before, so that a token cut short in copying is called that.
+//! The format is `sealane-join-v1.` followed by unpadded base64url of: kind (1 byte: 1 cluster, 2 server), federation id
+//! (16), secret (32), root hash (32), endpoint count (1), each endpoint as length (1) and text, and a checksum: the first 4
+//! bytes of the SHA-256 of all preceding bytes. The checksum detects a truncated copy.
 
 use crate::bundle::{Bundle, RootHash};
 use crate::svid;
@@ -20,57 +20,57 @@ use zeroize::{Zeroize, Zeroizing};
 
 const PREFIX: &str = "sealane-join-v1.";
 
-/// The most endpoints in a token.
+/// The maximum number of endpoints in a token.
 pub const MAX_ENDPOINTS: usize = 16;
 
-/// The longest text that is looked at as a token.
+/// The maximum length of a token's text.
 const MAX_TEXT: usize = 8 * 1024;
 
-/// What a token lets its holder become.
+/// The kind of member that a token admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenKind {
-    /// A cluster's agent.
+    /// A join token for a cluster's agent.
     Cluster,
-    /// A federation server.
+    /// A join token for a federation server.
     Server,
 }
 
-/// A token that was refused.
+/// Why a join token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It does not begin as a token does.
+    /// The prefix is missing.
     #[error("this is not a join token, which begins with sealane-join-v1.")]
     NotAToken,
-    /// It is mistyped, cut short or has something after it.
+    /// The token is mistyped, truncated or has trailing data.
     #[error("the join token is damaged or incomplete: copy all of it again")]
     Damaged,
-    /// It has no endpoints, too many, or one that is not HOST:PORT of at most 255 bytes.
+    /// The token has no endpoints, too many, or one that is not HOST:PORT of at most 255 bytes.
     #[error("a join token must have 1 to 16 server addresses, each written HOST:PORT with at most 255 bytes")]
     BadEndpoints,
-    /// No random bytes for the secret.
+    /// The random source failed while generating the secret.
     #[error(transparent)]
     Random(#[from] crate::RandomError),
 }
 
-/// A join token: where the federation is, how to know it, and the secret that opens it once.
+/// A join token: the federation's addresses, its pinned root, and a single-use secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The federation.
+    /// The ID of the federation to join.
     pub federation: FederationId,
-    /// What its holder becomes.
+    /// The kind of member that the token admits.
     pub kind: TokenKind,
-    /// The root that the federation's servers must prove to descend from.
+    /// The hash of the root that the servers' certificates must chain to.
     pub root_hash: RootHash,
-    /// Where the servers listen, as HOST:PORT.
+    /// The servers' addresses, as HOST:PORT.
     pub endpoints: Vec<String>,
     secret: [u8; 32],
 }
 
 impl JoinToken {
-    /// Makes a token with a new secret.
+    /// Creates a join token with a new secret.
     ///
     /// # Errors
-    /// When there are no endpoints, too many or bad ones, or the operating system gives no random bytes.
+    /// Fails if the endpoints are missing, too many or invalid, or the OS provides no random bytes.
     pub fn new(
         federation: FederationId,
         kind: TokenKind,
@@ -81,13 +81,13 @@ impl JoinToken {
         Ok(JoinToken { federation, kind, root_hash, endpoints, secret: crate::random()? })
     }
 
-    /// The secret, to be sent to a verified server and nowhere else.
+    /// The token's secret. Send it only to a verified server.
     #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
 
-    /// The SHA-256 of the secret: all that a server keeps of it.
+    /// The SHA-256 hash of the secret. Servers store only this hash.
     #[must_use]
     pub fn secret_hash(&self) -> [u8; 32] {
         crate::sha256(&self.secret)
@@ -117,10 +117,10 @@ impl JoinToken {
         text
     }
 
-    /// Parses a token; white space around it is passed over.
+    /// Parses a token, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// When it is no token or not whole.
+    /// Fails if the text is not a complete token.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let body = text.trim().strip_prefix(PREFIX).ok_or(TokenError::NotAToken)?;
         if body.len() > MAX_TEXT {
@@ -202,24 +202,24 @@ impl Drop for JoinToken {
     }
 }
 
-/// Accepts a federation server by the hash of its root alone.
+/// A peer policy that accepts a federation server based only on the hash of its root certificate.
 ///
-/// The certificate of the presented chain that has the pinned hash becomes the only anchor, for the trust domain that
-/// it carries; the presented leaf must verify to it as a federation server. The root merely standing in the list
-/// proves nothing. Servers send their root with the chain for this.
+/// The presented certificate with the pinned hash becomes the only trust anchor, for the trust domain that it names. The
+/// leaf must chain to it as a federation server: merely including the root proves nothing. Servers send their root in the
+/// chain for this purpose.
 pub struct PinnedRoot {
     pin: RootHash,
     found: ArcSwapOption<Bundle>,
 }
 
 impl PinnedRoot {
-    /// A policy for the pinned root.
+    /// Creates a policy that pins the given root hash.
     #[must_use]
     pub fn new(pin: RootHash) -> Self {
         PinnedRoot { pin, found: ArcSwapOption::empty() }
     }
 
-    /// The federation's bundle, of the pinned root, once a server was verified by it.
+    /// The bundle of the pinned root, available once a server has been verified.
     #[must_use]
     pub fn bundle(&self) -> Option<Bundle> {
         self.found.load_full().map(|b| Bundle::clone(&b))

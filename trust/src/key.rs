@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// A SubjectPublicKeyInfo of P-256 up to its uncompressed point: SEQUENCE { SEQUENCE { id-ecPublicKey, prime256v1 },
-/// BIT STRING }. DER leaves no other way to write it.
+/// The prefix of a P-256 SubjectPublicKeyInfo, before the uncompressed point: SEQUENCE { SEQUENCE { id-ecPublicKey,
+/// prime256v1 }, BIT STRING }. DER allows no other encoding.
 const P256_PREFIX: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
     0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
@@ -18,13 +18,13 @@ const P256_PREFIX: [u8; 26] = [
 /// A key that could not be generated or parsed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The bytes are no PKCS #8 private key on P-256.
+    /// The bytes are not a PKCS #8 private key on P-256.
     #[error("this is not a PKCS #8 private key on the curve P-256")]
     NotP256,
-    /// The text holds no usable PEM section.
+    /// The key text has no usable PEM section.
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    /// No random bytes.
+    /// The random source failed.
     #[error(transparent)]
     Random(#[from] crate::RandomError),
 }
@@ -34,14 +34,14 @@ pub enum KeyError {
 pub struct PublicKey([u8; 91]);
 
 impl PublicKey {
-    /// Takes a SubjectPublicKeyInfo if it holds a P-256 key, or returns `None`.
+    /// Parses a SubjectPublicKeyInfo. Returns `None` unless it holds a P-256 key.
     #[must_use]
     pub fn from_der(spki: &[u8]) -> Option<Self> {
         let der: [u8; 91] = spki.try_into().ok()?;
         (der.starts_with(&P256_PREFIX) && der[P256_PREFIX.len()] == 4).then_some(PublicKey(der))
     }
 
-    /// The SubjectPublicKeyInfo.
+    /// The key's SubjectPublicKeyInfo, as DER.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.0
@@ -53,7 +53,7 @@ impl PublicKey {
         crate::sha256(&self.0)
     }
 
-    /// The uncompressed point.
+    /// The key's uncompressed elliptic curve point.
     pub(crate) fn point(&self) -> &[u8] {
         &self.0[P256_PREFIX.len()..]
     }
@@ -75,7 +75,7 @@ impl rcgen::PublicKeyData for PublicKey {
     }
 }
 
-/// A private key on P-256. Its bytes are wiped when the last clone goes; it never prints.
+/// A private key on P-256. Its bytes are zeroized when the last clone is dropped, and are never printed.
 #[derive(Clone)]
 pub struct PrivateKey {
     pkcs8: Arc<Zeroizing<Vec<u8>>>,
@@ -83,10 +83,10 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// Makes a new key.
+    /// Generates a new P-256 key.
     ///
     /// # Errors
-    /// When the operating system gives no random bytes.
+    /// Fails if the OS provides no random bytes.
     pub fn generate() -> Result<Self, KeyError> {
         let document =
             EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &ring::rand::SystemRandom::new())
@@ -94,10 +94,10 @@ impl PrivateKey {
         PrivateKey::from_pkcs8_der(document.as_ref())
     }
 
-    /// Takes a PKCS #8 document.
+    /// Parses a PKCS #8 document.
     ///
     /// # Errors
-    /// When it is no private key on P-256.
+    /// Fails unless the document is a P-256 private key.
     pub fn from_pkcs8_der(der: &[u8]) -> Result<Self, KeyError> {
         let pair = key_pair(der)?;
         let mut spki = P256_PREFIX.to_vec();
@@ -106,11 +106,11 @@ impl PrivateKey {
         Ok(PrivateKey { pkcs8: Arc::new(Zeroizing::new(der.to_vec())), public })
     }
 
-    /// Takes the first `PRIVATE KEY` section of a PEM text, or else its first `EC PRIVATE KEY`, which OpenSSL and cert-manager
-    /// write where nobody asks them for something else.
+    /// Parses the first `PRIVATE KEY` section of a PEM text, or else the first `EC PRIVATE KEY`, the default format of
+    /// OpenSSL and cert-manager.
     ///
     /// # Errors
-    /// When there is none or it is no private key on P-256.
+    /// Fails if there is no such section or it is not a P-256 private key.
     pub fn from_pem(text: &[u8]) -> Result<Self, KeyError> {
         let text = &pem::decode(text);
         if let Ok(der) = PrivatePkcs8KeyDer::from_pem_slice(text) {
@@ -122,33 +122,33 @@ impl PrivateKey {
         }
     }
 
-    /// The PKCS #8 document.
+    /// The private key as PKCS #8 DER.
     #[must_use]
     pub fn to_pkcs8_der(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.pkcs8.to_vec())
     }
 
-    /// The key as a `PRIVATE KEY` section.
+    /// The key as a `PRIVATE KEY` PEM section.
     #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(pem::encode("PRIVATE KEY", &self.pkcs8))
     }
 
-    /// The public half.
+    /// The public key.
     #[must_use]
     pub fn public(&self) -> &PublicKey {
         &self.public
     }
 
-    /// The key as rustls takes it.
+    /// Converts the key to the rustls type.
     pub(crate) fn to_rustls(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.pkcs8.to_vec()))
     }
 }
 
-/// An `ECPrivateKey` (RFC 5915) as PKCS #8 on P-256; `None` where it can be no such key by its length.
+/// Wraps an `ECPrivateKey` (RFC 5915) in PKCS #8. Returns `None` if its length does not fit a P-256 key.
 fn wrapped(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    // All lengths within it are written in one byte, and its own in two.
+    // The inner DER lengths take one byte, and the outer length two.
     let length = u8::try_from(sec1.len()).ok().filter(|length| (102..128).contains(length))?;
     let algorithm = &P256_PREFIX[2..23];
     let parts: [&[u8]; 4] = [&[0x30, 0x81, 26 + length, 0x02, 0x01, 0x00], algorithm, &[0x04, length], sec1];
@@ -197,7 +197,7 @@ mod tests {
         let sec1 = &pkcs8[29..];
         let pem = |der: &[u8]| pem::encode("EC PRIVATE KEY", der);
         assert_eq!(PrivateKey::from_pem(pem(sec1).as_bytes()).unwrap().public(), key.public());
-        // They name the curve in it, too: between the key and the public key.
+        // Both tools put the curve's OID between the private and the public key.
         let curve = [0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
         let mut named = [&sec1[..39], &curve, &sec1[39..]].concat();
         named[1] += 12;

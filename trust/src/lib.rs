@@ -30,7 +30,7 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-/// The authentication code of some bytes under a key: HMAC with SHA-256.
+/// Computes HMAC-SHA256.
 #[must_use]
 pub fn hmac_sha256(key: &[u8], bytes: &[u8]) -> [u8; 32] {
     let mut out = [0u8; 32];
@@ -39,7 +39,7 @@ pub fn hmac_sha256(key: &[u8], bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-/// Whether this is the authentication code of some bytes under a key, found out in a time that says nothing of it.
+/// Verifies an HMAC-SHA256 in constant time.
 #[must_use]
 pub fn is_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
     ring::hmac::verify(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key), bytes, code).is_ok()
@@ -48,7 +48,7 @@ pub fn is_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
 /// Fills an array with random bytes from the operating system.
 ///
 /// # Errors
-/// When the operating system gives none.
+/// Fails if the OS provides no random bytes.
 pub fn random<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut out = [0u8; N];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut out).map_err(|_| RandomError)?;

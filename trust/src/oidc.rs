@@ -1,8 +1,8 @@
-//! Tokens of an issuer (JWT, RFC 7519), as Kubernetes projects them into pods, and as sign-in services give them to people: read,
-//! and verified by the issuer's keys.
+//! Parses JWTs (RFC 7519) and verifies them with their issuer's keys: projected Kubernetes ServiceAccount tokens, and OIDC
+//! ID tokens of users.
 //!
-//! Law: nothing of a token is believed before its signature verifies by a key of the issuer that it is to come from, under
-//! the algorithm of that key and not of the token's choice. Where keys come from is the caller's matter.
+//! Invariant: no claim is trusted before the signature verifies with a key of the expected issuer. The key decides the
+//! algorithm, not the token. The caller supplies the keys.
 
 mod jwks;
 mod token;

@@ -1,4 +1,4 @@
-//! PEM, as far as certificates need it.
+//! PEM encoding and parsing of certificates.
 
 use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
@@ -6,30 +6,30 @@ use rustls_pki_types::pem::PemObject;
 use sealane_core::text::encoding;
 use zeroize::Zeroizing;
 
-/// The largest PEM text that is looked at: a full chain is far smaller.
+/// The maximum size of a PEM text. A full chain is far smaller.
 pub const MAX_PEM: usize = 256 * 1024;
 
-/// The most certificates that one PEM text may hold.
+/// The maximum number of certificates in one PEM text.
 pub const MAX_CERTIFICATES: usize = 16;
 
-/// A PEM text that was refused.
+/// Why a PEM text is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// The text is longer than [`MAX_PEM`].
+    /// The PEM text is longer than [`MAX_PEM`].
     #[error("the PEM text is larger than 256 KiB")]
     TooLarge,
-    /// The text holds more than [`MAX_CERTIFICATES`] certificates.
+    /// The PEM text has more than [`MAX_CERTIFICATES`] certificates.
     #[error("the PEM text has more than 16 certificates")]
     TooMany,
-    /// The text holds none of what was looked for.
+    /// The text has no section of the required type.
     #[error("the PEM text has no {0}")]
     Missing(&'static str),
-    /// A section is cut short or is not base64.
+    /// A PEM section is truncated or is not base64.
     #[error("the PEM text is damaged: {0}")]
     Damaged(String),
 }
 
-/// One section of PEM text.
+/// Encodes DER as one PEM section.
 #[must_use]
 pub fn encode(label: &str, der: &[u8]) -> String {
     let base64 = BASE64.encode(der);
@@ -45,22 +45,22 @@ pub fn encode(label: &str, der: &[u8]) -> String {
     out
 }
 
-/// The certificates, in order, as PEM text.
+/// Encodes certificates as PEM, in order.
 #[must_use]
 pub fn encode_certificates(chain: &[CertificateDer<'_>]) -> String {
     chain.iter().map(|c| encode("CERTIFICATE", c)).collect()
 }
 
-/// Prepares a PEM file for parsing, however it was saved. It may hold a key, so the result is zeroized.
+/// Normalizes the text encoding of a PEM file before parsing. The file may hold a key, so the result is zeroized.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(encoding::decode(bytes).into_bytes())
 }
 
-/// The certificates of a PEM text, in order; other sections are passed over.
+/// Parses the certificates of a PEM text, in order. Skips other sections.
 ///
 /// # Errors
-/// When the text is damaged, too large, or holds no certificate.
+/// Fails if the text is malformed, too large, or has no certificate.
 pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     if text.len() > MAX_PEM {
         return Err(PemError::TooLarge);
@@ -91,7 +91,7 @@ mod tests {
         let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
         let utf8: fn(String) -> Vec<u8> = String::into_bytes;
         for save in [utf8, |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
-            // Two files, concatenated.
+            // Simulates two concatenated PEM files.
             let chain = save(windows(&certificate.pem()).repeat(2));
             assert_eq!(certificates(&chain).unwrap(), [certificate.der().clone(), certificate.der().clone()]);
             let key = save(windows(&pair.serialize_pem()));

@@ -1,4 +1,4 @@
-//! Statements that a member signs by the key of its certificate, for whoever holds the roots of its trust domain.
+//! Statements signed with a member's certificate key. Anyone with the trust domain's roots can verify them.
 
 use crate::bundle::Bundle;
 use crate::tls::{Identity, IdentityError};
@@ -8,24 +8,24 @@ use rustls_pki_types::CertificateDer;
 use sealane_core::time::Millis;
 use std::time::Duration;
 
-/// A statement with what proves who made it.
+/// A statement with its signature and the signer's certificate chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signed {
-    /// What is said.
+    /// The signed bytes.
     pub statement: Vec<u8>,
-    /// ECDSA on P-256 with SHA-256, as DER, over the purpose, a zero byte and the statement.
+    /// The DER-encoded ECDSA P-256 SHA-256 signature over the purpose, a zero byte and the statement.
     pub signature: Vec<u8>,
-    /// The certificate chain of who says it, leaf first.
+    /// The signer's certificate chain, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
 }
 
-/// A statement that proves nothing.
+/// Why a statement failed verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StatementError {
-    /// The chain is refused.
+    /// The chain is invalid.
     #[error(transparent)]
     Chain(#[from] VerifyError),
-    /// The signature is not the leaf's, or of another statement or purpose.
+    /// The signature does not match the leaf's key, the statement or the purpose.
     #[error("the signature does not match the statement")]
     Signature,
 }
@@ -38,10 +38,10 @@ fn message(purpose: &str, statement: &[u8]) -> Vec<u8> {
 }
 
 impl Signed {
-    /// Signs a statement. The purpose keeps it from being taken for one of another kind.
+    /// Signs a statement. `purpose` provides domain separation between kinds of statement.
     ///
     /// # Errors
-    /// When the key does not sign.
+    /// Fails if signing fails.
     pub fn new(identity: &Identity, purpose: &str, statement: Vec<u8>) -> Result<Self, IdentityError> {
         let certified = identity.certified();
         let signer = certified.key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
@@ -51,19 +51,19 @@ impl Signed {
         Ok(Signed { statement, signature, chain: certified.cert.clone() })
     }
 
-    /// Who says it, by a chain that leads to a root of the trust domain now.
+    /// Verifies the chain at `now` and the signature, and returns the signer.
     ///
     /// # Errors
-    /// When the chain or the signature proves nothing.
+    /// Fails if the chain or the signature is invalid.
     pub fn verify(&self, bundle: &Bundle, purpose: &str, now: Millis) -> Result<Verified, StatementError> {
         self.verified(bundle, purpose, now, Expiry::Strict)
     }
 
-    /// Who says it, though the certificate may have expired, however long ago: only where something else proves that it is said
-    /// now, and that the signer is welcome.
+    /// Verifies the statement but accepts an expired certificate of any age. The caller must separately prove that the
+    /// statement is fresh and the signer is authorized.
     ///
     /// # Errors
-    /// When the chain or the signature proves nothing.
+    /// Fails if the chain or the signature is invalid.
     pub fn verify_expired(
         &self,
         bundle: &Bundle,

@@ -1,15 +1,14 @@
-//! What an X.509-SVID says (X509-SVID sections 2 to 4), read but not verified.
+//! Parses an X.509-SVID (X509-SVID sections 2 to 4) without verifying it.
 //!
-//! The id of a cluster stands in the certificate's subject as the attribute `serialNumber` (OID 2.5.4.5), in decimal.
-//! It is there for agents only: the name of a removed cluster may be given again, its id never, so an old
-//! certificate of the same name does not speak for the new cluster.
+//! An agent's certificate has its cluster's id in the subject attribute `serialNumber` (OID 2.5.4.5), in decimal. A removed
+//! cluster's name can be reused but its id cannot, so an old certificate is not valid for a new cluster of the same name.
 //!
-//! Beside it stands the generation of the cluster's keys as the attribute `generationQualifier` (OID 2.5.4.44), in decimal,
-//! unless it is 0: a cluster that is admitted again keeps its id, and its former certificates end. In a root the same attribute
-//! has the sequence number of the bundle that begins with it.
+//! The subject attribute `generationQualifier` (OID 2.5.4.44) holds the cluster's key generation in decimal, unless it is 0.
+//! A readmitted cluster keeps its id, and the new generation invalidates its earlier certificates. In a root, the same
+//! attribute holds the sequence number of the bundle that introduces it.
 //!
-//! The UID of a pod stands there as the attribute `uid` (OID 0.9.2342.19200300.100.1.1), in certificates that were issued for
-//! one: they are renewed only while that pod exists.
+//! A pod's certificate has the pod's UID in the subject attribute `uid` (OID 0.9.2342.19200300.100.1.1). It is renewed only
+//! while that pod exists.
 
 use crate::key::PublicKey;
 use rustls_pki_types::CertificateDer;
@@ -23,37 +22,37 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::{OID_USERID, OID_X509_SERIALNUMBER};
 use x509_parser::prelude::FromDer;
 
-/// The largest certificate that is looked at.
+/// The maximum size of a certificate.
 pub const MAX_CERTIFICATE: usize = 16 * 1024;
 
-/// A certificate that is no SVID of ours.
+/// Why a certificate is not a valid Sealane SVID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SvidError {
-    /// It is larger than [`MAX_CERTIFICATE`].
+    /// The certificate is larger than [`MAX_CERTIFICATE`].
     #[error("it is larger than 16 KiB")]
     TooLarge,
-    /// It is no X.509 v3 certificate.
+    /// The bytes are not an X.509 v3 certificate.
     #[error("it is not a well-formed certificate")]
     Malformed,
-    /// It has no URI SAN or more than one.
+    /// The certificate does not have exactly one URI SAN.
     #[error("it has {0} URI SANs; an SVID has exactly one")]
     UriSans(usize),
-    /// Its URI SAN is no SPIFFE ID.
+    /// The URI SAN is not a SPIFFE ID.
     #[error("its URI SAN is not a SPIFFE ID: {0}")]
     NotSpiffe(sealane_core::name::NameError),
-    /// It may sign certificates.
+    /// The certificate is a CA certificate.
     #[error("it is a certificate authority, not a leaf certificate")]
     Signing,
-    /// It may not be used for signatures, so not for TLS 1.3.
+    /// The key usage lacks `digitalSignature`, which TLS 1.3 needs.
     #[error("its key usage lacks digitalSignature")]
     NoDigitalSignature,
-    /// Its key is not on P-256.
+    /// The key is not on P-256.
     #[error("its key is not on the curve P-256")]
     NotP256,
-    /// Its subject's serialNumber is no cluster id, or its generationQualifier no number.
+    /// The subject's `serialNumber` is not a cluster id, or its `generationQualifier` is not a number.
     #[error("its subject does not name a cluster as a certificate of Sealane does")]
     BadClusterId,
-    /// Its subject's uid is no UID of a pod.
+    /// The subject's `uid` is not a pod UID.
     #[error("its subject does not name a pod as a certificate of Sealane does")]
     BadPod,
 }
@@ -67,7 +66,7 @@ impl Serial {
         Serial(data_encoding::HEXLOWER.encode(bytes).into())
     }
 
-    /// The number in lower-case hexadecimal digits, as in DER.
+    /// The DER serial number in lower-case hexadecimal digits.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -86,32 +85,33 @@ impl fmt::Debug for Serial {
     }
 }
 
-/// What a leaf certificate claims. Only [`crate::verify::Verified`] proves it.
+/// The unverified claims of a leaf certificate. Only [`crate::verify::Verified`] proves them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Svid {
-    /// Who it speaks for.
+    /// The subject's identity.
     pub spiffe_id: SpiffeId,
     /// The cluster's id, in the certificate of a cluster's agent.
     pub cluster_id: Option<ClusterId>,
     /// The generation of the cluster's keys, in the certificate of a cluster's agent; 0 in others.
     pub generation: u32,
-    /// The pod that it was issued for, where it was issued for one.
+    /// The UID of the pod that the certificate was issued for, if any.
     pub pod: Option<PodUid>,
-    /// The first instant at which it is valid.
+    /// The start of the certificate's validity period.
     pub not_before: Millis,
-    /// The last instant at which it is valid.
+    /// The end of the certificate's validity period, inclusive.
     pub not_after: Millis,
-    /// Its serial number.
+    /// The certificate's serial number.
     pub serial: Serial,
-    /// The SHA-256 of its SubjectPublicKeyInfo.
+    /// The SHA-256 hash of the certificate's SubjectPublicKeyInfo.
     pub leaf_spki_hash: [u8; 32],
 }
 
 impl Svid {
-    /// Reads a leaf certificate: one URI SAN that is a SPIFFE ID, no signing certificate, a P-256 key that may sign.
+    /// Parses a leaf certificate. It must have one URI SAN with a SPIFFE ID and a P-256 key for signatures, and must not be
+    /// a CA.
     ///
     /// # Errors
-    /// When it is anything else.
+    /// Fails if the certificate breaks one of these rules.
     pub fn parse(certificate: &CertificateDer<'_>) -> Result<Self, SvidError> {
         let certificate = x509(certificate)?;
         if certificate.is_ca() {
@@ -137,20 +137,20 @@ impl Svid {
         })
     }
 
-    /// The instant at which half of the certificate's life is over: the time to renew it.
+    /// The midpoint of the validity period, when the certificate is due for renewal.
     #[must_use]
     pub fn half_life(&self) -> Millis {
         self.not_before.plus(self.not_after.since(self.not_before) / 2)
     }
 
-    /// Whether the certificate's time is over.
+    /// Whether the certificate has expired.
     #[must_use]
     pub fn is_expired(&self, now: Millis) -> bool {
         now > self.not_after
     }
 }
 
-/// Parses one certificate, all of it.
+/// Parses one certificate and rejects trailing bytes.
 pub(crate) fn x509<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, SvidError> {
     if certificate.len() > MAX_CERTIFICATE {
         return Err(SvidError::TooLarge);
@@ -161,12 +161,12 @@ pub(crate) fn x509<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certif
     }
 }
 
-/// A certificate's validity bound in milliseconds; before 1970 reads as 1970.
+/// Converts a certificate's validity bound to Unix milliseconds. Times before 1970 become 0.
 pub(crate) fn millis(time: x509_parser::time::ASN1Time) -> Millis {
     Millis(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
 }
 
-/// The only URI SAN, however many SANs of other kinds there are.
+/// Returns the certificate's single URI SAN. SANs of other kinds are ignored.
 fn single_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, SvidError> {
     let sans = certificate.subject_alternative_name().map_err(|_| SvidError::Malformed)?;
     let names = sans.map(|s| s.value.general_names.as_slice()).unwrap_or_default();
@@ -183,20 +183,20 @@ fn single_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, SvidE
     }
 }
 
-/// A number in the subject.
+/// Reads a numeric attribute from the certificate's subject.
 fn number(certificate: &X509Certificate<'_>, attribute: &Oid<'static>) -> Result<Option<u64>, SvidError> {
     let mut attributes = certificate.subject().iter_by_oid(attribute);
     let Some(attribute) = attributes.next() else { return Ok(None) };
     let text = attribute.as_str().map_err(|_| SvidError::BadClusterId)?;
     let number: u64 = text.parse().map_err(|_| SvidError::BadClusterId)?;
-    // One number has one spelling, and one certificate one cluster.
+    // Require canonical decimal form and a single attribute, so that a certificate names exactly one cluster.
     if attributes.next().is_some() || number.to_string() != text {
         return Err(SvidError::BadClusterId);
     }
     Ok(Some(number))
 }
 
-/// The sequence number that a root states for its bundle.
+/// The bundle sequence number in a root certificate.
 pub(crate) fn sequence(root: &CertificateDer<'_>) -> Option<u64> {
     let root = x509(root).ok()?;
     number(&root, &oid!(2.5.4.44)).ok().flatten()
@@ -218,12 +218,12 @@ fn pod(certificate: &X509Certificate<'_>) -> Result<Option<PodUid>, SvidError> {
     uid.map(Some).ok_or(SvidError::BadPod)
 }
 
-/// The trust domain that a root certificate names itself.
+/// The trust domain that a root certificate claims.
 pub(crate) fn root_domain(root: &CertificateDer<'_>) -> Option<TrustDomain> {
     signing_domain(&x509(root).ok()?)
 }
 
-/// The trust domain that a signing certificate claims by its only URI SAN, `spiffe://<trust domain>`.
+/// The trust domain that a CA certificate claims in its only URI SAN, `spiffe://<trust domain>`.
 pub(crate) fn signing_domain(certificate: &X509Certificate<'_>) -> Option<TrustDomain> {
     let uri = single_uri(certificate).ok()?;
     TrustDomain::parse(uri.strip_prefix("spiffe://")?).ok()

@@ -20,13 +20,13 @@ use rustls_pki_types::CertificateDer;
 use std::sync::{Arc, OnceLock};
 use verifier::{ClientVerifier, ServerVerifier};
 
-/// HTTP/2, as gRPC uses it.
+/// The ALPN ID of HTTP/2, which gRPC uses.
 pub const ALPN_H2: &[u8] = b"h2";
-/// HTTP/1.1.
+/// The ALPN ID of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// Our cryptography: *ring*, TLS 1.3 suites with AES-128-GCM first, X25519 and P-256. Nothing installs it globally, but
-/// for the Kubernetes client of the agent, which takes it from nowhere else.
+/// The crypto provider: *ring*, TLS 1.3 suites with AES-128-GCM first, X25519 and P-256. It is installed as the process
+/// default only for the agent's Kubernetes client, which cannot be given one otherwise.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
@@ -44,24 +44,24 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(made)
 }
 
-/// What a server asks of its clients.
+/// Whether a server requires client certificates.
 #[derive(Debug, Clone)]
 pub enum ClientAuth {
-    /// A certificate that the policy accepts, or no connection.
+    /// The client must present a certificate that the policy accepts.
     Required(Arc<dyn PeerPolicy>),
-    /// A certificate that the policy accepts, or none; a refused one ends the handshake.
+    /// The client may omit its certificate. A rejected certificate fails the handshake.
     Optional(Arc<dyn PeerPolicy>),
-    /// No certificate is asked for.
+    /// No client certificate is requested.
     None,
 }
 
-/// A server's configuration. The identity may be replaced while it is in use.
+/// Builds a TLS server configuration. The identity may be replaced while it is in use.
 #[must_use]
 pub fn server_config(identity: &Identity, client: ClientAuth, alpn: &[&[u8]]) -> Arc<ServerConfig> {
     presenting(Arc::new(identity.clone()), client, alpn)
 }
 
-/// The settings that all our servers have, whichever certificate they present.
+/// The TLS settings common to all Sealane servers.
 fn presenting(
     certificate: Arc<dyn ResolvesServerCert>,
     client: ClientAuth,
@@ -83,7 +83,8 @@ fn presenting(
     Arc::new(config)
 }
 
-/// A client's configuration. The identity may be replaced while it is in use; without one the client is anonymous.
+/// Builds a TLS client configuration. The identity may be replaced while it is in use. Without an identity, the client is
+/// anonymous.
 #[must_use]
 pub fn client_config(
     identity: Option<&Identity>,
@@ -105,11 +106,11 @@ pub fn client_config(
     Arc::new(config)
 }
 
-/// An anonymous client of the web's servers, which are known by their host names: for nothing but an issuer's keys and the way
-/// to a forward proxy.
+/// A Web PKI client configuration: verifies host names and has no client certificate. Used only for an issuer's keys and for
+/// HTTPS forward proxies.
 ///
 /// # Errors
-/// When a root is no certificate, or there is none.
+/// Fails if a root is invalid or there are none.
 pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::Error> {
     let mut store = RootCertStore::empty();
     for root in roots {
@@ -118,13 +119,13 @@ pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::
     if store.is_empty() {
         return Err(rustls::Error::General("no certificate authority is known".to_owned()));
     }
-    // Their versions and suites, not ours: TLS 1.2 is still all that some of them speak.
+    // Use the default versions and suites: some web servers support only TLS 1.2.
     let builder = ClientConfig::builder_with_provider(Arc::new(tls_ring::default_provider()));
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(store).with_no_client_auth())
 }
 
-/// Who the peer of a connection made with [`server_config`] or [`client_config`] is; `None` while the handshake lasts
-/// and for a client without a certificate.
+/// The peer's identity on a connection made with [`server_config`] or [`client_config`]. Returns `None` during the handshake
+/// and for an anonymous client.
 ///
 /// The chain was verified in the handshake; this only reads the leaf again.
 #[must_use]

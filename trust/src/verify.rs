@@ -1,8 +1,7 @@
 //! Verification of a presented chain against the roots of one trust domain.
 //!
-//! Path building starts at the presented leaf and must end at a root of the [`Bundle`] that the caller trusts for the
-//! expected trust domain. Whatever else the peer sends is only material for the path: a certificate that it appends
-//! can never become an anchor.
+//! Path building starts at the presented leaf and must end at a root of the [`Bundle`] for the expected trust domain. The
+//! peer's other certificates are only candidate intermediates, and never become trust anchors.
 
 use crate::bundle::Bundle;
 use crate::clock;
@@ -13,10 +12,10 @@ use sealane_core::time::Millis;
 use std::ops::Deref;
 use std::time::Duration;
 
-/// The longest chain that is looked at.
+/// The maximum length of a chain.
 pub const MAX_CHAIN: usize = 6;
 
-/// Signatures in a chain: ECDSA only.
+/// The signature algorithms allowed in a chain: ECDSA only.
 const SIGNATURES: [&dyn SignatureVerificationAlgorithm; 4] = [
     webpki::ring::ECDSA_P256_SHA256,
     webpki::ring::ECDSA_P256_SHA384,
@@ -24,39 +23,39 @@ const SIGNATURES: [&dyn SignatureVerificationAlgorithm; 4] = [
     webpki::ring::ECDSA_P384_SHA384,
 ];
 
-/// Which side of a connection the certificate speaks for.
+/// The TLS role that a peer's certificate is verified for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
-    /// The peer dialled us.
+    /// The peer is the client.
     Client,
-    /// We dialled the peer.
+    /// The peer is the server.
     Server,
 }
 
-/// How long after its end the certificate of a cluster's agent, or of a proxy, may still be renewed. Then it takes a token.
+/// How long after expiry an agent's or a proxy's certificate can still be renewed. After that, a new token is needed.
 pub const RENEW_GRACE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The last instant at which a certificate that ends at `end` may be renewed.
+/// The last time at which a certificate that expires at `end` can be renewed.
 #[must_use]
 pub fn last_renewal(end: Millis) -> Millis {
     end.plus(u64::try_from(RENEW_GRACE.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// What is done with a certificate whose time is over.
+/// How an expired certificate is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expiry {
-    /// It is refused.
+    /// Reject it.
     #[default]
     Strict,
     /// It is accepted for this long after, as it would have been at its last instant. Only for renewal:
     /// see `sealane_runtime::acceptor::Peer::Expired`.
     Grace(Duration),
-    /// It is accepted whatever the clock here says, as it is at its last instant. Only to ask the peer for its time: when two
-    /// clocks are far apart, each side finds the other's certificates out of date.
+    /// Ignore the local clock and verify it as of its last valid instant. Only for fetching the peer's time: with large
+    /// clock skew, each side finds the other's certificates out of date.
     Ignored,
 }
 
-/// A chain that was refused. Unless the text says otherwise the peer is to blame.
+/// Why a chain was rejected. The fault is the peer's unless noted otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
     /// The peer sent no certificate.
@@ -65,50 +64,50 @@ pub enum VerifyError {
     /// The chain is longer than [`MAX_CHAIN`], or a certificate in it larger than 16 KiB.
     #[error("the peer's chain has more than 6 certificates, or one that is larger than 16 KiB")]
     TooLarge,
-    /// The leaf is no SVID.
+    /// The leaf is not an SVID.
     #[error("the peer's certificate is not a valid SVID: {0}")]
     Svid(#[from] SvidError),
     /// The leaf's trust domain is not the expected one.
     #[error("the peer belongs to the trust domain {found}; {expected} was expected")]
     WrongTrustDomain {
-        /// Whose roots were asked for.
+        /// The trust domain of the bundle.
         expected: TrustDomain,
-        /// Whose member the leaf claims to be.
+        /// The trust domain that the leaf claims.
         found: TrustDomain,
     },
-    /// No path leads to a root of the trust domain.
+    /// The chain does not lead to a root of the trust domain.
     #[error("the peer's certificate is not signed by a root that is trusted here")]
     UnknownIssuer,
-    /// The certificate, or one that signed it, is out of date.
+    /// The certificate or one of its issuers has expired.
     #[error(
         "the peer's certificate expired at {}, and the clock here says {}: if the clock is right, the peer has to renew its \
          certificate",
         clock::rfc3339(*.not_after), clock::rfc3339(*.now)
     )]
     Expired {
-        /// When it ended.
+        /// The expiry.
         not_after: Millis,
-        /// The time of the check, by our clock.
+        /// The local time of the verification.
         now: Millis,
     },
-    /// The certificate, or one that signed it, is not valid yet. Either clock may be to blame.
+    /// The certificate or one of its issuers is not valid yet. Either side's clock may be wrong.
     #[error(
         "the peer's certificate is valid from {} on, and the clock here says {}: the clock of this machine or of the machine \
          that issued the certificate is wrong",
         clock::rfc3339(*.not_before), clock::rfc3339(*.now)
     )]
     NotYetValid {
-        /// When it begins.
+        /// The start of its validity.
         not_before: Millis,
-        /// The time of the check, by our clock.
+        /// The local time of the verification.
         now: Millis,
     },
-    /// The certificate's extended key usage does not allow this side.
+    /// The certificate's extended key usage does not allow the peer's TLS role (client or server).
     #[error(
         "the peer's certificate does not allow its use on that side of a connection (extended key usage)"
     )]
     WrongUsage,
-    /// The identity is genuine, but not one that is accepted here.
+    /// The peer is authenticated, but the policy does not accept its identity.
     #[error("the peer is {0}, which is not accepted here")]
     WrongIdentity(sealane_core::identity::SpiffeId),
     /// No certificate of the chain is the pinned root.
@@ -117,7 +116,7 @@ pub enum VerifyError {
          federation"
     )]
     PinNotFound,
-    /// The pinned root is no root of a trust domain. The token is to blame.
+    /// The pinned certificate is not a trust domain's root. The fault is in the join token.
     #[error("the join token names a certificate that is not the root of a trust domain")]
     BadPin,
     /// The chain is malformed or breaks another rule of path validation.
@@ -130,7 +129,7 @@ pub enum VerifyError {
 pub struct Verified(Svid);
 
 impl Verified {
-    /// For certificates that a verifier of ours let through a handshake.
+    /// Wraps an SVID that a Sealane verifier already accepted in a handshake.
     pub(crate) fn after_handshake(svid: Svid) -> Self {
         Verified(svid)
     }
@@ -152,7 +151,7 @@ impl From<Verified> for Svid {
 /// Verifies a presented chain (leaf first) to the roots of one trust domain.
 ///
 /// # Errors
-/// When the chain does not prove an SVID of that trust domain for this use at this time.
+/// Fails unless the chain proves an SVID of that trust domain, for this usage and time.
 pub fn verify_chain(
     bundle: &Bundle,
     presented: &[CertificateDer<'_>],

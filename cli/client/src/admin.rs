@@ -1,4 +1,4 @@
-//! The administration calls of a federation server.
+//! The client for a federation server's admin gRPC service.
 
 use crate::credentials::Context as AdminContext;
 use crate::exit::Failure;
@@ -13,17 +13,17 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long a write may take: a few elections.
+/// The timeout of a write: long enough for a few elections.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// How often a write whose fate is unknown is sent again, under the same key.
+/// The maximum number of attempts for a write with an unknown outcome. All use the same idempotency key.
 const TRIES: usize = 5;
-/// The pause before it is sent again.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// A client of the administration service of any server.
+/// Creates an admin gRPC client that can use any of the context's servers.
 ///
 /// # Errors
-/// When the context's addresses are malformed.
+/// Fails if the context's addresses are malformed.
 pub fn connect(context: &AdminContext) -> Result<AdminClient<Channel>> {
     let addresses: Vec<String> = context.servers().iter().map(|s| s.grpc.clone()).collect();
     let egress = context.egress().clone();
@@ -32,18 +32,18 @@ pub fn connect(context: &AdminContext) -> Result<AdminClient<Channel>> {
     Ok(AdminClient::new(channel))
 }
 
-/// The key of a command that is issued now: all tries under it are one.
+/// A new idempotency key. All attempts with it count as one command.
 ///
 /// # Errors
-/// When the system gives no random bytes.
+/// Fails if the system's random source fails.
 pub fn key() -> Result<Vec<u8>> {
     Ok(admin_key(clock::now(), sealane_trust::random()?).to_vec())
 }
 
-/// Makes one write, again while its fate is unknown: its key makes of all tries one write.
+/// Makes one write, and retries while its outcome is unknown. The idempotency key makes retries safe.
 ///
 /// # Errors
-/// When it is refused, or nobody could say what became of it.
+/// Fails if the write is refused, or its outcome stays unknown.
 pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
     let mut tries = 1;
     loop {
@@ -61,7 +61,7 @@ pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Res
 
 fn may_retry(status: &Status) -> bool {
     use Code::{Aborted, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-    // Cancelled is what this side calls a server that does not answer in time. Whoever waited that long is told.
+    // `Cancelled` is the client-side timeout. After that long a wait, report it instead of retrying.
     matches!(status.code(), Unavailable | Unknown | DeadlineExceeded | Aborted | ResourceExhausted)
 }
 

@@ -1,4 +1,4 @@
-//! The administrator's context: who we are, which federation, and where its servers are.
+//! The administrator's context: the client identity, the federation, and its servers' addresses.
 
 use anyhow::{Context as _, Result, bail};
 use sealane_api::Server;
@@ -16,20 +16,20 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The largest file that is read of a context.
+/// The size limit for the files of a context.
 const MAX_FILE: u64 = 256 * 1024;
 
-/// Where one server is reached.
+/// The addresses of one server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
-    /// HOST:PORT of gRPC.
+    /// HOST:PORT of the server's gRPC API.
     pub grpc: String,
-    /// HOST:PORT of the status API.
+    /// HOST:PORT of the server's status API.
     pub status: String,
 }
 
 impl Reach {
-    /// Of a server whose addresses are known.
+    /// The addresses of a server, if it has both.
     #[must_use]
     pub fn of(server: &Server) -> Option<Self> {
         Some(Reach { grpc: server.address.clone()?, status: server.status_address.clone()? })
@@ -41,50 +41,50 @@ impl Reach {
 struct ContextFile {
     federation: String,
     trust_domain: String,
-    /// The addresses to try, in order.
+    /// The server addresses to try, in order.
     servers: Vec<Reach>,
-    /// The members' own addresses, as last reported. Other entries of `servers` are the user's: a port-forward, a tunnel or a
-    /// load balancer.
+    /// The members' advertised addresses, as last reported. Other entries of `servers` were added by the user: a
+    /// port-forward, a tunnel or a load balancer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<MemberAddress>,
 }
 
-/// A member's own address. A server keeps it for as long as it has its id.
+/// A member server's advertised address, which never changes for a given server id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddress {
     /// The server's id.
     pub id: u64,
-    /// Where it is reached.
+    /// The server's addresses.
     #[serde(flatten)]
     pub reach: Reach,
 }
 
-/// Whether one of these members has this address.
+/// Whether one of the members advertises this address.
 pub fn has_address(members: &[MemberAddress], reach: &Reach) -> bool {
     members.iter().any(|member| member.reach == *reach)
 }
 
-/// What a server reported of the federation's members.
+/// The federation's membership, as a server reported it.
 #[derive(Debug)]
 pub struct MemberUpdate {
-    /// The members' own addresses.
+    /// The members' advertised addresses.
     pub members: Vec<MemberAddress>,
-    /// Whether the server has a leader. Without one its list may be outdated, so nothing is removed.
+    /// Whether the reporting server has a leader. Without one its member list may be stale, so no address is removed.
     pub has_leader: bool,
-    /// The address that answered. The next command tries it first.
+    /// The server address that responded. The next command tries it first.
     pub answered: Option<Reach>,
-    /// Entries that belonged to members before the context recorded any.
+    /// Stale addresses of previous members, from before the context recorded `members`.
     pub stale: Vec<Reach>,
 }
 
 impl ContextFile {
-    /// Adds new members and removes former ones. The user's own entries stay.
+    /// Adds new members and removes those that left. The user's own entries stay.
     fn apply(&mut self, update: &MemberUpdate) {
         if update.members.is_empty() {
             return;
         }
         if update.has_leader {
-            // By id: a user may have replaced an address everywhere in the file, also in `members`.
+            // Match members by id: a user may have replaced an address everywhere in the file, also in `members`.
             let mut removed = std::mem::take(&mut self.members);
             removed.retain(|former| update.members.iter().all(|member| member.id != former.id));
             self.servers.retain(|server| {
@@ -104,7 +104,7 @@ impl ContextFile {
     }
 }
 
-/// A context directory, read and checked.
+/// A loaded and validated administrator's context.
 #[derive(Debug, Clone)]
 pub struct Context {
     directory: PathBuf,
@@ -118,7 +118,7 @@ impl Context {
     /// Reads a context directory.
     ///
     /// # Errors
-    /// When a file is missing, damaged, or readable by others.
+    /// Fails if a file is missing or damaged, or the key is readable by others.
     pub fn load(directory: &Path) -> Result<Self> {
         let unreadable = || format!("cannot read the administrator's context {}", directory.display());
         let file = directory.join("context.json");
@@ -151,10 +151,10 @@ impl Context {
         Ok(Context { directory: directory.to_owned(), file: parsed, identity, bundle, egress })
     }
 
-    /// Writes the file that names a federation and its servers.
+    /// Writes `context.json`.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the file cannot be written.
     pub fn write_file(
         directory: &Path,
         federation: &str,
@@ -165,10 +165,10 @@ impl Context {
         Ok(file::write(&directory.join("context.json"), &text, Access::Public)?)
     }
 
-    /// What that file says.
+    /// The contents of `context.json`.
     ///
     /// # Errors
-    /// When it can not be written as JSON.
+    /// Fails if JSON encoding fails.
     pub fn file_text(federation: &str, trust_domain: &TrustDomain, servers: Vec<Reach>) -> Result<Vec<u8>> {
         let (federation, trust_domain) = (federation.to_owned(), trust_domain.to_string());
         Ok(serde_json::to_vec_pretty(&ContextFile {
@@ -191,25 +191,26 @@ impl Context {
         self.bundle.trust_domain()
     }
 
-    /// The federation's roots.
+    /// The federation's root certificates.
     #[must_use]
     pub fn roots(&self) -> &[sealane_trust::CertificateDer<'static>] {
         self.bundle.roots()
     }
 
-    /// Where the servers are.
+    /// The servers' addresses, in the order to try.
     #[must_use]
     pub fn servers(&self) -> &[Reach] {
         &self.file.servers
     }
 
-    /// Whether the context has recorded the members' own addresses.
+    /// Whether the context has recorded the members' advertised addresses.
     #[must_use]
     pub fn knows_members(&self) -> bool {
         !self.file.members.is_empty()
     }
 
-    /// The addresses that must answer from this machine: the user's own entries if there are any, else all.
+    /// The server addresses that must be reachable from this machine: the user's own entries if there are any, otherwise
+    /// all.
     #[must_use]
     pub fn required_servers(&self) -> Vec<&Reach> {
         let own: Vec<&Reach> =
@@ -222,10 +223,10 @@ impl Context {
         self.file.servers.sort_by_key(|s| !grpc.contains(&s.grpc));
     }
 
-    /// Forgets all servers but the one with this gRPC address.
+    /// Keeps only the server with this gRPC address.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is no such server.
     pub fn keep_only(&mut self, grpc: &str) -> Result<()> {
         self.file.servers.retain(|s| s.grpc == grpc);
         if self.file.servers.is_empty() {
@@ -234,12 +235,12 @@ impl Context {
         Ok(())
     }
 
-    /// Forgets all servers, and knows this one.
+    /// Replaces all servers with this one.
     pub fn move_to(&mut self, reach: Reach) {
         self.file.servers = vec![reach];
     }
 
-    /// TLS to the servers and no one else, as the administrator.
+    /// The TLS configuration that authenticates as the administrator, and accepts only the servers.
     #[must_use]
     pub fn tls(&self, alpn: &[&[u8]]) -> Arc<ClientConfig> {
         tls::client_config(
@@ -249,29 +250,30 @@ impl Context {
         )
     }
 
-    /// TLS to the servers for their time alone, as nobody: it works however wrong a clock is.
+    /// The TLS configuration for reading a server's time. It presents no certificate and ignores expiry, so it works with
+    /// any clock error.
     #[must_use]
     pub fn tls_for_time(&self) -> Arc<ClientConfig> {
         let servers = FederationPeers::servers(self.bundle.clone()).with_expiry(Expiry::Ignored);
         tls::client_config(None, Arc::new(servers), &[ALPN_H2])
     }
 
-    /// Which servers are reached through a forward proxy: as the environment says.
+    /// The forward proxy settings from the environment.
     #[must_use]
     pub fn egress(&self) -> &Egress {
         &self.egress
     }
 
-    /// The same context where no forward proxy stands between: beside the servers.
+    /// The same context without a forward proxy, for use next to the servers.
     #[must_use]
     pub fn without_proxy(self) -> Self {
         Context { egress: Egress::default(), ..self }
     }
 
-    /// Says so when the certificate is expired, in words that help.
+    /// Checks that the certificate has not expired.
     ///
     /// # Errors
-    /// When it is expired.
+    /// The error explains how to renew the certificate.
     pub fn check_expiry(&self) -> Result<()> {
         let (end, now) = (self.identity.current().not_after, clock::now());
         if end < now {
@@ -286,7 +288,7 @@ impl Context {
         Ok(())
     }
 
-    /// A warning, if the certificate expires soon.
+    /// Returns a warning if the context's certificate expires soon.
     #[must_use]
     pub fn ends_soon(&self) -> Option<String> {
         let svid = self.identity.current();
@@ -300,7 +302,7 @@ impl Context {
         })
     }
 
-    /// Takes the current members, and saves them for later commands. A context that cannot be written is no error.
+    /// Applies the current members, and saves them for later commands. A context that cannot be written is not an error.
     pub fn update_members(&mut self, update: &MemberUpdate) {
         self.file.apply(update);
         if let Err(error) = save_members(&self.directory.join("context.json"), &self.file.federation, update)
@@ -310,7 +312,8 @@ impl Context {
     }
 }
 
-/// Reads the file again: the user or another command may have changed it. Leaves a read-only file alone.
+/// Saves the member addresses in `context.json`. Rereads the file first, because the user or another command may have
+/// changed it. Skips a read-only file.
 fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<()> {
     let stored: ContextFile = serde_json::from_str(&file::read_text(path, MAX_FILE)?)?;
     let mut updated = stored.clone();
@@ -324,7 +327,7 @@ fn save_members(path: &Path, federation: &str, update: &MemberUpdate) -> Result<
     Ok(())
 }
 
-/// The context directory when none is named: `~/.sealane`.
+/// The default context directory: `~/.sealane`.
 #[must_use]
 pub fn default_directory() -> PathBuf {
     std::env::home_dir().unwrap_or_default().join(".sealane")

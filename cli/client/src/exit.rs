@@ -1,28 +1,28 @@
-//! How the command ends, so that scripts can tell.
+//! Exit codes, for scripts.
 
 use std::process::ExitCode;
 
-/// Exit codes, as the help states them.
+/// The list of exit codes in `--help`.
 pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 wrong usage; 3 not found; 4 refused by the federation; 5 no \
                         server could be reached; 6 the servers are busy; 7 something is wrong (only `sealane status` with \
                         --wait or --fail-on).";
 
-/// An end that is not success, with its own exit code.
+/// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// What was asked about does not exist.
+    /// The requested object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The federation understood and said no.
+    /// The federation refused the request.
     #[error("refused: {0}")]
     Refused(String),
-    /// Nobody answered.
+    /// No server responded.
     #[error("{0}")]
     Unreachable(String),
-    /// Whoever answered has too much to do.
+    /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
     Busy(String),
-    /// The federation has problems, and the command was to tell by its exit code.
+    /// The federation has problems, and `--wait` or `--fail-on` was given.
     #[error("{0}")]
     Unwell(String),
 }

@@ -1,5 +1,5 @@
-//! What is printed: a table for people, JSON for scripts. Other clusters wrote parts of it, so everything passes through
-//! [`visible`] here: a terminal shows what they wrote, and obeys none of it.
+//! Output as a table or as JSON. Other clusters wrote parts of it, so all text passes through [`visible`], which escapes
+//! terminal control characters.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -11,20 +11,20 @@ use std::future::Future;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// How an answer is printed.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Format {
-    /// A table for people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// The JSON of the status API.
+    /// JSON, in the format of the status API.
     Json,
 }
 
-/// Prints a value: as JSON, or as the text that `table` makes of it.
+/// Prints a value as JSON, or as the text that `table` formats.
 ///
 /// # Errors
-/// When standard output is closed, or the value can not be written as JSON.
+/// Fails on a write error, or if the value cannot be encoded as JSON.
 pub fn print<T: Serialize>(format: Format, value: &T, table: impl FnOnce(&T) -> String) -> Result<()> {
     let text = match format {
         Format::Json => serde_json::to_string_pretty(value).context("cannot write JSON")?,
@@ -34,11 +34,11 @@ pub fn print<T: Serialize>(format: Format, value: &T, table: impl FnOnce(&T) -> 
 }
 
 tokio::task_local! {
-    /// What was printed while [`held`] keeps it back.
+    /// The output collected by [`capture`].
     static HELD: RefCell<String>;
 }
 
-/// Does some work, and gives what it would have printed.
+/// Runs a future, and returns its output instead of printing it.
 pub async fn held<T>(work: impl Future<Output = T>) -> (T, String) {
     let both = async {
         let done = work.await;
@@ -47,10 +47,10 @@ pub async fn held<T>(work: impl Future<Output = T>) -> (T, String) {
     HELD.scope(RefCell::default(), both).await
 }
 
-/// Prints one text and a line end.
+/// Prints a text and a newline to standard output.
 ///
 /// # Errors
-/// When standard output is closed.
+/// Fails on a write error.
 pub fn line(text: &str) -> Result<()> {
     let text = format!("{}\n", visible(text.trim_end().to_owned()));
     if HELD.try_with(|held| held.borrow_mut().push_str(&text)).is_ok() {
@@ -59,10 +59,10 @@ pub fn line(text: &str) -> Result<()> {
     write(&text).map(drop)
 }
 
-/// Writes a text as it is, and says whether anybody still reads: `sealane ... | head` stops when it has seen enough.
+/// Writes a text unescaped. Returns false on a closed pipe, as with `sealane ... | head`.
 ///
 /// # Errors
-/// When standard output can not be written for another reason.
+/// Fails on any other write error.
 pub fn write(text: &str) -> Result<bool> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -71,7 +71,7 @@ pub fn write(text: &str) -> Result<bool> {
     }
 }
 
-/// A table without lines, as `kubectl` prints them.
+/// Formats a table without borders, in the style of `kubectl`.
 #[must_use]
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
@@ -86,7 +86,7 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
     table.lines().map(|l| l.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
-/// A duration as people say it: `12s`, `4m`, `3h`, `6d`.
+/// Formats a duration in one unit: `12s`, `4m`, `3h`, `6d`.
 #[must_use]
 pub fn ago(duration: Duration) -> String {
     match duration.as_secs() {
@@ -97,13 +97,13 @@ pub fn ago(duration: Duration) -> String {
     }
 }
 
-/// `-` for nothing.
+/// Formats `None` as `-`.
 #[must_use]
 pub fn or_dash(text: Option<impl ToString>) -> String {
     text.map_or_else(|| "-".to_owned(), |t| t.to_string())
 }
 
-/// A word as a shell takes it.
+/// Quotes a word for a shell.
 pub fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
@@ -112,9 +112,9 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Tells how far it is.
+/// Prints a progress line to standard error.
 pub fn say(text: &str) {
-    // Whoever closed standard error does not want to know.
+    // Ignore a closed standard error.
     let _ = writeln!(std::io::stderr(), "{}", visible(text.to_owned()));
 }
 

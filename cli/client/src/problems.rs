@@ -1,4 +1,4 @@
-//! What is wrong in a federation, as its servers say it, for people: `GET /api/v1/problems`.
+//! Formats the federation's problems from `GET /api/v1/problems`.
 
 use crate::output::ago;
 use sealane_api::{Problem, Severity};
@@ -10,26 +10,26 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Of how many problems that are alike each is told by itself.
+/// Similar problems are listed individually up to this number.
 const EACH: usize = 5;
 
-/// The answer, without how current it is.
+/// The response, without its freshness.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problems {
-    /// Worst first.
+    /// The problems, worst first.
     pub problems: Vec<Problem>,
-    /// The servers that did not say what they know.
+    /// The servers that did not report their problems.
     pub unanswered: Vec<u64>,
 }
 
 impl Problems {
-    /// How many are at least that bad.
+    /// The number of problems of at least this severity.
     #[must_use]
     pub fn count(&self, worst: Severity) -> usize {
         self.problems.iter().filter(|problem| problem.severity >= worst).count()
     }
 
-    /// All of them for people, as they are at that time. Of many that are alike, the first stands for the others.
+    /// Formats all problems as of `now`. Of many similar ones, only the first is shown, with a count.
     #[must_use]
     pub fn text(&self, now: Millis) -> String {
         let mut text = String::new();
@@ -39,7 +39,7 @@ impl Problems {
         }
         for problem in &self.problems {
             let more = match kind(problem).and_then(|kind| alike.get_mut(&kind)) {
-                // The first has told of it.
+                // The group's first problem already covers this one.
                 Some(0) => continue,
                 Some(count) if *count > EACH => std::mem::take(count) - 1,
                 _ => 0,
@@ -57,11 +57,10 @@ impl Problems {
     }
 }
 
-/// What problems have in common that are alike: severity, code, the kind of their subjects, and the cluster where that is told.
+/// The key by which similar problems are grouped: severity, code, subject kind and cluster.
 type Kind<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
 
-/// `None` for a problem that is always told by itself: there are few servers and clusters, and each mistake in a manifest is
-/// another one.
+/// `None` for a problem that is never grouped: there are few servers and clusters, and each manifest error is different.
 fn kind(problem: &Problem) -> Option<Kind<'_>> {
     let subject = &problem.subject;
     let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
@@ -73,13 +72,13 @@ fn kind(problem: &Problem) -> Option<Kind<'_>> {
     ))
 }
 
-/// Writes a problem, and how many more there are that are alike.
+/// Writes a problem, and the number of further similar ones.
 fn write(text: &mut String, problem: &Problem, more_alike: usize, now: Millis) {
     let Problem { code, severity, subject, since, affects, message, next_step, docs } = problem;
     let since = since.as_ref().map(|since| format!(", since {}", moment(since, now))).unwrap_or_default();
     let head = format!("{}: {subject}: {code}{since}", severity.as_str());
     text.push_str(&format!("{}\n  {}\n", one_line(head), one_line(message.clone())));
-    // Newer servers have codes that only they can explain.
+    // A newer server may report problem codes that this CLI cannot explain.
     let more = Code::named(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
     let others = match more_alike {
         0 => String::new(),
@@ -94,9 +93,9 @@ fn write(text: &mut String, problem: &Problem, more_alike: usize, now: Millis) {
     text.push('\n');
 }
 
-/// A time, and how long ago that is.
+/// Formats a time, and how long ago it was.
 fn moment(at: &str, now: Millis) -> String {
-    // By a clock that is behind, it has not begun yet.
+    // With a local clock that is behind, the time is in the future.
     match clock::parse(at).filter(|began| *began <= now) {
         Some(began) => format!("{at} ({} ago)", ago(Duration::from_millis(now.since(began)))),
         None => at.to_owned(),
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
     use sealane_api::ProblemSubject;
 
-    /// As a server answers, with a field that this version does not know.
+    /// A server's response, with a field that this version does not know.
     const ANSWER: &str = r#"{
         "revision": "1.7", "leader": 1, "unanswered": [3],
         "problems": [

@@ -1,4 +1,4 @@
-//! The status API, as a client of any server.
+//! The client of the status API, with failover between servers.
 
 mod ask;
 mod hedging;
@@ -24,38 +24,39 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How long connecting to one server may take.
+/// The connect timeout for one server.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long one answer may take.
+/// The timeout for one response.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// For how long busy servers are asked again: many scripts may begin at the same minute.
+/// How long busy servers are retried. Many scripts may start in the same minute.
 const BUSY: Duration = Duration::from_secs(10);
-/// How long to wait before that. The servers themselves let a request wait for its turn.
+/// The delay before such a retry. It is short because the servers queue requests themselves.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a command waits for the list of members, and for each address that may be stale.
+/// The timeout for fetching the member list, and for probing each address that may be stale.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long one answer may be, which is far more than any federation has to say.
+/// The size limit of a response, far above what any federation produces.
 const MOST: usize = 256 * 1024 * 1024;
 
-/// What to do about a server that does not answer.
+/// The advice for a server that does not respond.
 pub const SILENT: &str = "see whether the server runs, and whether this machine reaches its port";
 
-/// How much is read of why there is no backup.
+/// The size limit for the error body of a backup request.
 const REFUSAL: usize = 64 * 1024;
 
-/// A client that asks the servers of a context in turn, until one answers: each when the one before it has failed, or is silent
-/// for a moment.
+/// A client that tries the servers of a context in turn until one responds. It tries the next one after a failure or a short
+/// hedge delay.
 #[derive(Debug, Clone)]
 pub struct StatusClient {
     context: AdminContext,
     http: https::Client,
     consistent: bool,
-    /// Who answered last, and is asked first: a server that is frozen delays only the first answer. With how long it took.
+    /// The server that responded last, and its response time. It is tried first, so a frozen server delays only the first
+    /// request.
     answered: Arc<Mutex<Option<(Reach, Duration)>>>,
 }
 
 impl StatusClient {
-    /// A client for a context.
+    /// Creates a status API client from an administrator's context.
     #[must_use]
     pub fn new(context: AdminContext) -> Self {
         let http = https::Client {
@@ -68,41 +69,41 @@ impl StatusClient {
         StatusClient { context, http, consistent: false, answered: Arc::default() }
     }
 
-    /// The same, with or without asking the leader first.
+    /// Sets whether reads are consistent, which makes the server check with the leader first.
     #[must_use]
     pub fn consistent(self, consistent: bool) -> Self {
         StatusClient { consistent, ..self }
     }
 
-    /// The same, asking only the server with this gRPC address.
+    /// Restricts the client to the server with this gRPC address.
     ///
     /// # Errors
-    /// When the context has no such server.
+    /// Fails if the context has no such server.
     pub fn only(mut self, grpc: &str) -> Result<Self> {
         self.context.keep_only(grpc)?;
         Ok(self)
     }
 
-    /// The same, asking only the server that is reached there.
+    /// Restricts the client to the server at these addresses.
     #[must_use]
     pub fn at(mut self, reach: Reach) -> Self {
         self.context.move_to(reach);
         self
     }
 
-    /// What the client knows of the federation.
+    /// The administrator's context.
     #[must_use]
     pub fn context(&self) -> &AdminContext {
         &self.context
     }
 
-    /// Who answered last, and how long that server alone took.
+    /// The server that responded last, and its response time.
     #[must_use]
     pub fn answered(&self) -> Option<(Reach, Duration)> {
         self.answered.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Asks for the current members and saves them in the context. A failure only means that the next command asks again.
+    /// Fetches the current members and saves them in the context. After a failure, the next command tries again.
     pub async fn refresh_members(&mut self) {
         let client = self.clone().consistent(false);
         match timeout(REFRESH_TIMEOUT, client.servers()).await {
@@ -114,14 +115,14 @@ impl StatusClient {
         }
     }
 
-    /// Saves the members of an answer in the context.
+    /// Saves the member addresses from a server's response in the context.
     pub async fn update_members(&mut self, answer: &Servers) {
         let members =
             answer.servers.iter().filter_map(|s| Some(MemberAddress { id: s.id, reach: Reach::of(s)? }));
         let members: Vec<MemberAddress> = members.collect();
         let answered = self.answered().map(|(server, _)| server);
         let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
-        // Without a record of former members, only a probe tells a removed server from a tunnel.
+        // Without a record of previous members, only a probe distinguishes a removed server from a tunnel.
         let stale = if is_direct && !self.context.knows_members() {
             self.unreachable_except(&members).await
         } else {
@@ -131,7 +132,7 @@ impl StatusClient {
         self.context.update_members(&MemberUpdate { members, has_leader, answered, stale });
     }
 
-    /// The context's addresses that are not among `members`, and do not answer.
+    /// The context's addresses that are not in `members` and do not respond.
     async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<Reach> {
         let others = self.context.servers().iter().filter(|server| !has_address(members, server));
         let probes = others.map(|server| async move {
@@ -145,7 +146,7 @@ impl StatusClient {
     /// GET /api/v1/status.
     ///
     /// # Errors
-    /// When no server answers. So for all the following.
+    /// Fails if no server responds.
     pub async fn status(&self) -> Result<Status> {
         self.get("status").await
     }
@@ -153,15 +154,15 @@ impl StatusClient {
     /// GET /api/v1/servers.
     ///
     /// # Errors
-    /// When no server answers.
+    /// Fails if no server responds.
     pub async fn servers(&self) -> Result<Servers> {
         self.get("servers").await
     }
 
-    /// GET /api/v1/problems; `None` from servers of a version without it.
+    /// GET /api/v1/problems; `None` from servers too old to have it.
     ///
     /// # Errors
-    /// When no server answers.
+    /// Fails if no server responds.
     pub async fn problems(&self) -> Result<Option<Problems>> {
         match self.get("problems").await {
             Ok(problems) => Ok(Some(problems)),
@@ -173,7 +174,7 @@ impl StatusClient {
     /// GET /api/v1/clusters.
     ///
     /// # Errors
-    /// When no server answers.
+    /// Fails if no server responds.
     pub async fn clusters(&self) -> Result<Clusters> {
         self.get("clusters").await
     }
@@ -181,7 +182,7 @@ impl StatusClient {
     /// GET /api/v1/clusters/NAME.
     ///
     /// # Errors
-    /// When no server answers, or there is no such cluster.
+    /// Fails if no server responds, or there is no such cluster.
     pub async fn cluster(&self, name: &str) -> Result<OneCluster> {
         self.get(&format!("clusters/{name}")).await
     }
@@ -189,7 +190,7 @@ impl StatusClient {
     /// GET /api/v1/services.
     ///
     /// # Errors
-    /// When no server answers.
+    /// Fails if no server responds.
     pub async fn services(&self) -> Result<Services> {
         self.get("services").await
     }
@@ -197,7 +198,7 @@ impl StatusClient {
     /// GET /api/v1/services/NAMESPACE/NAME.
     ///
     /// # Errors
-    /// When no server answers, or there is no such service.
+    /// Fails if no server responds, or there is no such service.
     pub async fn service(&self, service: &str) -> Result<OneService> {
         self.get(&format!("services/{service}")).await
     }
@@ -205,7 +206,7 @@ impl StatusClient {
     /// GET /api/v1/services/NAMESPACE/NAME/endpoints?from=CLUSTER.
     ///
     /// # Errors
-    /// When no server answers, or there is no such service or cluster.
+    /// Fails if no server responds, or there is no such service or cluster.
     pub async fn endpoints(&self, service: &str, from: &str) -> Result<Endpoints> {
         self.get(&format!("services/{service}/endpoints?from={from}")).await
     }
@@ -213,7 +214,7 @@ impl StatusClient {
     /// GET /api/v1/explain/NAMESPACE/NAME?from=CLUSTER.
     ///
     /// # Errors
-    /// When no server answers, or there is no such service or cluster.
+    /// Fails if no server responds, or there is no such service or cluster.
     pub async fn explain(&self, service: &str, from: &str) -> Result<Explanation> {
         self.get(&format!("explain/{service}?from={from}")).await
     }
@@ -221,23 +222,23 @@ impl StatusClient {
     /// GET /api/v1/history, with this query.
     ///
     /// # Errors
-    /// When no server answers, or the query is refused.
+    /// Fails if no server responds, or the query is rejected.
     pub async fn history(&self, query: &str) -> Result<History> {
         self.get(&format!("history?{query}")).await
     }
 
-    /// POST /api/v1/what-if, with this query and these changed facts; a GET where there are none.
+    /// POST /api/v1/what-if with this query and these hypothetical changes; GET if there are no changes.
     ///
     /// # Errors
-    /// When no server answers, or something can not be supposed.
+    /// Fails if no server responds, or a change is invalid.
     pub async fn what_if(&self, query: &str, facts: Option<Bytes>) -> Result<WhatIf> {
         self.exchange(&format!("what-if?{query}"), facts).await
     }
 
-    /// The clusters that a cluster's connections to a service can go to; none when there is no such service.
+    /// The clusters that a cluster's connections to a service can be routed to; empty if the service does not exist.
     ///
     /// # Errors
-    /// When no server answers.
+    /// Fails if no server responds.
     pub async fn chosen_clusters(&self, service: &str, from: &str) -> Result<BTreeSet<String>> {
         match self.endpoints(service, from).await {
             Ok(endpoints) => Ok(endpoints.candidates.into_iter().map(|c| c.cluster).collect()),
@@ -246,11 +247,11 @@ impl StatusClient {
         }
     }
 
-    /// GET /api/v1/backup, from a server that does not lead if one can answer: making it takes work. Only if no server can say
-    /// that it has everything, one gives what it has.
+    /// GET /api/v1/backup. Prefers a follower, since a backup is expensive. Falls back to a possibly stale backup only if no
+    /// server can give a consistent one.
     ///
     /// # Errors
-    /// When no server answers, or they are of a version without backups.
+    /// Fails if no server responds, or the servers are too old for backups.
     pub async fn backup(&self) -> Result<Coming> {
         let Servers { freshness, servers } = self.servers().await?;
         let leader = servers.iter().find(|server| Some(server.id) == freshness.leader);
@@ -261,7 +262,7 @@ impl StatusClient {
         if !matches!(&whole, Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))) {
             return whole.map(|(_, coming)| coming);
         }
-        // A server that is cut off from the others knows no leader, and may have been behind for days.
+        // A partitioned server has no leader, and its state may be days old.
         let (server, coming) = first(in_turn(order, |server| self.backup_from(server, false))).await?;
         tracing::warn!(
             server = server.status,
@@ -289,7 +290,7 @@ impl StatusClient {
         Err(refusal(status, &said))
     }
 
-    /// Any path of one server, as it answers. Its head and each piece may take this long.
+    /// Forwards a GET to one server, and streams the response. `time_limit` applies to the headers and to each chunk.
     pub async fn pass(
         &self,
         server: &Reach,
@@ -306,7 +307,7 @@ impl StatusClient {
         self.exchange(path, None).await
     }
 
-    /// Asks the servers in turn; with `posted`, by a POST that changes nothing.
+    /// Sends a request with failover. With a body it is a POST that changes nothing.
     async fn exchange<T: DeserializeOwned>(&self, path: &str, posted: Option<Bytes>) -> Result<T> {
         let patience = Instant::now() + BUSY;
         loop {
@@ -333,7 +334,7 @@ impl StatusClient {
         }
     }
 
-    /// The servers, beginning with the one that answered last.
+    /// The servers in the order to try, starting with the one that responded last.
     fn order(&self) -> Vec<&Reach> {
         let answered = self.answered().map(|(server, _)| server);
         let mut order: Vec<&Reach> = self.context.servers().iter().collect();
@@ -355,7 +356,7 @@ impl StatusClient {
             None => self.http.get(&url).await,
         };
         let (status, body) = answer.map_err(|e| Attempt::Next(e.into()))?;
-        // Every answer of the status API is an object.
+        // Every status API response is a JSON object.
         if !body.starts_with(b"{") {
             return Err(Attempt::Next(anyhow!(
                 "what answers there is not the status API of this version ({status}): check the address and the port"
@@ -373,17 +374,17 @@ impl StatusClient {
     }
 }
 
-/// What became of asking one server.
+/// Why a request to one server failed, and whether to retry.
 enum Attempt {
-    /// Another may do better.
+    /// Try the next server.
     Next(anyhow::Error),
-    /// Another may do better, and this one later.
+    /// Try the next server, and this one again later.
     Busy(anyhow::Error),
-    /// No other will say anything else.
+    /// Do not retry: every server would give the same result.
     Final(anyhow::Error),
 }
 
-/// What these servers say, each asked when the one before it has failed.
+/// Queries the servers one after another, without hedging.
 fn in_turn<'a, F: Future>(
     whom: Vec<&'a Reach>,
     ask: impl Fn(&'a Reach) -> F,
@@ -394,7 +395,7 @@ fn in_turn<'a, F: Future>(
     })
 }
 
-/// The first answer, and whose it is; without any, what became of asking each.
+/// The first successful response and its server. Otherwise an error that lists each server's failure.
 async fn first<'a, T>(
     answers: impl Stream<Item = (&'a Reach, Result<T, Attempt>)>,
 ) -> Result<(&'a Reach, T)> {
@@ -436,7 +437,7 @@ pub fn is_live(cluster: &Cluster) -> bool {
     cluster.lease.state == LeaseState::Live
 }
 
-/// Whether a cluster's lease is live and its catalog is whole.
+/// Whether a cluster's lease is live and its catalog is synced.
 #[must_use]
 pub fn is_synced(cluster: &Cluster) -> bool {
     is_live(cluster) && cluster.session.as_ref().is_some_and(|s| s.synced)

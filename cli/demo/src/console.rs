@@ -1,10 +1,10 @@
-//! What the demo shows: each claim as it is proved, with its time, and a table at the end.
+//! The demo's output: each verified claim with its time, and a table at the end.
 
 use sealane_client::output;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// Where the demo speaks. Whatever is said here was verified before it is said.
+/// Prints the demo's progress. Callers verify each claim before they print it.
 #[derive(Debug)]
 pub struct Console {
     start: Instant,
@@ -15,14 +15,14 @@ pub struct Console {
 }
 
 impl Console {
-    /// Speaks to standard output.
+    /// A console that prints to standard output.
     #[must_use]
     pub fn loud() -> Self {
         let colours = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         Console { start: Instant::now(), loud: true, colours, steps: 0, measured: Vec::new() }
     }
 
-    /// Speaks to nobody, for tests.
+    /// A console that prints nothing, for tests.
     #[must_use]
     pub fn silent() -> Self {
         Console { start: Instant::now(), loud: false, colours: false, steps: 0, measured: Vec::new() }
@@ -34,38 +34,38 @@ impl Console {
         self.start.elapsed()
     }
 
-    /// Begins a step.
+    /// Prints the title of the next demo step.
     pub fn step(&mut self, title: &str) {
         self.steps += 1;
         let text = self.paint("1", &format!("{:>2}  {title}", self.steps));
         self.print(&format!("\n{text}"));
     }
 
-    /// Says what is going on.
+    /// Prints a note.
     pub fn note(&mut self, text: &str) {
         let text = self.paint("2", text);
         self.print(&format!("      {text}"));
     }
 
-    /// Says that a claim was proved.
+    /// Prints a verified claim.
     pub fn proved(&mut self, claim: &str) {
         let tick = self.paint("32", "ok");
         let at = self.paint("2", &format!("[{:5.1} s]", self.start.elapsed().as_secs_f64()));
         self.print(&format!("  {tick}  {claim}  {at}"));
     }
 
-    /// Says that a claim was proved, and how long it took; the time is in the last table.
+    /// Prints a verified claim with its duration, and adds the duration to the summary table.
     pub fn timed(&mut self, claim: &str, measure: &str, took: Duration) {
         self.proved(&format!("{claim}: {}", span(took)));
         self.measured.push([measure.to_owned(), span(took)]);
     }
 
-    /// Puts a number into the last table.
+    /// Adds a value to the summary table.
     pub fn measure(&mut self, measure: &str, value: impl ToString) {
         self.measured.push([measure.to_owned(), value.to_string()]);
     }
 
-    /// Prints the table of everything that was measured.
+    /// Prints the table of all measurements.
     pub fn summary(&mut self) {
         let total = span(self.start.elapsed());
         self.measure("the whole demo", total);
@@ -73,11 +73,11 @@ impl Console {
         self.print(&format!("\n{table}"));
     }
 
-    /// Prints a text as it is.
+    /// Prints a text without formatting, unless the console is quiet.
     pub fn print(&self, text: &str) {
         if self.loud {
             let mut out = io::stdout().lock();
-            // A closed pipe is no failure of what was shown.
+            // A closed pipe does not fail the demo.
             let _ = writeln!(out, "{text}").and_then(|()| out.flush());
         }
     }
@@ -87,7 +87,7 @@ impl Console {
     }
 }
 
-/// A time, in the unit that suits it.
+/// Formats a duration in a suitable unit.
 #[must_use]
 pub fn span(time: Duration) -> String {
     if time < Duration::from_millis(1) {

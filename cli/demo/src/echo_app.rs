@@ -1,5 +1,5 @@
-//! The small application of the demo and the tests: it says who it is and gives back the request's marker. Beside it
-//! stand those who call it and overhear calls where there are no other programs.
+//! The sample application of the demo and the tests. It responds with its name and echoes the request's marker. The
+//! submodules call it and inspect its traffic in images that have no other tools.
 
 pub mod call;
 pub mod sniff;
@@ -20,24 +20,24 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Connections at a time; more wait in the listener's queue.
+/// Concurrent connections; further ones wait in the listen queue.
 const CONNECTIONS: usize = 256;
 
 /// Arguments of `sealane app`.
 #[derive(Debug, clap::Args)]
 pub struct AppArgs {
-    /// Where to listen.
+    /// The address to listen on.
     #[arg(long)]
     pub listen: SocketAddr,
-    /// Who it says it is: CLUSTER/POD.
+    /// The name to respond with: CLUSTER/POD.
     #[arg(long)]
     pub name: String,
 }
 
-/// Serves until the process ends.
+/// Runs the sample application's HTTP server until the process exits.
 ///
 /// # Errors
-/// When the address can not be listened on.
+/// Fails if the address cannot be bound.
 pub async fn run(args: AppArgs) -> Result<()> {
     let listener =
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;

@@ -1,4 +1,4 @@
-//! A whole federation on this machine: real processes of the real binary, on loopback addresses of its own.
+//! A whole federation on this machine: real processes of the real binary, on its own loopback addresses.
 //!
 //! Law: everything is done by commands that an operator could type, and everything is read from what the processes
 //! themselves say. No process and no file outlives the one who started it: children die with their parent

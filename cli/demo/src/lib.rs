@@ -1,8 +1,8 @@
-//! `sealane demo`: a whole federation on this machine, that proves what it claims.
+//! `sealane demo`: runs a whole federation on this machine, and verifies each claim.
 //!
-//! Law: every line marked `ok` was verified on real output of real processes before it was printed; the first claim
-//! that does not hold ends the demo with its reason, and a non-zero exit code. Each step is a function of the world,
-//! and an end-to-end test as well.
+//! Invariant: every line marked `ok` was verified against real processes before it was printed. The first failed claim ends
+//! the demo with its reason and a non-zero exit code. Each step is a function of the demo environment, and also an
+//! end-to-end test.
 
 pub mod console;
 pub mod echo_app;
@@ -31,7 +31,7 @@ Examples:
 Everything runs on its own loopback addresses (127.x) and in one temporary directory. Both are free again when the \
 demo ends, even if it is killed.";
 
-/// `sealane demo`.
+/// Arguments of `sealane demo`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct DemoArgs {
@@ -46,10 +46,10 @@ pub struct DemoArgs {
     pub verbose: bool,
 }
 
-/// Runs the demo until its end or a signal.
+/// Runs the demo until it finishes or a signal arrives.
 ///
 /// # Errors
-/// When a claim does not hold.
+/// Fails if a claim does not hold.
 pub async fn run(args: DemoArgs) -> Result<ExitCode> {
     let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
         .map(signal)
@@ -60,7 +60,7 @@ pub async fn run(args: DemoArgs) -> Result<ExitCode> {
         let waiting = signals.iter_mut().map(|s| Box::pin(s.recv()));
         futures::future::select_all(waiting).await;
     };
-    // On a signal the demo is dropped where it stands, and with it every process and file.
+    // A signal drops the demo future, which stops every process and deletes every file.
     tokio::select! {
         result = demo(&args) => result.map(|()| ExitCode::SUCCESS),
         () = stopped => Ok(ExitCode::from(130)),
@@ -79,13 +79,13 @@ async fn demo(args: &DemoArgs) -> Result<()> {
     }
     let result = prove(&lab, &mut console, args.keep).await;
     if result.is_err() {
-        // The logs leave with the directory.
+        // Show the logs now: they are deleted with the directory.
         show_logs(&lab);
     }
     result.map_err(with_way_out)
 }
 
-/// Says what may help, where something did not answer in time.
+/// Adds advice to a timeout error.
 fn with_way_out(error: anyhow::Error) -> anyhow::Error {
     if !error.chain().any(|cause| cause.is::<Late>() || cause.is::<Elapsed>()) {
         return error;
@@ -104,10 +104,10 @@ async fn prove(lab: &Lab, console: &mut Console, keep: bool) -> Result<()> {
     Ok(())
 }
 
-/// Every step after the enrolment, in order.
+/// Runs all demo steps that follow enrollment, in order.
 ///
 /// # Errors
-/// When a claim does not hold.
+/// Fails if a claim does not hold.
 pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
     steps::cross_cluster::export_becomes_callable(world, console).await?;
     steps::cross_cluster::both_identities(world, console).await?;
@@ -121,7 +121,7 @@ pub async fn steps(world: &mut World, console: &mut Console) -> Result<()> {
     steps::unexport::refused(world, console).await
 }
 
-/// The last warnings and errors of every process, for whoever wants to know why.
+/// Prints the last warnings and errors of every process.
 pub fn show_logs(lab: &Lab) {
     let Ok(entries) = std::fs::read_dir(lab.launcher().logs()) else { return };
     for entry in entries.flatten() {
@@ -148,7 +148,7 @@ async fn leave_running(world: &mut World, console: &Console) -> Result<()> {
     std::future::pending().await
 }
 
-/// The command after which `sealane` in a shell is this program, and asks the demo's servers.
+/// The shell command that makes `sealane` run this program against the demo's servers.
 fn exports(binary: &Path, context: &Path) -> String {
     let [folder, context] =
         [binary.parent().unwrap_or(binary), context].map(|p| quoted(&p.to_string_lossy()));

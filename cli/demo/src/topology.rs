@@ -1,6 +1,6 @@
-//! The demo's world: three servers, and the clusters `east`, `west` and `edge`.
+//! The demo environment: three servers, and the clusters `east`, `west` and `edge`.
 //!
-//! `east` and `edge` share the network `lan`; `west` has its own, and its pods have the very addresses of `east`'s.
+//! `east` and `edge` share the network `lan`. `west` has its own, and its pods have the same addresses as `east`'s.
 
 use crate::echo_app::Greeting;
 use crate::harness::http::{self, marker};
@@ -9,42 +9,42 @@ use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a change may take to arrive before the demo gives up.
+/// How long a change may take to propagate before the demo fails.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The networks of the block.
+/// The subnets of the clusters within the demo's address block.
 const EAST: u8 = 1;
 const WEST: u8 = 3;
 const EDGE: u8 = 5;
-/// The pods of `east`, and of `west` under the same addresses.
+/// The pod subnet of `east`, which `west` uses too.
 const SHARED_PODS: u8 = 8;
 const EDGE_PODS: u8 = 9;
 
-/// Where a pod called `client` listens for what it calls.
+/// The outbound ports of the `client` pods.
 const ECHO: u16 = 18_001;
 const CART: u16 = 18_002;
 const STOCK: u16 = 18_003;
 
-/// Everything that runs.
+/// All processes of the demo.
 #[derive(Debug)]
 pub struct World {
-    /// Its piece of the machine.
+    /// The demo's loopback addresses and directory.
     pub lab: Lab,
-    /// The servers.
+    /// The federation servers.
     pub federation: Federation,
-    /// Calls the others.
+    /// The cluster that calls the others.
     pub east: Site,
-    /// Far away: reached only through its gateway.
+    /// The cluster in another network, reached only through its gateway.
     pub west: Site,
-    /// In one network with `east`.
+    /// The cluster in the same network as `east`.
     pub edge: Site,
 }
 
 impl World {
-    /// The clusters without their pods.
+    /// Enrols the clusters, without pods.
     ///
     /// # Errors
-    /// When any command fails or a process does not become ready.
+    /// Fails if a command fails, or a process does not become ready.
     pub async fn enrol(federation: Federation, lab: &Lab) -> Result<Self> {
         let site = |spec| Site::enrol(&federation, lab, spec);
         let (east, west, edge) = tokio::try_join!(
@@ -58,7 +58,7 @@ impl World {
     /// Starts every pod, and writes every Service; nothing is exported yet.
     ///
     /// # Errors
-    /// When a process does not become ready.
+    /// Fails if a process does not become ready.
     pub async fn populate(&mut self) -> Result<()> {
         let lab = self.lab.clone();
         let shared = |host| lab.address(SHARED_PODS, host);
@@ -90,18 +90,18 @@ impl World {
         Ok(())
     }
 
-    /// Where the client pod of a cluster calls a service of the namespace `shop`.
+    /// The address at which a cluster's client pod calls a service of the namespace `shop`.
     ///
     /// # Errors
-    /// When it does not call it.
+    /// Fails if the pod has no listener for that service.
     pub fn road(site: &Site, service: &str) -> Result<SocketAddr> {
         site.pod("client")?.calls(&format!("shop/{service}:80"))
     }
 
-    /// One request from a cluster's client to a service, and who answered.
+    /// Sends one request from a cluster's client to a service, and returns the response.
     ///
     /// # Errors
-    /// When nobody answered well.
+    /// Fails if there is no correct response.
     pub async fn call(site: &Site, service: &str) -> Result<Greeting> {
         let marker = marker()?;
         let answer = http::ask(Self::road(site, service)?, &marker, Duration::from_secs(5)).await?;
@@ -114,18 +114,18 @@ impl World {
         Ok(greeting)
     }
 
-    /// The clusters.
+    /// The three demo clusters.
     #[must_use]
     pub fn sites(&self) -> [&Site; 3] {
         [&self.east, &self.west, &self.edge]
     }
 
-    /// The clusters, to be changed.
+    /// The clusters, mutably.
     pub fn sites_mut(&mut self) -> [&mut Site; 3] {
         [&mut self.east, &mut self.west, &mut self.edge]
     }
 
-    /// Every process that ended though it should run.
+    /// The names of the processes that exited unexpectedly.
     pub fn ended(&mut self) -> Vec<String> {
         let mut names: Vec<String> = self.sites_mut().into_iter().flat_map(Site::ended).collect();
         let servers = self.federation.servers.iter_mut().filter_map(|s| s.process.as_mut());

@@ -1,6 +1,6 @@
-//! What `--help` of the operator's commands ends with. A test holds every example against the command line.
+//! The examples at the end of each operator command's `--help`. A test parses every example.
 
-/// `sealane`.
+/// The examples of `sealane --help`.
 pub(super) const ALL: &str = "\
 Examples:
   sealane demo                                        run a whole federation on this machine and test it
@@ -10,7 +10,7 @@ Examples:
   sealane check shop/cart --from east                 make a call, and name the first broken step
   sealane endpoints shop/cart --from east -o json | jq .";
 
-/// `sealane status`.
+/// The examples of `sealane status`.
 pub(super) const STATUS: &str = "\
 Examples:
   sealane status
@@ -21,7 +21,7 @@ Examples:
   sealane status --federation-context hub   ask the servers in the Kubernetes cluster of this kubeconfig context
   sealane status -o json | jq -r '.problems[] | .code + \" \" + .subject.name'";
 
-/// `sealane clusters`.
+/// The examples of `sealane clusters`.
 pub(super) const CLUSTERS: &str = "\
 Examples:
   sealane clusters
@@ -29,24 +29,24 @@ Examples:
   sealane clusters east                 with its gateways, lanes and witnesses
   sealane clusters -o json | jq '.clusters[] | select(.standing != \"live\") | .name'";
 
-/// `sealane services`.
+/// The examples of `sealane services`.
 pub(super) const SERVICES: &str = "\
 Examples:
   sealane services
   sealane services shop/cart            with the conflicts between its exporters";
 
-/// `sealane endpoints`.
+/// The examples of `sealane endpoints`.
 pub(super) const ENDPOINTS: &str = "\
 Examples:
   sealane endpoints shop/cart --from east
   sealane endpoints shop/cart --from east -o json | jq .candidates";
 
-/// `sealane explain`.
+/// The examples of `sealane explain`.
 pub(super) const EXPLAIN: &str = "\
 Example:
   sealane explain shop/cart --from east";
 
-/// `sealane history`.
+/// The examples of `sealane history`.
 pub(super) const HISTORY: &str = "\
 Examples:
   sealane history --since 02:50         what changed since ten to three, today or yesterday
@@ -57,7 +57,7 @@ Examples:
 Each server keeps what it applied for seven days, or the latest 64 MiB. The server that knows most answers. A line \
 that begins with `gap` says that changes are missing.";
 
-/// `sealane what-if`.
+/// The examples of `sealane what-if`.
 pub(super) const WHAT_IF: &str = "\
 Examples:
   sealane what-if --cluster-down west           who goes where, and who loses a service
@@ -85,7 +85,7 @@ expires, and `sealane status` shows a warning. Run this command only if the clus
 
 An expired lease alone does not withdraw a cluster: the clusters that probe it must also find it down.";
 
-/// `sealane cluster remove`.
+/// The examples of `sealane cluster remove`.
 pub(super) const REMOVE_CLUSTER: &str = "\
 Example:
   sealane cluster remove east
@@ -93,7 +93,7 @@ Example:
 The cluster can join again under the same name, with a new join token or after `sealane cluster add`. Its old \
 certificates are never accepted again.";
 
-/// `sealane server raise-version`.
+/// The examples of `sealane server raise-version`.
 pub(super) const RAISE_VERSION: &str = "\
 Example:
   sealane server raise-version
@@ -101,7 +101,7 @@ Example:
 Run this command when every server runs the new version; the command checks that first. Before it, you can still go \
 back to the older version. Afterwards you cannot.";
 
-/// `sealane upgrade`.
+/// The examples of `sealane upgrade`.
 pub(super) const UPGRADE: &str = "\
 Examples:
   sealane upgrade --check
@@ -111,7 +111,7 @@ Examples:
 
 Run the `sealane` of the version that you want to upgrade to: the command compares everything with itself.";
 
-/// `sealane server remove`.
+/// The examples of `sealane server remove`.
 pub(super) const REMOVE_SERVER: &str = "\
 Examples:
   sealane status                        show the servers with their ids
@@ -128,7 +128,7 @@ mod tests {
     use super::super::Args;
     use clap::{Command, CommandFactory, Parser};
 
-    /// The commands that do something, each with its path.
+    /// Collects the leaf commands, each with its path.
     fn leaves<'a>(command: &'a Command, path: &str, found: &mut Vec<(String, &'a Command)>) {
         let path = format!("{path}{} ", command.get_name());
         let mut below =
@@ -139,19 +139,19 @@ mod tests {
         below.for_each(|c| leaves(c, &path, found));
     }
 
-    /// The words of an example, up to where its explanation or another command begins.
+    /// Splits an example into arguments, up to its explanation, a pipe or a redirection.
     fn words(example: &str) -> Vec<String> {
         let end = ["   ", " | ", " > "].iter().filter_map(|mark| example.find(mark)).min();
         let own = example[..end.unwrap_or(example.len())].split_whitespace();
         own.map(|word| word.trim_matches('\'').to_owned()).collect()
     }
 
-    /// The lines that begin with the program's name, or with the name under which a component is a program as well.
+    /// The example lines: those that begin with the program's name, or with a component's own program name.
     fn examples(help: &str) -> Vec<Vec<String>> {
         let whole = help.split("\\\n").map(str::trim_start).collect::<Vec<_>>().join(" ");
         let lines = whole.lines().filter_map(|line| {
             let line = line.trim_start();
-            // What comes before is another program, whose output is read.
+            // The text before the pipe belongs to another program.
             let own = line.find("sealane ").filter(|at| *at == 0 || line[..*at].ends_with("| "));
             match own {
                 Some(at) => Some(words(&line[at..])),
@@ -161,7 +161,7 @@ mod tests {
         lines.collect()
     }
 
-    /// The help of a command, and of all below it.
+    /// Collects the help texts of a command and all its subcommands.
     fn helps(command: &mut Command, found: &mut Vec<String>) {
         found.push(command.render_long_help().to_string());
         command.get_subcommands_mut().for_each(|c| helps(c, found));

@@ -1,12 +1,12 @@
-//! The global options in commands that ask no server: they would be ignored there, so they are not shown, and refused.
+//! Hides and rejects the global options in commands that query no server, where they would be ignored.
 
 use clap::{Arg, ArgAction};
 
-/// Said to who gives one of them.
+/// The error for such an option.
 const REFUSAL: &str = "this command does not ask the federation's servers, so the option has no effect here (use \
                        --kube-context for the context of a kubeconfig)";
 
-/// Options that stand in the places of the global ones: clap leaves out a global option where there is one of its name.
+/// Options that shadow the global ones: clap omits a global option if a command has one of the same name.
 pub(super) fn none() -> [Arg; 5] {
     let [context, legacy_context, federation, consistent] = but_output();
     let output = Arg::new("output")
@@ -17,7 +17,7 @@ pub(super) fn none() -> [Arg; 5] {
     [context, legacy_context, federation, output, consistent]
 }
 
-/// The same, for a command that prints in either format.
+/// Like `none`, for a command that supports `--output`.
 pub(super) fn but_output() -> [Arg; 4] {
     [
         Arg::new("context")

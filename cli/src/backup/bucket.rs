@@ -17,29 +17,29 @@ use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-/// How long one request may take: what is sent or fetched in it may be large.
+/// The timeout of one request, which may transfer a lot of data.
 const PATIENCE: &str = "10 minutes";
-/// The size of a part of an upload, and how many of them are on their way at a time: together they are what it takes in memory.
+/// The size of an upload part, and the number of parts in flight. Their product is the memory use.
 const PART: usize = 8 << 20;
 const PARTS: usize = 2;
-/// How many pieces of a download wait for who reads them.
+/// The number of downloaded chunks that are queued for the reader.
 const WAITING: usize = 16;
 
 /// A folder in a bucket.
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     store: Arc<dyn ObjectStore>,
-    /// Without slashes at its ends.
+    /// The path, without leading or trailing slashes.
     path: String,
 }
 
-/// Where a bucket, account and credentials are, the environment says; only the names come from the command line.
+/// Opens a bucket. The endpoint and credentials come from the environment; only the names come from the command line.
 fn open(bucket: &Bucket, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
     if !by_metadata {
         let given = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         credentials::check(bucket.cloud, given)?;
     }
-    // The library takes its cryptography for TLS from nowhere else. What was installed before is as good.
+    // The library uses only the process-wide TLS crypto provider. One that is already installed is fine.
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
@@ -69,10 +69,10 @@ fn open_s3(builder: AmazonS3Builder, bucket: &str) -> Result<Arc<dyn ObjectStore
 }
 
 impl Folder {
-    /// The folder that a place names.
+    /// Opens the folder that a bucket URL names.
     ///
     /// # Errors
-    /// When there are no credentials for it.
+    /// Fails if there are no credentials for the bucket.
     pub(super) fn of(bucket: &Bucket, by_metadata: bool) -> Result<Self> {
         Ok(Folder { store: open(bucket, by_metadata)?, path: bucket.path.clone() })
     }
@@ -82,7 +82,7 @@ impl Folder {
         Ok(Path::parse(path.collect::<Vec<_>>().join("/"))?)
     }
 
-    /// The names of the files in it.
+    /// Lists the file names in the folder.
     async fn names(&self) -> Result<Vec<String>> {
         let folder = self.at("")?;
         let listed = self.store.list_with_delimiter(Some(&folder)).await;
@@ -91,19 +91,19 @@ impl Folder {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Begins a file. It is there once [`Upload::finish`] returned, and not before.
+    /// Starts an upload. The file appears only once [`BucketUpload::finish`] has returned.
     ///
     /// # Errors
-    /// When no file can have that name.
+    /// Fails if the name is not a valid object path.
     pub(super) fn upload(&self, name: &str) -> Result<Upload> {
         let writer = BufWriter::with_capacity(Arc::clone(&self.store), self.at(name)?, PART);
         Ok(Upload(writer.with_max_concurrency(PARTS)))
     }
 
-    /// Deletes the oldest backups of this federation, so that `keep` stay; gives the names of those that went.
+    /// Deletes all but the newest `keep` backups of this federation, and returns the deleted names.
     ///
     /// # Errors
-    /// When the bucket refuses.
+    /// Fails if the bucket cannot be listed, or a deletion fails.
     pub(super) async fn prune(&self, federation: &str, keep: usize) -> Result<Vec<String>> {
         let surplus = retention::surplus(&self.names().await?, federation, keep);
         for name in &surplus {
@@ -134,7 +134,7 @@ impl Folder {
                     Err(error) => Err(io::Error::other(error)),
                 };
                 let last = piece.is_err();
-                // Whoever reads may have had enough.
+                // The reader may have stopped early.
                 if to.send(piece).await.is_err() || last {
                     return;
                 }
@@ -144,22 +144,22 @@ impl Folder {
     }
 }
 
-/// A file on its way into a bucket.
+/// An upload in progress.
 #[derive(Debug)]
 pub(super) struct Upload(BufWriter);
 
 impl Upload {
-    /// Sends more of it.
+    /// Sends the next chunk.
     pub(super) async fn put(&mut self, piece: Bytes) -> Result<()> {
         self.0.put(piece).await.context("cannot write into the bucket")
     }
 
-    /// Makes it a file.
+    /// Completes the upload.
     pub(super) async fn finish(mut self) -> Result<()> {
         self.0.shutdown().await.context("cannot write into the bucket")
     }
 
-    /// Leaves nothing of it.
+    /// Aborts the upload, and deletes its parts.
     pub(super) async fn abandon(mut self) {
         if let Err(error) = self.0.abort().await {
             tracing::warn!(%error, "cannot remove the parts of an unfinished backup from the bucket");
@@ -167,19 +167,19 @@ impl Upload {
     }
 }
 
-/// Fetches one backup: the one that the place names, or the newest of a folder, of this federation if one is given.
+/// Downloads the backup that the URL names, or the newest in a folder, optionally of one federation.
 ///
 /// # Errors
-/// When there is none, or it can not be fetched.
+/// Fails if there is no such backup, or the download fails.
 pub(super) async fn fetch(bucket: &Bucket, by_metadata: bool, federation: Option<&str>) -> Result<Arriving> {
     let arriving = Folder::of(bucket, by_metadata)?.fetch(federation).await;
     arriving.with_context(|| format!("cannot read a backup from the bucket {}", bucket.name))
 }
 
-/// What arrives piece by piece, for who reads it in a thread of its own.
+/// A blocking reader over a download, for use in a separate thread.
 #[derive(Debug)]
 pub(super) struct Arriving {
-    /// Its name, where the caller named only a folder.
+    /// The name of the chosen backup, if the caller named only a folder.
     pub(super) chosen: Option<String>,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     now: Bytes,
@@ -216,7 +216,7 @@ mod tests {
         spawn_blocking(read).await.unwrap().unwrap()
     }
 
-    /// An S3-compatible store with these objects and without DeleteObjects. Reports the path of each DELETE.
+    /// A mock S3-compatible store with these objects and without DeleteObjects. Reports the path of each DELETE.
     async fn serve_s3(listener: TcpListener, keys: [String; 2], deleted: mpsc::Sender<String>) {
         let contents = keys.map(|key| {
             format!("<Contents><Key>{key}</Key><Size>1</Size><LastModified>2026-11-21T00:00:00Z</LastModified></Contents>")
@@ -264,7 +264,7 @@ mod tests {
     async fn only_whole_backups_are_in_a_bucket_and_the_newest_is_read() {
         let folder = Folder { store: Arc::new(InMemory::new()), path: "a/b".to_owned() };
         let names = [21, 22, 23, 24].map(|day| format!("sealane-07-202611{day}T000000Z.backup"));
-        // The second is longer than a part, and so is the last, which breaks off.
+        // The second backup is larger than a part. So is the last, which is aborted.
         let contents = [b"one".to_vec(), vec![2; PART + 1], b"three".to_vec(), vec![4; PART + 1]];
         for (name, content) in names.iter().zip(contents.clone()) {
             let mut upload = folder.upload(name).unwrap();

@@ -1,12 +1,12 @@
-//! By which credentials a bucket is opened.
+//! Checks that the environment has credentials for a bucket.
 //!
-//! The library asks the metadata service of a cloud's machine where it finds no others. Here nobody asks that service who was
-//! not told to: on another network its address may be anybody's.
+//! Without other credentials, the library queries the cloud's instance metadata service. Sealane allows that only on
+//! request: on another network, anyone could own that address.
 
 use super::location::Cloud;
 use anyhow::{Result, ensure};
 
-/// The ways to give credentials by environment variables; all variables of a way are needed.
+/// The sets of environment variables that give credentials. All variables of one set are needed.
 const AWS: &[&[&str]] = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
@@ -20,10 +20,10 @@ const AZURE: &[&[&str]] = &[
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_SECRET"],
 ];
 
-/// Whether the environment gives credentials for a cloud.
+/// Checks that the environment has credentials for a cloud.
 ///
 /// # Errors
-/// With the ways to give some, when it does not.
+/// The error lists the variables to set.
 pub(super) fn check(cloud: Cloud, given: impl Fn(&str) -> bool) -> Result<()> {
     let ways = match cloud {
         Cloud::Aws => AWS,

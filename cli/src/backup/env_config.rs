@@ -1,7 +1,7 @@
 //! Configures the bucket clients from environment variables.
 //!
-//! A variable that comes from a Secret has the byte-order mark and line end of the file that the Secret was made from. Both would
-//! spoil a signature, so each value is set again without them.
+//! A variable that comes from a Secret keeps the byte-order mark and line ending of the Secret's source file. Both would
+//! break request signatures, so each value is set again without them.
 
 use crate::transcode;
 use anyhow::{Context, Result};
@@ -27,7 +27,7 @@ pub(super) fn google() -> Result<GoogleCloudStorageBuilder> {
     for (key, mut value) in settings("GOOGLE_", std::env::vars_os()) {
         let is_path =
             matches!(key, GoogleConfigKey::ServiceAccount | GoogleConfigKey::ApplicationCredentials);
-        // The library reports a missing file, if it needs it.
+        // `object_store` reports a missing credentials file if it needs that file.
         if is_path && std::fs::exists(&value).unwrap_or(false) {
             let path = transcode::credentials_file(value.as_ref());
             value = path.with_context(|| format!("the credentials file {value}"))?.display().to_string();
@@ -37,7 +37,7 @@ pub(super) fn google() -> Result<GoogleCloudStorageBuilder> {
     Ok(builder)
 }
 
-/// The library's settings among the variables with this prefix.
+/// The `object_store` settings in the environment variables with this prefix.
 fn settings<Key: FromStr>(
     prefix: &str,
     variables: impl Iterator<Item = (OsString, OsString)>,

@@ -1,37 +1,37 @@
-//! Where backups are: a file, the standard streams, or a bucket.
+//! Backup locations: a file, the standard streams, or a bucket.
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// A place, as the command line names it.
+/// A backup location, as given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
     /// `-`: standard output, or standard input.
     Standard,
-    /// A file.
+    /// A local file.
     File(PathBuf),
     /// A bucket, with a path in it.
     Bucket(Bucket),
 }
 
-/// A bucket of a cloud.
+/// A bucket in cloud storage, with a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
-    /// Whose.
+    /// The storage provider.
     pub cloud: Cloud,
-    /// Azure's storage account; empty elsewhere.
+    /// The Azure storage account; empty for other providers.
     pub account: String,
-    /// Its name; on Azure, that of the container.
+    /// The bucket's name; on Azure, the container's.
     pub name: String,
-    /// The path in it, without slashes at its ends: a folder of backups, or one backup.
+    /// The path in the bucket, without leading or trailing slashes: a folder of backups, or one backup.
     pub path: String,
 }
 
-/// Whose bucket it is.
+/// The provider of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cloud {
-    /// Amazon S3, and what speaks like it.
+    /// Amazon S3, and S3-compatible stores.
     Aws,
     /// Google Cloud Storage.
     Google,

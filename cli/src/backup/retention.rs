@@ -1,15 +1,15 @@
-//! What the backups in a bucket are called, and which of them stay.
+//! The naming and retention of backups in a bucket.
 //!
-//! Law: a name says whose backup it is and when it was made, so that nobody's other files are ever taken for one.
+//! Invariant: a name contains the federation and the time, so that no other file is ever mistaken for a backup.
 
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 
 const START: &str = "sealane-";
 const END: &str = ".backup";
-/// As in 20261221T133000Z.
+/// The length of a timestamp such as 20261221T133000Z.
 const TIME: usize = 16;
-/// How many milliseconds may be between a name's time and the backup's own. Two machines tell them, each by its clock.
+/// The allowed difference between the time in a name and the backup's own. They come from the clocks of two machines.
 const APART: u64 = 15 * 60 * 1000;
 
 /// The name of a backup of this federation.
@@ -17,22 +17,22 @@ pub(super) fn name(federation: &str, taken: Millis) -> String {
     format!("{START}{federation}-{}{END}", stamp(taken))
 }
 
-/// A time as names have it: an earlier one is less as a text, too.
+/// Formats a time for a name, so that names sort by time.
 fn stamp(at: Millis) -> String {
     clock::rfc3339(Millis(at.0 / 1000 * 1000)).replace(['-', ':'], "")
 }
 
-/// The federation and the time in a name; `None` where it is no backup's.
+/// The federation and the time in a name; `None` if it is not a backup's name.
 fn parts(name: &str) -> Option<(&str, &str)> {
     let (federation, time) = name.strip_prefix(START)?.strip_suffix(END)?.rsplit_once('-')?;
     let is_time = time.len() == TIME && time.ends_with('Z') && time.is_ascii();
     (is_time && !federation.is_empty()).then_some((federation, time))
 }
 
-/// Compares the name by which a backup was chosen with the time that its server signed.
+/// Verifies that the time in a backup's name matches the time that the server signed.
 ///
 /// # Errors
-/// With a sentence, when it was made at another time than its name says.
+/// Fails if the backup was made at a different time than its name says.
 pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
     let (first, last) = (stamp(Millis(taken.0.saturating_sub(APART))), stamp(taken.plus(APART)));
     match parts(name) {
@@ -45,12 +45,12 @@ pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
     }
 }
 
-/// Whether a path in a bucket ends with the name of one backup.
+/// Whether a bucket path names a single backup rather than a folder.
 pub(super) fn is_backup(path: &str) -> bool {
     path.ends_with(END)
 }
 
-/// Those of the names that have to go, so that the newest `keep` backups of this federation stay.
+/// The names to delete, so that the newest `keep` backups of this federation remain.
 pub(super) fn surplus(names: &[String], federation: &str, keep: usize) -> Vec<String> {
     let of_this = |name: &&String| parts(name).is_some_and(|(whose, _)| whose == federation);
     let mut own: Vec<&String> = names.iter().filter(of_this).collect();
@@ -58,10 +58,10 @@ pub(super) fn surplus(names: &[String], federation: &str, keep: usize) -> Vec<St
     own.iter().take(own.len().saturating_sub(keep)).map(|name| (*name).clone()).collect()
 }
 
-/// The newest backup of these names: of this federation, if one is given.
+/// The newest backup among these names, optionally of one federation.
 ///
 /// # Errors
-/// With a sentence, when there is none, or nobody says of which federation it is to be.
+/// Fails if there is none, or if several federations have backups and none was given.
 pub(super) fn newest<'a>(names: &'a [String], federation: Option<&str>) -> Result<&'a str, String> {
     let mut found: Vec<(&str, &str, &str)> = names
         .iter()

@@ -1,10 +1,10 @@
-//! A backup that only passes by here, on its way from a server's pod to standard output.
+//! Verifies a backup that is streamed from a server's pod to standard output.
 
 use anyhow::{Context, Result, ensure};
 use sealane_federation::backup::Passing;
 use std::io::{self, Write};
 
-/// Where a backup goes, and what went there of it.
+/// A writer that checks whether the bytes written form a complete backup.
 #[derive(Debug)]
 pub(crate) struct Checked<W> {
     to: W,
@@ -16,10 +16,10 @@ impl<W: Write> Checked<W> {
         Checked { to, passing: Passing::default() }
     }
 
-    /// Ends it.
+    /// Flushes the output, and checks that the backup is complete.
     ///
     /// # Errors
-    /// When it can not be written, or was not all of a backup.
+    /// Fails if the output cannot be written, or the backup is incomplete.
     pub(crate) fn finish(mut self) -> Result<()> {
         self.to.flush().context("cannot write the backup to standard output")?;
         ensure!(

@@ -1,4 +1,4 @@
-//! Where a backup goes while it comes, and how it becomes one only when it is whole.
+//! Writes a backup to its destination, and commits it only when it is complete.
 
 use super::bucket::{Folder, Upload};
 use super::location::Place;
@@ -14,21 +14,21 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// A backup on its way.
+/// A backup that is being written.
 #[derive(Debug)]
 pub(super) enum Saving {
-    /// To whoever reads standard output, who sees by the exit code whether it is whole.
+    /// To standard output. The exit code tells the reader whether it is complete.
     Standard,
-    /// To a file beside the one that it becomes.
+    /// To a temporary file next to the final one.
     File(NamedTempFile, PathBuf),
-    /// To a bucket, under this name.
+    /// Uploads to a bucket, under this object name.
     Bucket(Folder, Box<Upload>, String),
 }
 
-/// Refuses to print a backup where people read.
+/// Refuses to print a backup to a terminal.
 ///
 /// # Errors
-/// When standard output is a terminal.
+/// Fails if standard output is a terminal.
 pub(crate) fn spare_terminal() -> Result<()> {
     ensure!(
         !io::stdout().is_terminal(),
@@ -37,7 +37,7 @@ pub(crate) fn spare_terminal() -> Result<()> {
     Ok(())
 }
 
-/// Refuses to replace a file that is no backup: it may be the root key, which people keep beside their backups.
+/// Refuses to replace a file that is not a backup. It may be the root key, which people keep next to their backups.
 fn spare_other(path: &Path) -> Result<()> {
     let mut head = Vec::new();
     match File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut head)) {
@@ -55,10 +55,10 @@ fn spare_other(path: &Path) -> Result<()> {
 }
 
 impl Saving {
-    /// Begins.
+    /// Opens the destination.
     ///
     /// # Errors
-    /// When nothing can be written there.
+    /// Fails if the destination is not writable.
     pub(super) fn begin(place: &Place, federation: &str, by_metadata: bool) -> Result<Self> {
         match place {
             Place::Standard => {
@@ -82,10 +82,10 @@ impl Saving {
         }
     }
 
-    /// Takes the next piece.
+    /// Writes the next chunk.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails on a write error.
     pub(super) async fn put(&mut self, piece: Bytes) -> Result<()> {
         match self {
             Saving::Standard => {
@@ -98,11 +98,10 @@ impl Saving {
         }
     }
 
-    /// Makes what was written a backup. Of a bucket the oldest ones go, so that `keep` stay; gives what is there now, and what
-    /// went.
+    /// Commits the backup. In a bucket, deletes all but the newest `keep`. Returns the backup's name and the deleted names.
     ///
     /// # Errors
-    /// When it can not be written, or an old one can not be deleted.
+    /// Fails on a write error, or if an old backup cannot be deleted.
     pub(super) async fn finish(self, federation: &str, keep: Option<usize>) -> Result<(String, Vec<String>)> {
         match self {
             Saving::Standard => {
@@ -113,7 +112,7 @@ impl Saving {
                 let failed = || format!("cannot write {}", path.display());
                 file.as_file().sync_all().with_context(failed)?;
                 file.persist(&path).with_context(failed)?;
-                // The name is as durable as the content only once its folder is.
+                // Sync the directory too, so that the new name is durable.
                 let folder = File::open(parent(&path)).with_context(failed)?;
                 folder.sync_all().with_context(failed)?;
                 Ok((path.display().to_string(), Vec::new()))
@@ -129,7 +128,7 @@ impl Saving {
         }
     }
 
-    /// Leaves nothing of what was written; only standard output can not be taken back.
+    /// Discards what was written, except on standard output.
     pub(super) async fn abandon(self) {
         if let Saving::Bucket(_, upload, _) = self {
             upload.abandon().await;

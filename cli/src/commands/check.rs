@@ -1,5 +1,4 @@
-//! `sealane check`: whether everything is as it should be, in groups; whether a call comes through; and whether Sealane can be
-//! installed at all.
+//! `sealane check`: health checks of the federation, test calls, and preflight checks before an installation.
 
 mod cluster;
 mod connectivity;
@@ -20,7 +19,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::process::ExitCode;
 
-/// The examples of `--help`.
+/// The examples of `sealane check --help`.
 pub const HELP: &str = "\
 Examples:
   sealane check                                     the servers, clusters, services and certificates
@@ -35,52 +34,52 @@ The exit code is 1 if a check fails. Warnings do not change it.
 To test a call, a proxy of the calling cluster connects as far as the application. It sends nothing, unless you give --http. \
 This needs the certificate of an administrator.";
 
-/// `sealane check`.
+/// Arguments of `sealane check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
     /// Test a call to this service. Without it, the command checks the federation.
     #[arg(value_name = "NAMESPACE/NAME", requires = "from", conflicts_with = "pre")]
     pub service: Option<ServiceKey>,
-    /// The cluster where the caller is.
+    /// The calling cluster.
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub from: Option<ClusterName>,
-    /// How to call.
+    /// The options of the test call.
     #[command(flatten)]
     pub call: CallArgs,
-    /// Check whether Sealane can be installed: on this machine, or in the Kubernetes cluster of --kube-context. This asks no
-    /// federation.
+    /// Check whether Sealane can be installed: on this machine, or in the Kubernetes cluster of --kube-context. This needs
+    /// no federation.
     #[arg(long)]
     pub pre: bool,
-    /// What to look at before an installation.
+    /// The options of the preflight checks.
     #[command(flatten)]
     pub before: BeforeArgs,
 }
 
-/// How a call is tested.
+/// The options of a test call.
 #[derive(Debug, Clone, Args)]
 pub struct CallArgs {
-    /// The cluster that is to answer [default: whichever the callers would reach].
+    /// The cluster to call [default: whichever the callers would reach].
     #[arg(long, value_name = "CLUSTER", requires = "service")]
     pub to: Option<ClusterName>,
-    /// The port of the service. You need this option if it has several ports.
+    /// The service port. Required if the service has several ports.
     #[arg(long, value_name = "PORT", requires = "service")]
     pub port: Option<NonZeroU16>,
-    /// Also send an HTTP GET for this path, and see whether the answer is a success.
+    /// Also send an HTTP GET for this path, and check that the response is a success.
     #[arg(long, value_name = "PATH", requires = "service")]
     pub http: Option<String>,
-    /// The pod whose sidecar calls [default: a pod in the namespace of the service, or any other proxy].
+    /// The pod whose sidecar makes the call [default: a pod in the service's namespace, or any other proxy].
     #[arg(long, value_name = "NAMESPACE/POD", requires = "service")]
     pub proxy: Option<String>,
 }
 
-/// What is looked at before an installation.
+/// The options of the preflight checks.
 #[derive(Debug, Clone, Args)]
 pub struct BeforeArgs {
-    /// The cluster.
+    /// The Kubernetes cluster to check.
     #[command(flatten)]
     pub access: Access,
-    /// An address where a program of Sealane will listen on this machine. Repeat the option for several addresses [default:
-    /// the usual ports].
+    /// An address on this machine that a Sealane component will listen on. Repeat the option for several addresses [default:
+    /// the standard ports].
     #[arg(long, value_name = "IP:PORT", requires = "pre")]
     pub listen: Vec<SocketAddr>,
     /// An address that this machine must reach, such as that of a federation server. Repeat the option for several addresses.
@@ -101,10 +100,10 @@ fn target(text: &str) -> Result<Target, String> {
     Target::of(&uri).filter(|_| is_whole).ok_or_else(refusal)
 }
 
-/// Checks. The exit code says whether anything failed.
+/// Runs the checks. The exit code says whether any failed.
 ///
 /// # Errors
-/// When there is no administrator's context, or nobody could be asked to make the call.
+/// Fails if there is no administrator's context, or no proxy could make the test call.
 pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let format = global.output;
     let CheckArgs { service, from, call, pre, before } = args;

@@ -7,10 +7,10 @@ use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use std::time::Duration;
 
-/// All clusters, a line each.
+/// Lists all clusters, one per line.
 ///
 /// # Errors
-/// When no server answers.
+/// Fails if no server responds.
 pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
     let clusters = client.clusters().await?;
     output::print(format, &clusters, |answer| {
@@ -34,7 +34,7 @@ pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
     })
 }
 
-/// Who may join by tokens of its own issuer.
+/// The table of clusters that may join with tokens of their own issuer.
 fn added(added: &[Added]) -> String {
     let row = |a: &Added| {
         let keys = if a.fetched { "fetched".to_owned() } else { format!("{} given", a.keys.len()) };
@@ -69,13 +69,13 @@ fn row(c: &Cluster) -> [String; 10] {
     ]
 }
 
-/// Until when the agent's certificate is valid.
+/// The expiry of the agent's certificate.
 fn certificate(c: &Cluster) -> String {
     let end = &c.certificate_not_after;
     if c.certificate_expired { format!("{end} (expired)") } else { end.clone() }
 }
 
-/// Since when a lease is what it is, which is no time that is left.
+/// Formats the time since a lease changed state. This is not the time that remains.
 fn since(ms: u64) -> String {
     format!("{} ago", ago(Duration::from_millis(ms)))
 }
@@ -85,10 +85,10 @@ fn lease(c: &Cluster) -> String {
     format!("{}{since}", super::word(&c.lease.state))
 }
 
-/// One cluster, in full.
+/// Shows the details of one cluster.
 ///
 /// # Errors
-/// When no server answers or there is no such cluster.
+/// Fails if no server responds, or there is no such cluster.
 pub async fn one(client: &StatusClient, name: &ClusterName, format: Format) -> Result<()> {
     let answer = client.cluster(name.as_str()).await?;
     output::print(format, &answer, |OneCluster { cluster, .. }| text(cluster))

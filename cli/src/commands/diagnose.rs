@@ -1,6 +1,7 @@
-//! `sealane diagnose`: what all parts of a federation know and did lately, in one file without secrets.
+//! `sealane diagnose`: a support bundle with the state and recent logs of all parts of a federation, in one file without
+//! secrets.
 //!
-//! Law: whoever does not answer is named in the file, and holds up nobody else. Time and size are bounded.
+//! Invariant: a component that does not respond is listed in the file, and blocks no other. Time and size are bounded.
 
 mod redact;
 
@@ -24,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The examples of `--help`.
+/// The examples of `sealane diagnose --help`.
 pub const HELP: &str = "\
 Examples:
   sealane diagnose                                  write sealane-diagnosis-TIME.json
@@ -35,17 +36,17 @@ Examples:
 The file has what the status API answers, the metrics of the servers, and the last log lines of servers, agents and proxies. \
 It has no secrets, but it names your clusters, services and addresses. This needs the certificate of an administrator.";
 
-/// The name of the format, for whoever reads the file.
+/// The format identifier in the file.
 const FORMAT: &str = "sealane-diagnosis/1";
-/// How long everything may take.
+/// The timeout for the whole collection.
 const LONGEST: Duration = Duration::from_secs(180);
-/// How long one part of it may take.
+/// The timeout for one step.
 const PART: Duration = Duration::from_secs(50);
-/// Clusters that are asked at a time.
+/// The number of clusters queried concurrently.
 const BESIDE: usize = 8;
-/// The most bytes of logs and metrics.
+/// The size limit for logs and metrics together.
 const MOST: usize = 128 * 1024 * 1024;
-/// What the status API is asked for, and how the file calls it.
+/// The status API paths to collect, each with its key in the file.
 const ASKED: [(&str, &str); 6] = [
     ("status", "status"),
     ("problems", "problems"),
@@ -55,7 +56,7 @@ const ASKED: [(&str, &str); 6] = [
     ("history", "history?since=24h"),
 ];
 
-/// `sealane diagnose`.
+/// Arguments of `sealane diagnose`.
 #[derive(Debug, Clone, Args)]
 pub struct DiagnoseArgs {
     /// The file to write, or `-` for standard output [default: sealane-diagnosis-TIME.json].
@@ -64,44 +65,44 @@ pub struct DiagnoseArgs {
     /// Collect the logs of this cluster only. Repeat the option for several clusters [default: all clusters].
     #[arg(long, value_name = "CLUSTER")]
     pub cluster: Vec<sealane_core::name::ClusterName>,
-    /// How many log lines to collect of each program, at most. Programs keep their last 2,000 lines.
+    /// The maximum number of log lines to collect from each program. Programs keep their last 2,000 lines.
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub lines: u32,
 }
 
 impl DiagnoseArgs {
-    /// Whether it goes to standard output.
+    /// Whether the file goes to standard output.
     #[must_use]
     pub fn to_standard_output(&self) -> bool {
         self.file.as_deref() == Some(Path::new("-"))
     }
 }
 
-/// The file.
+/// The contents of the file.
 #[derive(Debug, Serialize)]
 struct Diagnosis {
     format: &'static str,
     made: String,
-    /// The version of the command.
+    /// The version of the CLI that created the bundle.
     version: &'static str,
-    /// What is missing.
+    /// The parts that could not be collected.
     silent: Vec<Silent>,
-    /// What the status API answered, by the last part of each path.
+    /// The status API's responses, by the last part of each path.
     answers: BTreeMap<&'static str, Value>,
-    /// The metrics of each server, as Prometheus reads them.
+    /// The metrics of each server, in the Prometheus text format.
     metrics: BTreeMap<String, Vec<String>>,
     /// The last log lines of each program, oldest first: `server ADDRESS`, `CLUSTER/agent` or `CLUSTER/NAMESPACE/POD`.
     logs: BTreeMap<String, Vec<String>>,
 }
 
-/// Somebody who did not answer.
+/// A part that could not be collected, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Silent {
     what: String,
     why: String,
 }
 
-/// What is printed in the end.
+/// The summary that the command prints.
 #[derive(Debug, Serialize)]
 struct Written<'a> {
     file: String,
@@ -109,10 +110,10 @@ struct Written<'a> {
     silent: &'a [Silent],
 }
 
-/// Collects everything, and writes it.
+/// Collects the support bundle, and writes it.
 ///
 /// # Errors
-/// When no server answers, or the file can not be written.
+/// Fails if no server responds, or the file cannot be written.
 pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> Result<()> {
     let named = args.file.as_deref().filter(|_| !args.to_standard_output());
     let named = named.map(output_file::file).transpose()?;
@@ -123,7 +124,7 @@ pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> 
         return io::stdout().lock().write_all(&text).context("cannot write to standard output");
     }
     let path = named.unwrap_or_else(|| PathBuf::from(name(&diagnosis.made)));
-    // It names much that strangers need not know.
+    // Private, because the file names clusters, services and addresses.
     file::write(&path, &text, Access::Private)?;
     let written = Written { file: path.display().to_string(), bytes: text.len(), silent: &diagnosis.silent };
     output::print(format, &written, |written| {
@@ -134,15 +135,15 @@ pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: Format) -> 
     })
 }
 
-/// The name of a file that was made at this time.
+/// The default file name for this creation time.
 fn name(made: &str) -> String {
     let time: String = made.chars().take_while(|c| *c != '.').filter(char::is_ascii_alphanumeric).collect();
     format!("sealane-diagnosis-{}.json", time.trim_end_matches('Z'))
 }
 
-/// Tells how far it is, on standard error.
+/// Prints a progress line to standard error.
 fn say(text: &str) {
-    // Whoever closed standard error does not want to know.
+    // Ignore a closed standard error.
     let _ = writeln!(io::stderr(), "{}", one_line(text.to_owned()));
 }
 
@@ -196,7 +197,7 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, end: Instant) -> Re
     Ok(diagnosis)
 }
 
-/// Does a part of the work in its time, and in that of the whole.
+/// Runs one step within the step timeout and the overall deadline.
 async fn within<T>(end: Instant, work: impl Future<Output = Result<T>>) -> Result<T, String> {
     match timeout_at(end.min(Instant::now() + PART), work).await {
         Ok(done) => done.map_err(|error| format!("{error:#}")),
@@ -204,7 +205,7 @@ async fn within<T>(end: Instant, work: impl Future<Output = Result<T>>) -> Resul
     }
 }
 
-/// The names of all clusters. Those come first that have a problem: if time or room is short, they are in the file.
+/// The names of all clusters. Those with a problem come first, so that they are collected if time or space runs out.
 fn clusters(answers: &BTreeMap<&'static str, Value>) -> Vec<String> {
     let listed = |answer: &str, list: &str| {
         let list = answers.get(answer).and_then(|answer| answer[list].as_array());
@@ -272,7 +273,7 @@ impl Diagnosis {
         }
     }
 
-    /// Adds lines to the log of a program, which may come in parts.
+    /// Appends lines to a component's log, which may arrive in several parts.
     fn add_log(&mut self, name: String, lines: Vec<String>, left: &mut usize) {
         let bytes: usize = lines.iter().map(String::len).sum();
         if bytes > *left {
@@ -283,7 +284,7 @@ impl Diagnosis {
     }
 }
 
-/// Why something is left out that came.
+/// The reason for data that was received but omitted.
 const FULL: &str = "the file has 128 MiB of logs and metrics already: choose clusters with --cluster";
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ struct Confirmed {
     lapsed: u32,
 }
 
-/// Confirms that the clusters that fell silent at once are gone indeed.
+/// Confirms that the clusters that stopped sending heartbeats at once are really gone.
 ///
 /// # Errors
-/// When there is no leader, or it refuses.
+/// Fails if there is no leader, or it refuses.
 pub async fn lapses(context: &AdminContext, format: Format) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply = admin::write(context, async || {

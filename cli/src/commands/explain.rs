@@ -1,5 +1,5 @@
-//! `sealane explain`: every candidate, chosen or not, and why; the evidence on each exporter; and what its policies do to
-//! callers.
+//! `sealane explain`: every candidate, chosen or not, and why; the liveness evidence for each exporter; and the callers that
+//! its policies deny.
 
 use crate::options::ServiceFrom;
 use anyhow::Result;
@@ -10,10 +10,10 @@ use sealane_client::rest::StatusClient;
 use sealane_core::text::one_line;
 use std::time::Duration;
 
-/// Explains a service as one cluster sees it.
+/// Runs `sealane explain` for a service and a calling cluster.
 ///
 /// # Errors
-/// When no server answers or there is no such cluster; after the explanation, when no cluster exports the service.
+/// Fails if no server responds or there is no such cluster. Also fails, after printing, if no cluster exports the service.
 pub async fn run(client: &StatusClient, asked: &ServiceFrom, format: Format) -> Result<()> {
     let answer = client.explain(&asked.service.to_string(), asked.from.as_str()).await?;
     output::print(format, &answer, text)?;
@@ -99,7 +99,7 @@ fn text(e: &Explanation) -> String {
     text
 }
 
-/// What is explained. Only a cluster that holds the same view sees it so.
+/// The title. It says whether the cluster has this view, or only the servers do.
 fn title(e: &Explanation) -> String {
     let revision = super::status::freshness(&e.freshness);
     let service = format!("{}/{}", e.namespace, e.name);
@@ -122,7 +122,7 @@ fn title(e: &Explanation) -> String {
     }
 }
 
-/// Why calls to an exporter fail, and what to do: a line each.
+/// Two lines: why calls to an exporter fail, and what to do.
 pub(super) fn cause(cause: &Cause) -> [String; 2] {
     let Cause { cluster, code, message, next_step } = cause;
     [
@@ -132,7 +132,7 @@ pub(super) fn cause(cause: &Cause) -> [String; 2] {
     .map(one_line)
 }
 
-/// Calls that failed, and who saw it.
+/// A line about failed calls, and the cluster that observed them.
 fn failure(seen: &SeenFailure) -> String {
     let other = seen.other.as_deref().unwrap_or("another cluster");
     let side = match seen.side {
@@ -144,7 +144,7 @@ fn failure(seen: &SeenFailure) -> String {
     format!("  {}, {side}: {} failed, the last one {last} ago: {message}\n", seen.cluster, seen.count)
 }
 
-/// Which endpoints callers try first, and who chose that.
+/// A line that says which endpoints callers prefer, and where that is configured.
 fn callers(traffic: Option<&str>, from: &str) -> String {
     let tried = match traffic {
         None | Some("local") => "endpoints in their own cluster first",

@@ -14,38 +14,38 @@ use sealane_core::text::{one_line, visible};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How often it asks for more.
+/// The poll interval of `--watch`.
 const LOOK: Duration = Duration::from_secs(2);
-/// Changes of endpoints are told up to so many seconds late: they are summed.
+/// Endpoint changes are aggregated, so they can appear this many seconds late.
 const LATE: i64 = 180;
-/// Servers notice within so many seconds of each other that one of them is lost or back.
+/// Servers notice the loss or return of a server within this many seconds of each other.
 const APART: i64 = 8;
 
 /// Arguments of `sealane history`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct HistoryArgs {
-    /// Show what changed since then: a time of the last 24 hours as in 02:50, how long ago as in 30m, 2h or 3d, or a time as in
-    /// 2026-11-21T02:50:00Z. Without this option, everything that the servers still know.
+    /// Show the changes since this time: a time in the last 24 hours as in 02:50, a duration as in 30m, 2h or 3d, or a
+    /// timestamp as in 2026-11-21T02:50:00Z. Without this option, show all that the servers still have.
     #[arg(long, value_name = "TIME", value_parser = parsed)]
     pub since: Option<Timestamp>,
-    /// Show only what concerns this cluster.
+    /// Show only changes that concern this cluster.
     #[arg(long, value_name = "CLUSTER")]
     pub cluster: Option<ClusterName>,
-    /// Show only what concerns this service.
+    /// Show only changes that concern this service.
     #[arg(long, value_name = "NAMESPACE/NAME")]
     pub service: Option<ServiceKey>,
-    /// Show at most so many changes: the latest ones.
+    /// Show at most this many changes, the latest ones.
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub limit: u32,
-    /// Go on, and show each change when it comes.
+    /// Keep running, and show each new change.
     #[arg(short, long)]
     pub watch: bool,
 }
 
-/// Shows the changes.
+/// Runs `sealane history`.
 ///
 /// # Errors
-/// When no server answers.
+/// Fails if no server responds.
 pub async fn run(client: &StatusClient, asked: &HistoryArgs, format: Format) -> Result<()> {
     let answer = client.history(&query(asked, asked.since)).await?;
     let zone = TimeZone::system();
@@ -71,7 +71,7 @@ pub async fn run(client: &StatusClient, asked: &HistoryArgs, format: Format) -> 
                 }
             }
             Err(error) => {
-                // Servers come back; a question that they refuse they will always refuse.
+                // Retry only unreachable or busy servers. A rejected query will always be rejected.
                 if !matches!(error.downcast_ref(), Some(Failure::Unreachable(_) | Failure::Busy(_))) {
                     return Err(error);
                 }
@@ -83,8 +83,7 @@ pub async fn run(client: &StatusClient, asked: &HistoryArgs, format: Format) -> 
     }
 }
 
-/// What the servers say of the cluster that was asked for, if there is none of that name. One that was removed may still have a
-/// history.
+/// The servers' error for the requested cluster, if it does not exist. A removed cluster may still have a history.
 async fn absent(client: &StatusClient, asked: &HistoryArgs) -> Option<String> {
     let name = asked.cluster.as_ref()?;
     match client.cluster(name.as_str()).await.err()?.downcast::<Failure>() {
@@ -93,18 +92,18 @@ async fn absent(client: &StatusClient, asked: &HistoryArgs) -> Option<String> {
     }
 }
 
-/// What was shown already, as far as an answer can have it again.
+/// The entries that `--watch` has printed and a later response could repeat.
 #[derive(Default)]
 struct Seen {
-    /// Since when to ask.
+    /// The start time of the next query.
     since: Option<Timestamp>,
     keys: BTreeSet<(String, String)>,
-    /// What was told of servers, and in which second.
+    /// The printed server events, each with its time in seconds.
     of_servers: BTreeSet<(String, i64)>,
 }
 
 impl Seen {
-    /// The entries of an answer that were not shown yet. Now they are.
+    /// Returns the entries that were not printed yet, and marks them as printed.
     fn news<'a>(&mut self, entries: &'a [HistoryEntry]) -> Vec<&'a HistoryEntry> {
         let news = entries.iter().filter(|entry| !self.has(entry)).collect();
         if let Some(last) = entries.last() {
@@ -112,14 +111,16 @@ impl Seen {
             let late = last.and_then(|at| Timestamp::from_second(at.as_second() - LATE).ok());
             self.since = self.since.max(late);
             self.keys = entries.iter().map(key).collect();
-            // What only one server saw is missing while that one is away, and then comes again.
+            // Keep server events longer: one that only a single server saw disappears while that server is down, and then
+            // returns.
             self.of_servers.extend(entries.iter().filter_map(of_server));
             self.of_servers.retain(|(_, at)| self.since.is_none_or(|since| at + APART >= since.as_second()));
         }
         news
     }
 
-    /// A server can be lost twice at one revision. And when the one that told of it is lost, another tells it by its own time.
+    /// Whether an entry was printed. Server events match by time: a server can be lost twice at one revision, and each
+    /// server reports the loss with its own timestamp.
     fn has(&self, entry: &HistoryEntry) -> bool {
         match of_server(entry) {
             Some((what, at)) => {
@@ -202,7 +203,7 @@ fn parsed(text: &str) -> Result<Timestamp, String> {
         None if span(text).is_err() => {
             "write a time as in 02:50 or 2026-11-21T02:50:00Z, or how long ago as in 30m, 2h or 3d"
         }
-        // A span may lead further back than any calendar.
+        // A duration can reach back before the earliest representable time.
         Some(_) | None => {
             "this is before 1970: leave --since out to see all changes that the servers still know"
         }
@@ -210,12 +211,12 @@ fn parsed(text: &str) -> Result<Timestamp, String> {
     Err(refusal.to_owned())
 }
 
-/// When it was that somebody means.
+/// Parses a timestamp, a time of day or a duration into a point in time.
 fn since(text: &str, now: &Zoned) -> Option<Timestamp> {
     text.parse().ok().or_else(|| time_of_day(text, now)).or_else(|| ago(text, now))
 }
 
-/// The latest time that a clock showed this.
+/// The most recent occurrence of a time of day.
 fn time_of_day(text: &str, now: &Zoned) -> Option<Timestamp> {
     let mut parts = text.split(':').map(|part| part.parse::<i8>().ok().filter(|_| part.len() == 2));
     let (hour, minute) = (parts.next()??, parts.next()??);
@@ -288,7 +289,7 @@ mod tests {
         let (late, new) = (entry("1.8", "2026-11-21T02:58:00Z"), entry("1.9", "2026-11-21T03:00:00Z"));
         let mut seen = Seen::default();
         assert_eq!(seen.news(&[old, new.clone()]).len(), 2);
-        // However long no server answers then: what was shown before is not asked for again.
+        // However long the servers are down, printed entries are not requested again.
         assert_eq!(seen.since, Some(at("2026-11-21T02:57:00Z")));
         assert!(seen.news(&[]).is_empty());
         let again = [late.clone(), new];

@@ -1,4 +1,5 @@
-//! `sealane problem`: what a code of `sealane status` means, and how to solve it. The text is built in, for when no server answers.
+//! `sealane problem`: what a code of `sealane status` means, and how to solve it. The text is built in, so it works without
+//! a server.
 
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -6,18 +7,18 @@ use sealane_client::output::{self, Format};
 use sealane_core::diagnostics::problem::{Code, Part};
 use serde::Serialize;
 
-/// The example of `--help`.
+/// The example of `sealane problem --help`.
 pub const HELP: &str = "\
 Example:
   sealane problem gateway-unreachable";
 
-/// Reads a code, and knows all of them.
+/// The value parser for problem codes.
 pub fn code() -> impl TypedValueParser<Value = Code> {
     let names = Code::ALL.iter().map(|code| code.as_str());
     PossibleValuesParser::new(names).try_map(|name| Code::named(&name).ok_or("there is no such code"))
 }
 
-/// What is said of a code, for scripts.
+/// The explanation of a code, as JSON output.
 #[derive(Debug, Serialize)]
 struct Explained {
     code: &'static str,
@@ -43,15 +44,15 @@ impl Explained {
     }
 }
 
-/// Prints what is said of a code.
+/// Prints the explanation of a code.
 ///
 /// # Errors
-/// When standard output can not be written.
+/// Fails if standard output cannot be written.
 pub fn run(code: Code, format: Format) -> Result<()> {
     output::print(format, &Explained::of(code), text)
 }
 
-/// The terminal breaks long lines, so that commands can be copied.
+/// Leaves line wrapping to the terminal, so that commands can be copied.
 fn text(Explained { code, parts }: &Explained) -> String {
     let parts = parts.iter().map(|part| match part {
         Said::Text(text) => format!("\n{text}\n"),

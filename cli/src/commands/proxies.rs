@@ -1,7 +1,7 @@
-//! `sealane proxies`: which sidecars and gateways of a Kubernetes cluster run the proxy that new pods get, and which an older one.
-//! A pod that should have a sidecar and has none is listed too.
+//! `sealane proxies`: lists the sidecars and gateways of a Kubernetes cluster, and whether each runs the current proxy
+//! version (the one that new pods get). Also lists pods that should have a sidecar but have none.
 //!
-//! `kubectl` says what runs; what follows from that is pure.
+//! The data comes from `kubectl`, and its evaluation is pure.
 
 use super::watch::Watch;
 use crate::k8s::tools::{Cluster, NAMESPACE};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The examples of `--help`.
+/// The examples of `sealane proxies --help`.
 pub const HELP: &str = "\
 Examples:
   sealane proxies --kube-context east
@@ -25,25 +25,25 @@ Examples:
 The command runs kubectl, with your kubeconfig. It compares images by name and tag, or by digest. It does not see that \
 a tag stands for another image than before.";
 
-/// What a sidecar's image is told to the agent by.
+/// The agent's flag for the sidecar image.
 const SIDECAR_IMAGE: &str = "--sidecar-image=";
-/// What to do with pods that no rollout replaces.
+/// The advice for pods that no rollout replaces.
 const ALONE: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today when \
                      somebody makes them anew";
-/// What all pods of a gateway have in common.
+/// The labels of all gateway pods.
 const GATEWAY: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane"), ("app.kubernetes.io/component", "gateway")];
 
-/// `sealane proxies`.
+/// Arguments of `sealane proxies`.
 #[derive(Debug, Args)]
 pub struct ProxiesArgs {
     /// The kubeconfig context of the cluster.
     #[arg(long, value_name = "CONTEXT")]
     pub kube_context: String,
-    /// Show only proxies of another version than new pods get, and how to replace them.
+    /// Show only proxies whose version differs from the one that new pods get, and how to replace them.
     #[arg(long)]
     pub outdated: bool,
-    /// Whether to ask again and again.
+    /// The watch options.
     #[command(flatten)]
     pub watch: Watch,
 }
@@ -51,32 +51,32 @@ pub struct ProxiesArgs {
 /// The proxies of a cluster.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Proxies {
-    /// The images that new pods get today.
+    /// The images that new pods get.
     #[serde(rename = "new_pods")]
     new: Images,
     proxies: Vec<Proxy>,
 }
 
-/// What new pods get.
+/// The proxy images for new pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Images {
-    /// Absent where the agent adds no sidecars.
+    /// Absent if the agent injects no sidecars.
     sidecar: Option<String>,
-    /// Absent where the cluster has no gateways.
+    /// Absent if the cluster has no gateways.
     gateway: Option<String>,
 }
 
-/// One of them.
+/// One sidecar or gateway.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Proxy {
     role: Role,
     namespace: String,
     pod: String,
-    /// Absent where the pod should have a sidecar, and has none.
+    /// Absent if the pod should have a sidecar, but has none.
     image: Option<String>,
-    /// Whether a new pod would get the same version; absent where it would get none.
+    /// Whether a new pod would get the same version; absent if it would get no proxy.
     current: Option<bool>,
-    /// What gives the pod the version of today, where that is one command.
+    /// The command that updates the pod to the current version, if there is one.
     command: Option<String>,
 }
 
@@ -90,7 +90,7 @@ enum Role {
 /// Shows the proxies of a cluster.
 ///
 /// # Errors
-/// When kubectl refuses, or Sealane is not installed there.
+/// Fails if kubectl fails, or Sealane is not installed in the cluster.
 pub async fn run(args: &ProxiesArgs, format: Format) -> Result<()> {
     args.watch.show(async || once(args, format).await).await
 }
@@ -104,10 +104,10 @@ async fn once(args: &ProxiesArgs, format: Format) -> Result<()> {
         let said = format!("the cluster of the context {context} has no agent in the namespace {NAMESPACE}");
         return Err(Failure::NotFound(said).into());
     };
-    // Pods that have ended stay in the list until somebody deletes them.
+    // Skip finished pods, which stay listed until they are deleted.
     let running = "--field-selector=status.phase!=Succeeded,status.phase!=Failed";
     let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", running, "--output=json"], b"").await?;
-    // Of each pod only what is needed is kept: a cluster may have very many.
+    // Parse only the needed fields: a cluster may have very many pods.
     let pods: Pods = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
     let asking = format!("--selector={}=enabled", labels::LABEL);
     let asking = cluster.kubectl(&["get", "namespaces", &asking, "--output=name"], b"").await?;
@@ -120,7 +120,7 @@ async fn once(args: &ProxiesArgs, format: Format) -> Result<()> {
 }
 
 impl Images {
-    /// Reads them from the workloads of Sealane; `None` where there is no agent.
+    /// Reads the images from Sealane's workloads; `None` if there is no agent.
     fn of(workloads: &Value) -> Option<Self> {
         let find = |kind: &str, name: &str| {
             let items = workloads["items"].as_array()?;
@@ -130,7 +130,7 @@ impl Images {
         let arguments = find("StatefulSet", "sealane-agent")?["args"].as_array();
         let arguments = arguments.into_iter().flatten().filter_map(Value::as_str);
         let sidecar = arguments.filter_map(|argument| argument.strip_prefix(SIDECAR_IMAGE)).next_back();
-        // The first version had a StatefulSet, which goes when the Deployment is ready.
+        // The first release runs gateways as a StatefulSet, which is removed once the Deployment is ready.
         let gateway = ["Deployment", "StatefulSet"].iter().find_map(|kind| find(kind, "sealane-gateway"));
         Some(Images {
             sidecar: sidecar.map(str::to_owned),
@@ -139,7 +139,7 @@ impl Images {
     }
 }
 
-/// What `kubectl get pods` prints, as far as it matters.
+/// The relevant part of the output of `kubectl get pods`.
 #[derive(Debug, Deserialize)]
 struct Pods {
     items: Vec<Pod>,
@@ -191,7 +191,7 @@ struct Container {
 }
 
 impl Proxies {
-    /// The proxies among the pods of a cluster that is reached by this context, where these namespaces ask for sidecars.
+    /// Finds the proxies among a cluster's pods, given the namespaces that have injection enabled.
     fn of(new: Images, pods: &[Pod], asking: &BTreeSet<&str>, context: &str) -> Self {
         let staying = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         let proxies = staying.filter_map(|pod| Proxy::of(&new, pod, asking, context)).collect();
@@ -200,7 +200,7 @@ impl Proxies {
 }
 
 impl Proxy {
-    /// The proxy of a pod, where it has one.
+    /// The proxy of a pod, if it has or should have one.
     fn of(new: &Images, pod: &Pod, asking: &BTreeSet<&str>, context: &str) -> Option<Self> {
         let Metadata { name, namespace, labels, .. } = &pod.metadata;
         let sidecar = pod.spec.init_containers.iter().find(|container| container.name == labels::PROXY);
@@ -222,7 +222,7 @@ impl Proxy {
         let current = usual.as_ref().map(is_usual);
         let command = || {
             let kubectl = format!("kubectl --context {} --namespace {namespace}", quoted(context));
-            // Kubernetes replaces gateways by itself: who waits sees what keeps it from that.
+            // Kubernetes replaces gateways by itself. `rollout status` shows what blocks that.
             let what = match role {
                 Role::Sidecar => format!("restart {}", workload(&pod.metadata)?),
                 Role::Gateway => "status deployment/sealane-gateway".to_owned(),
@@ -240,7 +240,8 @@ impl Proxy {
     }
 }
 
-/// Whether a pod without a sidecar asks for one, and nobody wrote why it has none: no agent answered when it started.
+/// Whether a pod requests a sidecar, but has neither one nor an annotation that says why. Then no agent answered when it
+/// started.
 fn lacks_sidecar(pod: &Metadata, asking: &BTreeSet<&str>) -> bool {
     let asks = match pod.labels.get(labels::LABEL) {
         Some(own) => own == "enabled",
@@ -250,12 +251,12 @@ fn lacks_sidecar(pod: &Metadata, asking: &BTreeSet<&str>) -> bool {
     asks && !is_told && ![NAMESPACE, "kube-system"].contains(&pod.namespace.as_str())
 }
 
-/// What tells two versions of one image apart, wherever it came from: clusters may rewrite the registry.
+/// The image name and tag, without the registry, which clusters may rewrite.
 fn version(image: &str) -> &str {
     image.rsplit('/').next().unwrap_or(image)
 }
 
-/// What makes the pod, as `kubectl rollout restart` takes it.
+/// The workload that owns the pod, in the form that `kubectl rollout restart` takes.
 fn workload(pod: &Metadata) -> Option<String> {
     let owner = pod.owner_references.iter().find(|owner| owner.controller)?;
     if !owner.api_version.starts_with("apps/") {
@@ -264,7 +265,7 @@ fn workload(pod: &Metadata) -> Option<String> {
     match owner.kind.as_str() {
         "StatefulSet" => Some(format!("statefulset/{}", owner.name)),
         "DaemonSet" => Some(format!("daemonset/{}", owner.name)),
-        // That of a Deployment has its name and the hash of its template.
+        // A Deployment's ReplicaSet is named after the Deployment and its template hash.
         "ReplicaSet" => {
             let hash = pod.labels.get("pod-template-hash")?;
             let deployment = owner.name.strip_suffix(hash.as_str())?.strip_suffix('-')?;

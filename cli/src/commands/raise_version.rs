@@ -12,10 +12,10 @@ struct Raised {
     version: u32,
 }
 
-/// Confirms that every server was upgraded for good.
+/// Confirms that every server was upgraded permanently.
 ///
 /// # Errors
-/// When a server does not understand the newest version, or does not answer.
+/// Fails if a server does not support the newest version, or does not respond.
 pub async fn version(context: &AdminContext, format: Format) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply =

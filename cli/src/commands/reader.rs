@@ -1,5 +1,4 @@
-//! `sealane reader create`: a context for a colleague who may read everything and change nothing. The key is made here, and the
-//! servers see only its request.
+//! `sealane reader create`: a context for a read-only user. The key is generated locally, and the servers see only the CSR.
 
 use crate::k8s::hub::{OTHER_VERSION, Servers};
 use anyhow::{Context, Result, bail};
@@ -29,31 +28,31 @@ Examples:
 Give the whole directory to the reader, by a way that nobody else can read. With `--credentials DIR` the reader can run `sealane \
 status`, `sealane ui` and every other command that changes nothing. The certificate cannot be taken back before it expires.";
 
-/// `sealane reader`.
+/// Subcommands of `sealane reader`.
 #[derive(Debug, Subcommand)]
 pub enum ReaderCommand {
-    /// Create a context for somebody who may read everything and change nothing.
+    /// Create a context for a read-only user.
     #[command(after_help = HELP)]
     Create(CreateArgs),
-    /// Sign the request that standard input gives: what `create` runs in a server's pod.
+    /// Sign the CSR on standard input. `create` runs this in a server's pod.
     #[command(hide = true)]
     Sign(WhoArgs),
 }
 
-/// Who will read.
+/// The reader's name and certificate lifetime.
 #[derive(Debug, Clone, Args)]
 pub struct WhoArgs {
-    /// What the reader is called: lower-case letters, digits, `-` and `.`.
+    /// The reader's name: lower-case letters, digits, `-` and `.`.
     pub name: ServiceAccount,
     /// How long the certificate is valid, from 1m to 90d.
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = super::token::span)]
     pub ttl: Duration,
 }
 
-/// `sealane reader create`.
+/// Arguments of `sealane reader create`.
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
-    /// Who will read.
+    /// The reader's name and certificate lifetime.
     #[command(flatten)]
     pub who: WhoArgs,
     /// The directory for the new context. It must be empty or not exist yet.
@@ -61,30 +60,30 @@ pub struct CreateArgs {
     pub out: PathBuf,
 }
 
-/// What the servers give a reader. Nothing of it is secret.
+/// The servers' response for a reader. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Signed {
     federation: String,
     trust_domain: String,
     servers: Vec<Reach>,
-    /// In PEM, the leaf first.
+    /// The certificate chain in PEM, leaf first.
     identity: String,
-    /// In PEM.
+    /// The root certificates in PEM.
     roots: String,
     expires: String,
 }
 
-/// What is printed.
+/// The output of `sealane reader create`.
 #[derive(Debug, Serialize)]
 struct Made {
     context: PathBuf,
     expires: String,
 }
 
-/// Makes a context.
+/// Creates a reader's context.
 ///
 /// # Errors
-/// When it is refused or can not be written.
+/// Fails if the request is refused, or the context cannot be written.
 pub async fn create(servers: Servers<'_>, args: &CreateArgs, format: Format) -> Result<()> {
     let expires = write(servers, &args.who, &args.out).await?;
     output::print(format, &Made { context: args.out.clone(), expires }, |made| {
@@ -93,7 +92,7 @@ pub async fn create(servers: Servers<'_>, args: &CreateArgs, format: Format) -> 
     })
 }
 
-/// The same without a word; when it expires.
+/// Like `create`, without output. Returns the expiry time.
 pub(crate) async fn write(servers: Servers<'_>, who: &WhoArgs, out: &Path) -> Result<String> {
     prepare(out)?;
     let key = PrivateKey::generate()?;
@@ -112,7 +111,7 @@ pub(crate) async fn write(servers: Servers<'_>, who: &WhoArgs, out: &Path) -> Re
     file::write(&out.join("roots.pem"), signed.roots.as_bytes(), Access::Public)?;
     let domain: TrustDomain = signed.trust_domain.parse()?;
     AdminContext::write_file(out, &signed.federation, &domain, signed.servers)?;
-    // What can not be used is found now, and not by the reader.
+    // Check now that the context loads, before it is handed to the reader.
     AdminContext::load(out)?;
     Ok(signed.expires)
 }
@@ -127,10 +126,10 @@ fn prepare(out: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Signs what standard input gives.
+/// Signs the CSR on standard input.
 ///
 /// # Errors
-/// When it is refused.
+/// Fails if the request is refused.
 pub async fn sign(context: &AdminContext, who: &WhoArgs, format: Format) -> Result<()> {
     let mut request = Vec::new();
     std::io::stdin().take(MAX_CSR as u64 + 1).read_to_end(&mut request)?;

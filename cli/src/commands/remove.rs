@@ -12,10 +12,10 @@ use sealane_proto::federation::v1::{RemoveClusterRequest, RemoveServerRequest};
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 
-/// Asks whoever sits at a terminal whether a live cluster is to be removed. Scripts are not asked.
+/// Asks for confirmation before a live cluster is removed. Asks only in a terminal.
 ///
 /// # Errors
-/// When the answer is not yes, or no server says whether the cluster is live.
+/// Fails if the answer is not yes, or no server reports whether the cluster is live.
 pub async fn ask(servers: Servers<'_>, name: &ClusterName) -> Result<()> {
     if !(io::stdin().is_terminal() && io::stdout().is_terminal()) {
         return Ok(());
@@ -33,7 +33,7 @@ pub async fn ask(servers: Servers<'_>, name: &ClusterName) -> Result<()> {
     Ok(())
 }
 
-/// What ends with a cluster, where it is live.
+/// The confirmation prompt, if the cluster is live.
 fn question(cluster: &Cluster) -> Option<String> {
     let Cluster { name, exports, imports, .. } = cluster;
     (cluster.standing == Standing::Live).then(|| {
@@ -55,10 +55,10 @@ struct Removed {
     revision: Option<String>,
 }
 
-/// Revokes a cluster.
+/// Removes a cluster from the federation.
 ///
 /// # Errors
-/// When there is none of the name, or the write is refused.
+/// Fails if there is no such cluster, or the write is refused.
 pub async fn cluster(context: &AdminContext, name: &ClusterName, format: Format) -> Result<()> {
     let mut client = admin::connect(context)?;
     let request = RemoveClusterRequest { key: admin::key()?, name: name.to_string() };
@@ -74,24 +74,24 @@ pub async fn cluster(context: &AdminContext, name: &ClusterName, format: Format)
 #[derive(Debug, Serialize)]
 struct RemovedServer {
     removed: String,
-    /// Whether it still ran.
+    /// Whether the server was still running.
     ran: bool,
 }
 
-/// Takes a server out, and says what becomes of one that still runs.
+/// Removes a server, and prints what happens if it is still running.
 ///
 /// # Errors
-/// When there is none of the id, or the write is refused.
+/// Fails if there is no such server, or the write is refused.
 pub async fn server(context: &AdminContext, id: u64, format: Format) -> Result<()> {
     let ran = runs(context, id).await?;
     take_out(context, id).await?;
     output::print(format, &RemovedServer { removed: id.to_string(), ran }, said)
 }
 
-/// Takes a server out.
+/// Removes a server from the federation.
 ///
 /// # Errors
-/// When there is none of the id, or the write is refused.
+/// Fails if there is no such server, or the write is refused.
 pub async fn take_out(context: &AdminContext, id: u64) -> Result<()> {
     let mut client = admin::connect(context)?;
     let request = RemoveServerRequest { key: admin::key()?, id };
@@ -99,7 +99,7 @@ pub async fn take_out(context: &AdminContext, id: u64) -> Result<()> {
     Ok(())
 }
 
-/// Whether a server answers for itself.
+/// Whether the server with this id responds at its address.
 async fn runs(context: &AdminContext, id: u64) -> Result<bool> {
     let client = StatusClient::new(context.clone());
     let servers = client.servers().await?.servers;
@@ -107,11 +107,11 @@ async fn runs(context: &AdminContext, id: u64) -> Result<bool> {
     let Some((Some(grpc), Some(status))) = known.map(|s| (s.address, s.status_address)) else {
         return Ok(false);
     };
-    // Another one may answer there: a server whose disk was lost comes back under another id.
+    // Check the id: a server that lost its disk returns at the same address under another id.
     Ok(client.at(Reach { grpc, status }).status().await.is_ok_and(|status| status.server == id))
 }
 
-/// What must not be lost with a server.
+/// The reminder not to lose the root key with a server.
 const KEY: &str =
     "Keep the file pki/root.key if its directory has one: without it no server can join any more.";
 

@@ -8,10 +8,10 @@ use sealane_client::rest::StatusClient;
 use sealane_core::name::ServiceKey;
 use sealane_core::text::one_line;
 
-/// All services, a line each.
+/// Lists all services, one per line.
 ///
 /// # Errors
-/// When no server answers.
+/// Fails if no server responds.
 pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
     let services = client.services().await?;
     output::print(format, &services, |answer| {
@@ -40,10 +40,10 @@ fn ports(s: &Service) -> String {
     s.ports.iter().map(|p| format!("{}/{}", p.port, p.protocol)).collect::<Vec<_>>().join(",")
 }
 
-/// One service, in full.
+/// Shows the details of one service.
 ///
 /// # Errors
-/// When no server answers or there is no such service.
+/// Fails if no server responds, or there is no such service.
 pub async fn one(client: &StatusClient, service: &ServiceKey, format: Format) -> Result<()> {
     let answer = client.service(&service.to_string()).await?;
     output::print(format, &answer, |OneService { service, .. }| {
@@ -75,10 +75,10 @@ fn exports(exports: &[Export]) -> String {
     output::table(["exported by", "valid", "ready", "age order", "changed at"], rows)
 }
 
-/// Where a cluster's connections to a service can go.
+/// Lists the candidates for a cluster's connections to a service.
 ///
 /// # Errors
-/// When no server answers or there is no such service or cluster.
+/// Fails if no server responds, or there is no such service or cluster.
 pub async fn endpoints(client: &StatusClient, asked: &ServiceFrom, format: Format) -> Result<()> {
     let answer = client.endpoints(&asked.service.to_string(), asked.from.as_str()).await?;
     output::print(format, &answer, |endpoints: &Endpoints| {

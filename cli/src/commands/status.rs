@@ -1,4 +1,4 @@
-//! `sealane status`: what is wrong, worst first, and then the servers and clusters at a glance.
+//! `sealane status`: the problems, worst first, and then an overview of servers and clusters.
 
 use super::token::span;
 use super::watch::Watch;
@@ -17,16 +17,16 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the leader may take, at least and at most, to say more than another server knows: four times as long as that one
-/// took.
+/// The minimum and maximum timeout for also querying the leader. Within them it is four times the first server's response
+/// time.
 const LEADER: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
-/// How long to wait before asking again whether all is well.
+/// The poll interval of `--wait`.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// `sealane status`.
+/// Arguments of `sealane status`.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct StatusArgs {
-    /// Wait until nothing is wrong, for at most this time [default: 5m]. Then the exit code tells whether anything still is.
+    /// Wait until there are no problems, for at most this time [default: 5m]. The exit code then tells whether any remain.
     #[arg(
         long,
         value_name = "TIME",
@@ -36,20 +36,20 @@ pub struct StatusArgs {
         conflicts_with = "watch"
     )]
     pub wait: Option<Duration>,
-    /// End with exit code 7 if there is a problem of this severity or a worse one. With --wait, wait for these only.
+    /// Exit with code 7 if there is a problem of this severity or worse. With --wait, wait only for these.
     #[arg(long, value_enum, value_name = "SEVERITY", conflicts_with = "watch")]
     pub fail_on: Option<FailOn>,
-    /// Whether to ask again and again.
+    /// The watch options.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// How bad a problem must be to count.
+/// The minimum severity of a problem that counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum FailOn {
-    /// It will fail, or has lost what protects it.
+    /// Something will fail, or has lost its redundancy or protection.
     Warning,
-    /// Calls or changes fail now.
+    /// Problems that currently make calls or changes fail.
     Error,
 }
 
@@ -66,15 +66,15 @@ impl From<FailOn> for Severity {
 struct Glance {
     status: Status,
     servers: Vec<Server>,
-    /// Absent when the servers did not say it.
+    /// Absent if the servers did not report problems.
     #[serde(flatten)]
     found: Option<Problems>,
 }
 
-/// Shows problems, servers, leader and clusters, and remembers where the servers are.
+/// Shows problems, servers, leader and clusters, and saves the servers' addresses.
 ///
 /// # Errors
-/// When no server answers; after the answer, when something is wrong and the exit code was asked to tell.
+/// Fails if no server responds. With `--wait` or `--fail-on`, also fails after printing if there are problems.
 pub async fn run(mut client: StatusClient, args: StatusArgs, format: Format) -> Result<()> {
     let worst = args.fail_on.map(Severity::from).or(args.wait.map(|_| Severity::Warning));
     let begin = Instant::now();
@@ -92,12 +92,12 @@ pub async fn run(mut client: StatusClient, args: StatusArgs, format: Format) -> 
     glance.verdict(worst).map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-/// Whether the servers may answer later.
+/// Whether the servers may respond to a retry.
 fn may_pass(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Failure::Unreachable(_) | Failure::Busy(_)))
 }
 
-/// The same error; where no server answers, with what to do.
+/// Adds advice to the error if no server responded.
 fn advised(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         Some(Failure::Unreachable(tried)) => Failure::Unreachable(format!("{tried}: {SILENT}")).into(),
@@ -106,9 +106,9 @@ fn advised(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl Glance {
-    /// How things are, from whoever knows most. Where the problems must be known, it is an error that nobody tells them.
+    /// Fetches the overview from the best-informed server. With `needs_problems`, fails if the problems are unavailable.
     async fn now(client: &mut StatusClient, must_judge: bool) -> Result<Self> {
-        // The servers' list comes at once. A status waits for half a second for servers that may be frozen.
+        // Start with the server list, which returns at once. A status request waits half a second for frozen servers.
         let answer = client.servers().await?;
         let (asked, took) = client.answered().unzip();
         let [least, most] = LEADER;
@@ -118,7 +118,7 @@ impl Glance {
         let client = &*client;
 
         let (is_led, leader) = (freshness.leader.is_some(), leader_elsewhere(&servers, asked.as_ref()));
-        // A server that is cut off from the others knows no leader, and another server may.
+        // A partitioned server knows no leader, but another server may.
         let others = match is_led {
             true => leader.iter().map(|(_, leader)| leader.clone()).collect(),
             false => client.context().servers().to_vec(),
@@ -154,7 +154,7 @@ impl Glance {
         Ok(glance)
     }
 
-    /// Why the command fails, if any problem is that bad.
+    /// The failure to exit with, if any problem is at least this severe.
     fn verdict(&self, worst: Option<Severity>) -> Option<Failure> {
         let count = self.found.as_ref()?.count(worst?);
         let noun = if count == 1 { "problem" } else { "problems" };
@@ -162,13 +162,13 @@ impl Glance {
     }
 }
 
-/// The leader with its id, if it is not the server that was asked.
+/// The leader with its id, unless it is the server that responded.
 fn leader_elsewhere(servers: &[Server], asked: Option<&Reach>) -> Option<(u64, Reach)> {
     let leader = servers.iter().find(|s| s.role == ServerRole::Leader)?;
     Some((leader.id, Reach::of(leader).filter(|reach| Some(reach) != asked)?))
 }
 
-/// The first of these servers that answers and knows a leader, with what it says.
+/// The first of these servers that responds and knows a leader, with its overview.
 async fn led(
     client: &StatusClient,
     servers: Vec<Reach>,
@@ -178,7 +178,7 @@ async fn led(
         let client = client.clone().at(server);
         let Servers { freshness, servers } = timeout(patience, client.servers()).await.ok()?.ok()?;
         freshness.leader?;
-        // It lives, and may wait for one that is frozen.
+        // This server is alive, but may be waiting for a frozen one.
         let status = timeout(LEADER[1], client.status()).await.ok()?.ok()?;
         Some((client, Glance { status, servers, found: None }))
     });
@@ -221,7 +221,7 @@ fn text(Glance { status, servers, found }: &Glance) -> String {
     text
 }
 
-/// The revision, and a word of doubt when it may be old.
+/// The revision, with a warning if it may be stale.
 pub(super) fn freshness(freshness: &Freshness) -> String {
     let doubt = match (freshness.leader, freshness.age_ms) {
         (None, _) => " (there is no leader: nothing can be written, and this may be old)".to_owned(),

@@ -1,4 +1,4 @@
-//! `sealane token create`: the secret is made here, and the servers see only its hash.
+//! `sealane token create`: the secret is generated locally, and the servers see only its hash.
 
 use crate::options::pattern;
 use anyhow::{Context, Result, bail};
@@ -32,19 +32,19 @@ certificate is valid. Give the token to its agent with --join-token-file and the
 its trust domain and its exports, and the old key of its agent ends. The token works only together with that old key, \
 so it admits nobody else.";
 
-/// `sealane token`.
+/// Subcommands of `sealane token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create a join token: with it, one cluster or one server can join the federation once.
+    /// Create a single-use join token for one cluster or one server.
     #[command(after_help = HELP)]
     Create(CreateArgs),
 }
 
-/// `sealane token create`.
+/// Arguments of `sealane token create`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true).args(["cluster", "server"]))]
 pub struct CreateArgs {
-    /// Create a token for a cluster: a new one, which will have this name, or the member of this name, to admit it again.
+    /// Create a token for the cluster with this name: a new cluster, or an existing member that must rejoin.
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<ClusterName>,
     /// Create a token for a federation server.
@@ -53,9 +53,8 @@ pub struct CreateArgs {
     /// The cluster's trust domain [default: NAME.FEDERATION-TRUST-DOMAIN].
     #[arg(long, conflicts_with = "server")]
     pub trust_domain: Option<TrustDomain>,
-    /// A pattern for the namespaces from which the cluster may export services: `*` stands for any characters, and a
-    /// pattern with `!` in front excludes namespaces. Repeat the option for several patterns [default: `*`, `!kube-*`
-    /// and `!sealane-system`].
+    /// A pattern for the namespaces from which the cluster may export services: `*` matches any characters, and a leading
+    /// `!` excludes namespaces. Repeat the option for several patterns [default: `*`, `!kube-*` and `!sealane-system`].
     #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "server")]
     pub exports: Vec<String>,
     /// A pattern for the namespaces into which the cluster may import services. Repeat the option for several patterns
@@ -65,33 +64,33 @@ pub struct CreateArgs {
     /// How long the token is valid, such as 30m, 12h or 2d.
     #[arg(long, default_value = "1h", value_parser = span)]
     pub ttl: Duration,
-    /// The file for the token, which only its owner can read (mode 0600) [default: standard output].
+    /// Write the token to this file, with mode 0600 [default: standard output].
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }
 
-/// What is printed about a token that went into a file.
+/// The output for a token that was written to a file.
 #[derive(Debug, Serialize)]
 struct Made {
     file: PathBuf,
     expires_ms: u64,
-    /// Whether it admits a member again.
+    /// Whether the token admits an existing member again.
     member: bool,
 }
 
-/// What is printed of a token that went into no file.
+/// The output for a token that is printed.
 #[derive(Serialize)]
 struct Shown<'a> {
     token: &'a str,
     expires_ms: u64,
-    /// Whether it admits a member again.
+    /// Whether the token admits an existing member again.
     member: bool,
 }
 
-/// Makes a token.
+/// Creates a join token.
 ///
 /// # Errors
-/// When it is refused or can not be written.
+/// Fails if the request is refused, or the token cannot be written.
 pub async fn run(context: &AdminContext, command: TokenCommand, format: Format) -> Result<()> {
     let TokenCommand::Create(args) = command;
     if let Some(file) = args.out.as_ref().filter(|f| f.exists()) {
@@ -100,7 +99,7 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: Format) 
     let Created { token, expires_ms, member } = create(context, &args).await?;
     let text = token.to_text();
     if let Some(name) = args.cluster.as_ref().filter(|_| member) {
-        // Beside what is printed, which may be the token alone.
+        // Use standard error, since standard output may be just the token.
         let _ = writeln!(std::io::stderr(), "{}", again(name));
     }
     let Some(path) = args.out else {
@@ -113,7 +112,7 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: Format) 
     })
 }
 
-/// What a token for a member does.
+/// The notice for a token that admits an existing member again.
 fn again(name: &ClusterName) -> String {
     format!(
         "cluster {name} is a member: this token admits it again, as the same cluster, and ends the old key of its agent. It works \
@@ -121,10 +120,10 @@ fn again(name: &ClusterName) -> String {
     )
 }
 
-/// A token by which one server joins.
+/// Creates a join token for one server.
 ///
 /// # Errors
-/// When it is refused.
+/// Fails if the request is refused.
 pub async fn for_server(context: &AdminContext, ttl: Duration) -> Result<JoinToken> {
     let (exports, imports) = (Vec::new(), Vec::new());
     let args =
@@ -132,7 +131,7 @@ pub async fn for_server(context: &AdminContext, ttl: Duration) -> Result<JoinTok
     Ok(create(context, &args).await?.token)
 }
 
-/// A token that the federation knows.
+/// A token that the federation has registered.
 struct Created {
     token: JoinToken,
     expires_ms: u64,
@@ -158,7 +157,7 @@ async fn create(context: &AdminContext, args: &CreateArgs) -> Result<Created> {
     Ok(Created { token, expires_ms: reply.expires_ms, member: reply.member })
 }
 
-/// The token names the servers and the root of the answer; a root that we do not trust is not passed on.
+/// Copies the servers and the root hash from the reply into the token. Rejects a root that the context does not trust.
 fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
     let hash: [u8; 32] =
         reply.root_hash.as_slice().try_into().context("the server's answer has no root certificate")?;
@@ -180,7 +179,7 @@ fn scope(args: &CreateArgs) -> Scope {
         Some(name) => Scope::Cluster(ClusterScope {
             name: name.to_string(),
             trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
-            // Where none are given the server has its defaults.
+            // Empty lists select the server's defaults.
             exports: args.exports.clone(),
             imports: args.imports.clone(),
         }),
@@ -188,7 +187,7 @@ fn scope(args: &CreateArgs) -> Scope {
     }
 }
 
-/// A duration of at least one second.
+/// Parses a duration of at least one second.
 pub(super) fn span(text: &str) -> Result<Duration, String> {
     let span = parse_duration(text).map_err(|error| error.to_string())?;
     if span.as_secs() == 0 { Err("must be at least 1s".to_owned()) } else { Ok(span) }

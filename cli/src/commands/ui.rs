@@ -1,6 +1,6 @@
-//! `sealane ui`: the pages of the servers, in a browser on this machine and with the rights of a context.
+//! `sealane ui`: a local proxy that shows the servers' web UI in a browser, with the permissions of a context.
 //!
-//! Law: only programs of this machine can connect, only who has the printed link gets in, and only reads are passed on.
+//! Invariant: it listens only on loopback, admits only the holder of the printed link, and forwards only reads.
 
 mod auth;
 mod browser;
@@ -31,7 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 use upstream::{Body, Way};
 
-/// The help's end.
+/// The examples of `--help`.
 pub const HELP: &str = "\
 Examples:
   sealane ui
@@ -41,36 +41,36 @@ Examples:
 The pages show what `sealane status` and the other reading commands show. They change nothing. The link works once; press \
 Ctrl-C to end the command, and with it every page.";
 
-/// Connections at a time; more wait.
+/// Concurrent connections; further ones wait.
 const CONNECTIONS: usize = 128;
-/// How long a browser may take for the head of a request.
+/// Timeout for reading the request headers.
 const HEAD: Duration = Duration::from_secs(10);
-/// How long a certificate lasts that is made for one use of this command.
+/// The lifetime of the certificate that is issued for one run of this command.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// `sealane ui`.
+/// Arguments of `sealane ui`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct UiArgs {
-    /// The port on 127.0.0.1 for the pages. With 0 the system chooses a free one.
+    /// The port on 127.0.0.1 for the web UI; 0 picks a free port.
     #[arg(long, default_value_t = 0)]
     pub port: u16,
-    /// Only print the link, and open no browser.
+    /// Print the link without opening a browser.
     #[arg(long)]
     pub no_open: bool,
 }
 
-/// What is printed.
+/// The output of `sealane ui`.
 #[derive(Debug, Serialize)]
 struct Opened {
     url: String,
 }
 
-/// Shows the pages until it is told to end.
+/// Serves the UI until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// When no server answers, or the port is taken.
+/// Fails if no server responds, or the port is in use.
 pub async fn run(client: StatusClient, args: UiArgs, format: Format) -> Result<()> {
-    // Who can not be helped is told here, and not in a browser.
+    // Report unreachable servers in the terminal, not in the browser.
     client.status().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("--port: cannot listen on 127.0.0.1:{}", args.port))?;
@@ -89,10 +89,10 @@ pub async fn run(client: StatusClient, args: UiArgs, format: Format) -> Result<(
     Ok(())
 }
 
-/// The same for servers in a Kubernetes cluster: with a reader's certificate of a day, through kubectl.
+/// Like `run`, for servers in a Kubernetes cluster: through `kubectl port-forward`, with a one-day reader certificate.
 ///
 /// # Errors
-/// When kubectl does not lead there.
+/// Fails if kubectl cannot reach the servers.
 pub async fn run_through(hub: &Hub, args: UiArgs, format: Format) -> Result<()> {
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let out = directory.path().join("context");

@@ -1,6 +1,6 @@
 //! `sealane upgrade --check`: which versions run in a federation, and in which order to upgrade them. It changes nothing.
 //!
-//! Here the servers are asked and the answer is printed; `plan` decides.
+//! This file queries the servers and prints the result; `plan` makes the decisions.
 
 mod plan;
 mod version;
@@ -21,24 +21,24 @@ use std::time::Duration;
 use tokio::time::timeout;
 use version::Version;
 
-/// How long one server may take to say its version.
+/// The timeout for one server's version.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// `sealane upgrade`.
+/// Arguments of `sealane upgrade`.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct UpgradeArgs {
-    /// Only show what to do. The command upgrades nothing by itself, so this option is required.
+    /// Only show the upgrade steps. Required, because the command itself upgrades nothing.
     #[arg(long, required = true)]
     pub check: bool,
-    /// Whether to ask again and again.
+    /// The watch options.
     #[command(flatten)]
     pub watch: Watch,
 }
 
-/// Shows what runs, and what to upgrade to the version of this program.
+/// Shows the running versions, and what to upgrade to this program's version.
 ///
 /// # Errors
-/// When no server answers.
+/// Fails if no server responds.
 pub async fn run(servers: Servers<'_>, args: UpgradeArgs, format: Format) -> Result<()> {
     args.watch.show(async || once(servers, format).await).await
 }
@@ -64,7 +64,7 @@ async fn once(servers: Servers<'_>, format: Format) -> Result<()> {
     output::print(format, &plan::plan(federation, &own, VERSION), text)
 }
 
-/// The version of every server that answers, and the command version that is in force.
+/// The version of every server that responds, and the active command version.
 async fn dialled(client: &StatusClient) -> Result<(Vec<Runs>, u32)> {
     let status = client.status().await?;
     let servers = client.servers().await?.servers;
@@ -82,7 +82,7 @@ fn server(name: String, version: Option<String>) -> Runs {
     Runs { name, answers: version.is_some(), version }
 }
 
-/// What the agent of a cluster said last, if it is heard.
+/// The version that a cluster's agent last reported, if its lease is live.
 fn agent(cluster: &Cluster) -> Runs {
     let view = cluster.view.as_ref().filter(|_| sealane_client::rest::is_live(cluster));
     Runs {

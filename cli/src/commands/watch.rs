@@ -1,4 +1,4 @@
-//! `--watch`: the same question again and again, and the newest answer in view.
+//! `--watch`: repeats a query, and shows the latest result.
 
 use anyhow::Result;
 use clap::Args;
@@ -7,38 +7,38 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The time between two answers.
+/// The delay between two queries.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Moves a terminal's cursor to the first line, and clears all below it.
+/// The ANSI escape sequence that moves the cursor to the top and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// The option.
+/// The `--watch` option.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Watch {
-    /// Ask again every two seconds, and show each answer, until you press Ctrl-C. With `-o json`, each answer is a
-    /// document of its own.
+    /// Repeat the query every two seconds, and show each result, until you press Ctrl-C. With `-o json`, each result is a
+    /// separate document.
     #[arg(short, long)]
     pub watch: bool,
 }
 
 impl Watch {
-    /// Shows an answer: once, or as often as the option says.
+    /// Shows the result once, or repeatedly with `--watch`.
     pub(crate) async fn show(self, mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
         if self.watch { repeat(show).await } else { show().await }
     }
 }
 
-/// Shows an answer again and again. When there is none, that is shown too, and the next one may be better.
+/// Shows the result repeatedly. An error is shown too, and does not end the loop.
 ///
 /// # Errors
-/// When standard output can not be written.
+/// Fails if standard output cannot be written.
 async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let is_terminal = io::stdout().is_terminal();
     loop {
         let (shown, mut text) = output::held(show()).await;
         if let Err(error) = shown {
             if is_terminal {
-                // Escaped as all that is printed.
+                // Escape the error like all other output.
                 text.push_str(&output::held(async { output::line(&format!("{error:#}")) }).await.1);
             } else {
                 tracing::warn!(error = format!("{error:#}"), "no answer; asking again");

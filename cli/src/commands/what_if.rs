@@ -1,4 +1,4 @@
-//! `sealane what-if`: who would go where, and who would lose a service, if facts were different.
+//! `sealane what-if`: where callers would be routed, and which would lose a service, after hypothetical changes.
 
 use crate::k8s::hub::Hub;
 use anyhow::{Context, Result, ensure};
@@ -12,27 +12,27 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// How large a file may be: the servers take no more.
+/// The size limit of the file, which is the servers' limit.
 const MOST: u64 = 2 * 1024 * 1024;
 
 /// Arguments of `sealane what-if`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct WhatIfArgs {
-    /// Suppose that this cluster is gone. For several clusters, separate them by commas or repeat the option.
+    /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',', required_unless_present = "file")]
     pub cluster_down: Vec<ClusterName>,
-    /// A file that says what is supposed, or has Services and ServiceExports, as YAML or JSON; `-` reads standard input.
+    /// A YAML or JSON file with the assumed changes, or with Services and ServiceExports; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// The cluster that is supposed to have the Services and ServiceExports of the file.
+    /// The cluster that is assumed to have the Services and ServiceExports of the file.
     #[arg(long, value_name = "CLUSTER", requires = "file")]
     pub cluster: Option<ClusterName>,
 }
 
-/// Shows what would be different.
+/// Shows what would change.
 ///
 /// # Errors
-/// When no server answers, the file can not be read, or something can not be supposed.
+/// Fails if no server responds, the file is unreadable, or an assumed change is invalid.
 pub async fn run(client: &StatusClient, asked: &WhatIfArgs, format: Format) -> Result<()> {
     let facts = asked.file.as_deref().map(read).transpose()?;
     let mut query = Vec::new();
@@ -44,10 +44,10 @@ pub async fn run(client: &StatusClient, asked: &WhatIfArgs, format: Format) -> R
     output::print(format, &answer, text)
 }
 
-/// The same in a server's pod, which gets the file by its standard input.
+/// Runs the command in a server's pod, and passes the file on standard input.
 ///
 /// # Errors
-/// When the file can not be read, or the command in the pod fails.
+/// Fails if the file is unreadable, or the command in the pod fails.
 pub async fn relay(hub: &Hub, asked: &WhatIfArgs, format: Format) -> Result<()> {
     let facts = asked.file.as_deref().map(read).transpose()?.unwrap_or_default();
     let format = match format {

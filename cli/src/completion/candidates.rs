@@ -1,4 +1,4 @@
-//! What may come next on a command line, by the commands and options that clap knows.
+//! Determines how to complete a command line, from clap's commands and options.
 
 use clap::{Arg, Command};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -6,33 +6,33 @@ use sealane_core::text::one_line;
 use std::any::TypeId;
 use std::path::PathBuf;
 
-/// What may come next.
+/// The word to complete.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Next {
-    /// What stands before it in the same word, such as `--from=`.
+    /// The text before the value in the same word, such as `--from=`.
     pub(super) before: String,
-    /// What is typed of it.
+    /// The part of the value that is already typed.
     pub(super) typed: String,
-    /// What it may be.
+    /// The kind of value.
     pub(super) what: What,
 }
 
-/// What a word may be.
+/// The kind of value that completes a word.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// One of these, each with its meaning.
+    /// One of these words, each with its description.
     Words(Vec<(String, String)>),
-    /// A file or a directory.
+    /// Completes a file or directory path.
     Path,
-    /// A cluster of the federation.
+    /// Completes the name of a federation member.
     Cluster,
-    /// A service that some cluster exports.
+    /// Completes the name of an exported service.
     Service,
-    /// A context of the kubeconfig.
+    /// Completes the name of a kubeconfig context.
     KubeContext,
 }
 
-/// What the last of these words may be. The words are all that was typed up to the cursor, without the program's name.
+/// Determines how to complete the last word. `words` is the line up to the cursor, without the program's name.
 pub(super) fn next(root: &Command, words: &[String]) -> Next {
     let (last, earlier) = match words.split_last() {
         Some((last, earlier)) => (last.as_str(), earlier),
@@ -40,7 +40,7 @@ pub(super) fn next(root: &Command, words: &[String]) -> Next {
     };
     let (mut command, mut given, mut takes, mut only_values) = (root, 0, None, false);
     for word in earlier {
-        // Bash makes three words of `--from=east`.
+        // Bash splits `--from=east` into three words.
         if takes.is_some() && word == "=" {
             continue;
         }
@@ -58,7 +58,7 @@ pub(super) fn next(root: &Command, words: &[String]) -> Next {
     }
     let whole = |what| Next { before: String::new(), typed: last.to_owned(), what };
     if let Some(option) = takes {
-        // Bash: the cursor is right behind the `=`.
+        // Bash: the cursor is right after the `=`.
         let typed = if last == "=" { "" } else { last };
         return Next { typed: typed.to_owned(), ..whole(values(option)) };
     }
@@ -79,13 +79,13 @@ pub(super) fn next(root: &Command, words: &[String]) -> Next {
     }
 }
 
-/// The option of that name.
+/// Finds the option that a word names.
 fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let is_it = |arg: &&Arg| match word.strip_prefix("--") {
         Some(long) => {
             arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long))
         }
-        // With more letters, the value is in the same word.
+        // If more characters follow a short option, they are its value.
         None => {
             arg.get_short().is_some_and(|short| word.strip_prefix('-') == Some(short.to_string().as_str()))
         }
@@ -93,7 +93,7 @@ fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     command.get_arguments().find(is_it)
 }
 
-/// Whether the word behind an option is its value in any case.
+/// Whether the word after an option is always its value.
 fn needs_value(option: &Arg) -> bool {
     option.get_action().takes_values() && option.get_num_args().is_none_or(|count| count.min_values() > 0)
 }
@@ -108,7 +108,7 @@ fn commands(command: &Command) -> Vec<(String, String)> {
     shown.map(|below| (below.get_name().to_owned(), meaning(below.get_about()))).collect()
 }
 
-/// What the value of an option or an argument may be.
+/// The kind of value that an option or argument takes.
 fn values(arg: &Arg) -> What {
     let possible = arg.get_possible_values();
     let kind = arg.get_value_parser().type_id();
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(what("proxies --kube-context "), What::KubeContext);
         assert_eq!(what("status --context "), What::Path);
         assert_eq!(what("status --credentials "), What::Path);
-        // As bash and as the others cut it.
+        // As bash splits it, and as the other shells do.
         let next = |before: &str, typed: &str| Next {
             before: before.to_owned(),
             typed: typed.to_owned(),

@@ -1,4 +1,4 @@
-//! `sealane kubernetes enter`: the loop around [`decide`].
+//! `sealane kubernetes enter`: the bootstrap loop of a server's pod.
 
 mod deadline;
 
@@ -30,17 +30,17 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause before something that did not succeed is tried again.
+/// The delay before a failed step is retried.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How long the token may be used by which this server joins.
+/// The lifetime of the token with which this server joins.
 const TOKEN: Duration = Duration::from_secs(300);
-/// For how long no server answers where none is left.
+/// If no server responds for this long, none is left.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Makes the disk a server's of the recorded federation, and writes an administrator's context.
+/// Prepares the disk as a server of the recorded federation, and writes an administrator's context.
 ///
 /// # Errors
-/// When it can not be done in time, or the disk is of another federation.
+/// Fails on a timeout, or if the disk belongs to another federation.
 pub async fn enter(args: EnterArgs) -> Result<()> {
     let mut patience = Patience::begin();
     let enter = Enter::new(args).await?;
@@ -75,13 +75,13 @@ impl Enter {
         Ok(Enter { args, me, place, records })
     }
 
-    /// Goes on until the disk is ready, or gives the federation that has to be restored from the backup.
+    /// Runs until the disk is ready, or returns the federation that must be restored from the backup.
     async fn run(&self) -> Result<Option<Record>> {
         loop {
             let found = self.records.read().await?;
             let named = || format!("the Secret {}", self.args.at.secret);
             let recorded = found.recorded().with_context(named)?;
-            // Once: whoever loses its disk later joins.
+            // Restore each backup only once. A server that loses its disk later joins instead.
             let asked = self.args.restore.as_ref().map(ToString::to_string);
             let backup = asked.filter(|from| found.restored() != Some(from.as_str()));
             let beginning = if backup.is_some() { Beginning::Backup } else { Beginning::New };
@@ -148,7 +148,7 @@ impl Enter {
         }
     }
 
-    /// Makes a federation on the empty disk. Nobody knows of it before it is recorded.
+    /// Creates a federation on the empty disk. No other server knows of it until it is recorded.
     async fn found(&self) -> Result<()> {
         clear(&self.args.dir)?;
         clear(&self.args.admin_out)?;
@@ -161,7 +161,7 @@ impl Enter {
         self.join_by(self.administrator(record)?).await
     }
 
-    /// Joins by a token of its own making: who may read the root's key may admit servers.
+    /// Joins with a token that it creates itself. Access to the root key implies the right to admit servers.
     async fn join_by(&self, mut context: AdminContext) -> Result<()> {
         let others = self.args.at.servers.iter().filter(|m| m.pod != self.me.pod);
         context.prefer(&others.map(|m| m.address.clone()).collect::<Vec<_>>());
@@ -174,7 +174,7 @@ impl Enter {
         app::join(JoinArgs { dir: self.args.dir.clone(), token_file, addresses: self.addresses() }).await
     }
 
-    /// Whether no server of the federation is left. Those that are left know more than any backup, so this one joins them.
+    /// Whether no server of the federation is left. Surviving servers are newer than any backup, so this one joins them.
     async fn is_lost(&self, record: &Record) -> Result<bool> {
         let context = self.administrator(record)?;
         if is_anybody_left(&context).await {
@@ -192,11 +192,11 @@ impl Enter {
         backup::read(from, self.args.credentials, Some(record.federation)).await
     }
 
-    /// Begins with the backup.
+    /// Restores the server from the backup.
     async fn restore(&self, record: &Record, backup: Backup) -> Result<()> {
         let from = self.args.restore.as_ref().context("no backup is named")?;
         if self.records.read().await?.restored() == Some(from.to_string().as_str()) {
-            // Another server found its disk meanwhile, and says so there before it answers.
+            // Another server has found its disk meanwhile. It records that in the Secret before it serves.
             return Ok(());
         }
         ensure!(
@@ -216,7 +216,7 @@ impl Enter {
         app::restore(RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false }, backup).await
     }
 
-    /// Takes out what this server was before its disk was lost: it would be counted as a voter for ever.
+    /// Removes the member that this server was before it lost its disk, which would count as a voter forever.
     async fn forget_former_self(&self, context: &AdminContext) -> Result<()> {
         let servers = StatusClient::new(context.clone()).consistent(true).servers().await?.servers;
         let mine = |address: &Option<String>| address.as_ref() == Some(&self.me.address);
@@ -230,7 +230,7 @@ impl Enter {
         Ok(())
     }
 
-    /// Every server holds the root's key, so that any of them admits one whose disk was lost.
+    /// Finishes the bootstrap. Every server keeps the root key, so that any of them can admit one that lost its disk.
     fn ready(&self, record: &Record) -> Result<()> {
         let key = self.args.dir.join("pki").join("root.key");
         if !key.exists() {
@@ -241,7 +241,7 @@ impl Enter {
         Ok(())
     }
 
-    /// The administrator's context, written anew.
+    /// Writes and loads a new administrator's context.
     fn administrator(&self, record: &Record) -> Result<AdminContext> {
         self.write_admin(record)?;
         Ok(AdminContext::load(&self.args.admin_out)?.without_proxy())
@@ -264,7 +264,7 @@ impl Enter {
     }
 }
 
-/// Whether a server of the federation answers, whatever it says. All pods may have started just now.
+/// Whether any server of the federation responds, even with an error. Retries, since all pods may have just started.
 async fn is_anybody_left(context: &AdminContext) -> bool {
     let client = StatusClient::new(context.clone());
     let end = Instant::now() + SILENCE;
@@ -280,7 +280,7 @@ async fn is_anybody_left(context: &AdminContext) -> bool {
     }
 }
 
-/// A disk that can not be read is no empty one.
+/// Whether the disk holds a server. An unreadable disk is an error, not an empty one.
 fn has_server(dir: &Path) -> Result<bool> {
     dir.join("server.json").try_exists().with_context(|| format!("cannot read {}", dir.display()))
 }
@@ -292,7 +292,7 @@ fn disk(dir: &Path) -> Result<Disk> {
     Ok(Disk::Server(Directory::load(dir)?.identity.federation))
 }
 
-/// What a disk says of its federation, with the root's key that the founding server has.
+/// The record from a disk, with the root key that the creating server has.
 fn kept(dir: &Path) -> Result<Record> {
     let federation: FederationId = Directory::load(dir)?.identity.federation;
     let pki = dir.join("pki");
@@ -306,7 +306,7 @@ fn kept(dir: &Path) -> Result<Record> {
     Ok(Record { federation, root })
 }
 
-/// Removes a directory that holds no server: what is there was left by a try that was interrupted.
+/// Removes a directory that holds no server, only leftovers of an interrupted attempt.
 fn clear(dir: &Path) -> Result<()> {
     ensure!(!has_server(dir)?, "{} contains a server", dir.display());
     match std::fs::remove_dir_all(dir) {

@@ -1,81 +1,81 @@
-//! What is to be done, from what the disk holds and what the Secret records.
+//! Decides the next bootstrap action, from the disk and the Secret.
 
 use super::federation_secret::UNUSED;
 use sealane_core::identity::FederationId;
 
-/// What is on the disk.
+/// The state of the server's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disk {
-    /// Nothing, or what an interrupted founding or joining left: a server's name is written last.
+    /// Empty, or left by an interrupted creation or join: a server's identity is written last.
     NoServer,
-    /// A server of this federation.
+    /// The disk holds a server of the federation with this id.
     Server(FederationId),
 }
 
-/// Which of the servers this is.
+/// Whether this is the first server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    /// The one that founds.
+    /// The first server, which creates the federation.
     First,
-    /// Another one.
+    /// Any other server.
     Further,
 }
 
-/// How the federation begins where no server of it has a disk.
+/// How the federation starts if no server has a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Beginning {
-    /// As a new one.
+    /// As a new federation.
     New,
-    /// From a backup that somebody named.
+    /// From the backup of `--restore`.
     Backup,
 }
 
-/// What is to be done next.
+/// The next bootstrap action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Make a federation, then look again.
+    /// Create a federation, then decide again.
     Found,
-    /// Write the disk's federation into the Secret, then look again.
+    /// Write the disk's federation into the Secret, then decide again.
     Record,
-    /// Wait until a federation is recorded.
+    /// Wait until the Secret records a federation.
     Wait,
-    /// Join this federation, then look again.
+    /// Join this federation, then decide again.
     Join(FederationId),
-    /// Restore this federation from the backup, then look again.
+    /// Restore this federation from the backup, then decide again.
     Restore(FederationId),
-    /// Nothing: the disk is a server's of the recorded federation.
+    /// Nothing to do: the disk belongs to a server of the recorded federation.
     GoOn,
 }
 
-/// What the Secret says.
+/// What the Secret records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recorded {
-    /// This federation.
+    /// It records this federation.
     Federation(FederationId),
-    /// This federation, whose record was in it and is there no more.
+    /// It recorded this federation, but the record is gone.
     Lost(FederationId),
-    /// That no federation was ever recorded in it.
+    /// It is marked as never used.
     Unused,
-    /// Nothing: not even that it is new.
+    /// It is empty, and not marked as new.
     Nothing,
 }
 
-/// What the disk and the Secret say forbids to go on.
+/// Why the disk and the Secret forbid starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    /// The disk is of another federation than the recorded one.
+    /// The disk belongs to a different federation than the recorded one.
     #[error(
         "this disk belongs to the federation {disk}, but the Secret records the federation {recorded}. If the Secret is \
          right, delete this server's volume: the server then joins again. If the disk is right, somebody replaced the \
          Secret: restore it from its copy"
     )]
     OtherFederation {
-        /// The disk's.
+        /// The disk's federation.
         disk: FederationId,
-        /// The Secret's.
+        /// The Secret's federation.
         recorded: FederationId,
     },
-    /// What was recorded is gone.
+    /// The Secret has lost its record.
     #[error(
         "the Secret has lost its content, which was the record of the federation {0}, and this disk is empty. No new \
          federation is created, because that one may still exist. Restore the Secret from its copy, or delete the pod \
@@ -83,7 +83,7 @@ pub(super) enum Refusal {
          federation is gone for good, delete the Secret and install the chart again"
     )]
     Lost(FederationId),
-    /// Nobody knows whether there is a federation.
+    /// It is unknown whether a federation exists.
     #[error(
         "the Secret is empty, but it is not marked as new, and this disk is empty. No federation is created, because \
          there may already be one. If there is, restore the Secret from its copy, or delete the pod of a server that \
@@ -93,7 +93,7 @@ pub(super) enum Refusal {
     Unknown,
 }
 
-/// What is to be done.
+/// Decides the next action.
 pub(super) fn decide(
     disk: Disk,
     recorded: Recorded,
@@ -107,13 +107,13 @@ pub(super) fn decide(
         (Disk::Server(disk), Recorded::Federation(recorded) | Recorded::Lost(recorded)) => {
             Err(Refusal::OtherFederation { disk, recorded })
         }
-        // The founding was interrupted before it was recorded, or the Secret was lost. A server that has a disk says what
-        // it is of, before another one with an empty disk could found a second federation.
+        // The creation was interrupted before it was recorded, or the Secret was lost. A server with a disk records its
+        // federation before one with an empty disk can create a second.
         (Disk::Server(_), Recorded::Unused | Recorded::Nothing) => Ok(Step::Record),
         (Disk::NoServer, Recorded::Federation(recorded)) if restores => Ok(Step::Restore(recorded)),
         (Disk::NoServer, Recorded::Federation(recorded)) => Ok(Step::Join(recorded)),
         (Disk::NoServer, Recorded::Lost(recorded)) => Err(Refusal::Lost(recorded)),
-        // Its root's key comes with the Secret's copy.
+        // The root key arrives when the Secret is restored from its copy.
         (Disk::NoServer, Recorded::Unused | Recorded::Nothing) if restores => Ok(Step::Wait),
         (Disk::NoServer, Recorded::Unused) if place == Place::First => Ok(Step::Found),
         (Disk::NoServer, Recorded::Nothing) if place == Place::First => Err(Refusal::Unknown),

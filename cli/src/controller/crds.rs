@@ -1,8 +1,8 @@
-//! `sealane kubernetes crds`: installs CustomResourceDefinitions where Helm could not ask the cluster which ones it has.
+//! `sealane kubernetes crds`: installs CustomResourceDefinitions when Helm cannot look up the existing ones.
 //!
-//! Law: a newer schema is never lowered, and what somebody else installed stays unless the caller says otherwise. What is
-//! to be done ([`decide`]) is a function of the CRD that is there and of the one that was given; it is written at the version
-//! that was read. The templates of the chart `sealane-crds` decide the same where Helm can ask.
+//! Invariant: a newer schema is never downgraded, and another product's CRD stays unless `--always` is given. The decision
+//! is a pure function of the existing and the given CRD, and is written with the resourceVersion that was read. The
+//! templates of the chart `sealane-crds` make the same decision when Helm has cluster access.
 
 mod decide;
 mod schema_version;
@@ -23,23 +23,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How often somebody else may be faster.
+/// The maximum number of attempts after write conflicts.
 const TRIES: usize = 5;
-/// How long the API server may take until it serves a new kind.
+/// How long a new CRD may take to become established.
 const SERVED: Duration = Duration::from_secs(30);
-/// How often it is asked for that.
+/// The interval between checks for that.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// `sealane kubernetes crds`.
+/// Arguments of `sealane kubernetes crds`.
 #[derive(Debug, Args)]
 pub struct CrdsArgs {
-    /// A file with a CustomResourceDefinition, for a cluster where nobody else installed it; several are possible.
+    /// A file with a CustomResourceDefinition to install, unless another product has installed it. Repeat the option for
+    /// several files.
     #[arg(long, value_name = "FILE", required_unless_present = "always")]
     pub auto: Vec<PathBuf>,
-    /// The same, and what somebody else installed is replaced too. Where it is newer, the command fails.
+    /// Like --auto, but also replace another product's CRD. The command fails if the installed one is newer.
     #[arg(long, value_name = "FILE")]
     pub always: Vec<PathBuf>,
-    /// How the API server is reached [default: as a pod of the cluster].
+    /// The kubeconfig file for access to the cluster [default: the command runs in a pod of the cluster].
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
     /// The context of --kubeconfig [default: its current one].
@@ -47,10 +48,10 @@ pub struct CrdsArgs {
     pub kube_context: Option<String>,
 }
 
-/// Installs each file's CustomResourceDefinition, or leaves the one that is there.
+/// Installs each file's CustomResourceDefinition, or keeps the existing one.
 ///
 /// # Errors
-/// When a file is none, the API server refuses it, or `--always` would lower a schema.
+/// Fails if a file is not a CRD, the API server refuses it, or `--always` would downgrade a schema.
 pub async fn crds(args: CrdsArgs) -> Result<()> {
     let kubernetes = Kubernetes {
         kubeconfig: args.kubeconfig,
@@ -67,7 +68,7 @@ pub async fn crds(args: CrdsArgs) -> Result<()> {
     Ok(())
 }
 
-/// A CustomResourceDefinition of a file.
+/// A CustomResourceDefinition from a file.
 struct Given {
     name: String,
     crd: Crd,
@@ -85,7 +86,7 @@ fn given(text: &str) -> Result<Given> {
     ensure!(whole["kind"] == "CustomResourceDefinition", "it holds no CustomResourceDefinition");
     let metadata: ObjectMeta = serde_json::from_value(whole["metadata"].clone()).context("metadata")?;
     let name = metadata.name.clone().context("metadata.name is missing")?;
-    // A file that no chart rendered bears no labels of one. By them the next call knows what it may bring up to date.
+    // Add the chart's labels to files that it did not render. The next run recognizes its own CRDs by them.
     for (label, value) in CHART {
         whole["metadata"]["labels"][label] = json!(value);
     }
@@ -95,7 +96,7 @@ fn given(text: &str) -> Result<Given> {
     Ok(Given { name, crd: Crd::of(&metadata), whole })
 }
 
-/// The definitions that the API server has.
+/// The cluster's CustomResourceDefinitions.
 struct Definitions(Api<Object>, ApiResource);
 
 impl Definitions {
@@ -130,20 +131,20 @@ impl Definitions {
         bail!("somebody else changed it {TRIES} times while it was being installed")
     }
 
-    /// Whether it was made; false where somebody else was faster.
+    /// Creates a CRD. Returns false on a conflict.
     async fn create(&self, crd: &Value) -> Result<bool> {
         let object: DynamicObject = serde_json::from_value(crd.clone()).context("it is no object")?;
         let all: Api<DynamicObject> = Api::all_with(self.0.clone().into_client(), &self.1);
         Ok(ask("make it", all.create(&PostParams::default(), &object)).await?.is_some())
     }
 
-    /// Whether it was changed; false where somebody else was faster.
+    /// Patches a CRD. Returns false on a conflict.
     async fn patch(&self, name: &str, change: &Value) -> Result<bool> {
         let change = Patch::Merge(change);
         Ok(ask("change it", self.0.patch(name, &PatchParams::default(), &change)).await?.is_some())
     }
 
-    /// Waits until objects of the kind can be made: what is applied next may be one.
+    /// Waits until the CRD is established, since the next applied object may be of its kind.
     async fn served(&self, name: &str) -> Result<()> {
         let deadline = Instant::now() + SERVED;
         loop {
@@ -166,10 +167,10 @@ fn is_served(conditions: &Value) -> bool {
     conditions.any(|c| c["type"] == "Established" && c["status"] == "True")
 }
 
-/// What makes a CRD the given one, at the version that was read. Labels and annotations of others stay.
+/// The merge patch that replaces a CRD at the resourceVersion that was read. Other labels and annotations stay.
 fn replacement(given: &Value, version: Option<String>) -> Value {
     let mut spec = given["spec"].clone();
-    // A patch merges: what the given one has not would stay.
+    // Set it to null: a merge patch would keep a field that the given CRD lacks.
     spec["conversion"].take();
     let metadata = &given["metadata"];
     let metadata = json!({
@@ -178,7 +179,7 @@ fn replacement(given: &Value, version: Option<String>) -> Value {
     json!({"metadata": metadata, "spec": spec})
 }
 
-/// What keeps tools from pruning a CRD, and nothing else.
+/// The patch with only the annotations that keep tools from pruning a CRD.
 fn marks(given: &Value, version: Option<String>) -> Value {
     json!({"metadata": {"resourceVersion": version, "annotations": given["metadata"]["annotations"]}})
 }

@@ -1,8 +1,8 @@
-//! The Secret: which federation it is, its root and the root's key.
+//! The Secret that records the federation: its id, its root certificate and the root key.
 //!
-//! Law: it is written whole, once, at the version that was read; what another one wrote meanwhile is never overwritten. That
-//! something was recorded is written beside it, where it stays when the record is emptied; that nothing ever was is said by
-//! the chart, when it makes the Secret.
+//! Invariant: the record is written whole and once, with the resourceVersion that was read, so a concurrent write is never
+//! overwritten. An annotation marks that a record was written, and survives if the data is emptied. The chart marks a new
+//! Secret as unused.
 
 use super::bootstrap_plan::Recorded;
 use crate::k8s::in_time;
@@ -16,25 +16,25 @@ use sealane_core::text::encoding::decode_value;
 use sealane_trust::issue::Authority;
 use std::collections::BTreeMap;
 
-/// The annotation of a Secret in which nothing was ever recorded.
+/// The annotation on a Secret that never had a record.
 pub(super) const UNUSED: &str = "sealane.dev/unused";
-/// The annotation that says which federation was recorded.
+/// The annotation with the recorded federation's id.
 const MARK: &str = "sealane.dev/federation";
-/// The annotation that says from which backup the federation was restored last.
+/// The annotation with the backup that was restored last.
 const RESTORED: &str = "sealane.dev/restored";
 
 const FEDERATION: &str = "federation";
 const ROOT: &str = "root.pem";
 const KEY: &str = "root.key";
 
-/// What the Secret records.
+/// The federation's id and root CA.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) federation: FederationId,
     pub(super) root: Authority,
 }
 
-/// The Secret as it was read.
+/// The Secret that was read, with its parsed federation record.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) record: Option<Record>,
@@ -42,10 +42,10 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// What it says.
+    /// Classifies the Secret.
     ///
     /// # Errors
-    /// When what is written beside the record is nonsense, or of another federation.
+    /// Fails if the annotation is invalid, or names another federation.
     pub(super) fn recorded(&self) -> Result<Recorded> {
         let annotations = self.secret.metadata.annotations.as_ref();
         let mark = annotations.and_then(|a| a.get(MARK));
@@ -67,18 +67,18 @@ impl Found {
         })
     }
 
-    /// Whether it says beside the record that there is one: servers of former versions did not write that.
+    /// Whether the Secret has the federation annotation, which older servers do not write.
     pub(super) fn is_marked(&self) -> bool {
         let annotations = self.secret.metadata.annotations.as_ref();
         annotations.is_some_and(|a| a.contains_key(MARK))
     }
 
-    /// From which backup the federation was restored last.
+    /// The backup that was restored last.
     pub(super) fn restored(&self) -> Option<&str> {
         self.secret.metadata.annotations.as_ref()?.get(RESTORED).map(String::as_str)
     }
 
-    /// The same Secret, which is to say that the federation was restored from this backup.
+    /// Sets the annotation for the restored backup.
     pub(super) fn with_restored(mut self, from: &str) -> Self {
         let annotations = self.secret.metadata.annotations.get_or_insert_default();
         annotations.insert(RESTORED.to_owned(), from.to_owned());
@@ -86,16 +86,16 @@ impl Found {
     }
 }
 
-/// Whether the Secret is ours now.
+/// The outcome of writing the Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Written {
-    /// It says what we wrote.
+    /// The write succeeded.
     Done,
-    /// Somebody else changed it since it was read.
+    /// The Secret was changed since it was read.
     Overtaken,
 }
 
-/// The place of the record.
+/// Reads and writes the record's Secret.
 #[derive(Debug)]
 pub(super) struct Records {
     secrets: Api<Secret>,
@@ -107,7 +107,7 @@ impl Records {
         Records { secrets: Api::namespaced(client, namespace), name: name.to_owned() }
     }
 
-    /// Reads the Secret; one without content records nothing.
+    /// Reads the Secret. An empty one has no record.
     pub(super) async fn read(&self) -> Result<Found> {
         let secret = in_time(self.secrets.get_opt(&self.name)).await?;
         let secret = secret.with_context(|| format!("cannot read the Secret {}", self.name))?;
@@ -118,13 +118,13 @@ impl Records {
         Ok(Found { record, secret })
     }
 
-    /// Writes a record where there was none when it was read, or beside the same one that there is one.
+    /// Writes the record and its annotation, unless the Secret records another federation.
     pub(super) async fn write(&self, found: Found, record: &Record) -> Result<Written> {
         let other = found.record.as_ref().is_some_and(|r| r.federation != record.federation);
         ensure!(!other, "the Secret {} already records another federation", self.name);
         let mut secret = found.secret;
         let annotations = secret.metadata.annotations.get_or_insert_default();
-        // [`UNUSED`] stays: who applies the rendered chart again and again would write it anew, and it says nothing beside this.
+        // Keep the unused annotation: reapplying the rendered chart would restore it anyway, and this one takes precedence.
         annotations.insert(MARK.to_owned(), record.federation.to_string());
         let key = record.root.key().to_pem();
         let content = [
@@ -134,7 +134,7 @@ impl Records {
         ];
         let data = secret.data.get_or_insert_default();
         data.extend(content.map(|(key, value)| (key.to_owned(), ByteString(value))));
-        // The version that was read goes with it, so that the API server refuses it where there is a newer one.
+        // The Secret carries the resourceVersion that was read, so the API server refuses a stale write.
         let parameters = PostParams::default();
         match in_time(self.secrets.replace(&self.name, &parameters, &secret)).await? {
             Ok(_) => Ok(Written::Done),
@@ -144,7 +144,7 @@ impl Records {
     }
 }
 
-/// All three or nothing: half a record is somebody's mistake, and founding over it would be worse.
+/// Requires all three keys or none. A partial record is a mistake, and creating a federation over it would be worse.
 fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Record>> {
     let get = |key: &str| data.and_then(|d| d.get(key)).map(|v| v.0.as_slice());
     let (federation, root, key) = match (get(FEDERATION), get(ROOT), get(KEY)) {
@@ -204,7 +204,7 @@ mod tests {
         let (unused, mark) = ((UNUSED, "true"), (MARK, text.as_str()));
         assert_eq!(recorded(&[], None), (Ok(Recorded::Nothing), false));
         assert_eq!(recorded(&[unused], None), (Ok(Recorded::Unused), false));
-        // What the chart said at first stays where it is rendered, and comes back by a rollback.
+        // The chart's unused annotation stays in rendered manifests, and returns with a rollback.
         assert_eq!(recorded(&[unused, mark], None), (Ok(Recorded::Lost(id)), true));
         assert_eq!(recorded(&[unused, mark], Some(id)), (Ok(Recorded::Federation(id)), true));
         assert_eq!(recorded(&[mark], Some(id)), (Ok(Recorded::Federation(id)), true));

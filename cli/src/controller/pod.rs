@@ -1,4 +1,4 @@
-//! Which of a federation's servers a pod is, and where the federation is recorded.
+//! The flags that say which server a pod is, and where the federation is recorded.
 
 use super::federation_secret::Records;
 use anyhow::{Context, Result, ensure};
@@ -10,7 +10,7 @@ use sealane_core::name::Namespace;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// The pod of one server.
+/// Arguments that identify a server's pod and the federation's Secret.
 #[derive(Debug, Clone, Args)]
 pub struct PodArgs {
     /// The name of the Secret that records the federation. The Secret must exist; it is empty at first.
@@ -37,22 +37,22 @@ pub struct PodArgs {
 /// One server of the federation, by the name of its pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The pod.
+    /// The name of the server's pod.
     pub pod: String,
-    /// HOST:PORT of gRPC.
+    /// HOST:PORT of the server's gRPC API.
     pub address: String,
-    /// HOST:PORT of the status API.
+    /// HOST:PORT of the server's status API.
     pub status_address: String,
 }
 
 impl PodArgs {
-    /// Which of the servers this pod is.
+    /// The index of this pod among the servers.
     pub(super) fn place(&self) -> Result<usize> {
         let at = self.servers.iter().position(|m| m.pod == self.pod);
         at.with_context(|| format!("--pod {} is not one of the pods given with --server", self.pod))
     }
 
-    /// Refuses servers that can not be told apart.
+    /// Rejects duplicate server names or addresses.
     pub(super) fn check(&self) -> Result<()> {
         for (index, member) in self.servers.iter().enumerate() {
             let twice =
@@ -62,13 +62,13 @@ impl PodArgs {
         Ok(())
     }
 
-    /// Where the servers are.
+    /// The addresses of all servers.
     pub(super) fn reaches(&self) -> Vec<Reach> {
         let reach = |m: &Member| Reach { grpc: m.address.clone(), status: m.status_address.clone() };
         self.servers.iter().map(reach).collect()
     }
 
-    /// A client of the API server.
+    /// Creates a Kubernetes API client.
     pub(super) async fn client(&self) -> Result<Client> {
         let kubernetes = Kubernetes {
             kubeconfig: self.kubeconfig.clone(),
@@ -79,7 +79,7 @@ impl PodArgs {
         Ok(sealane_agent_k8s::client(&kubernetes).await?)
     }
 
-    /// The place of the federation's record.
+    /// The store for the federation's record.
     pub(super) fn records(&self, client: Client) -> Records {
         Records::new(client, self.namespace.as_str(), &self.secret)
     }

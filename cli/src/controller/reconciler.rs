@@ -1,7 +1,7 @@
-//! `sealane kubernetes attend`: what runs beside every server, and works while that server leads. It lets clusters join as the
-//! [`admissions`] say, and keeps the identity by which backups are made.
+//! `sealane kubernetes attend`: the controller that runs next to every server, and is active while that server is the
+//! leader. It reconciles Admissions, and renews the identity for backups.
 //!
-//! Law: it asks the federation for nothing that an administrator could not ask for. The server itself speaks with no API server.
+//! Invariant: it needs no more than an administrator's permissions. The server itself never talks to an API server.
 
 mod admissions;
 mod backup_identity;
@@ -19,28 +19,27 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
-/// The pause between two looks.
+/// The interval between reconciliations.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// `sealane kubernetes attend`.
+/// Arguments of `sealane kubernetes attend`.
 #[derive(Debug, Args)]
 pub struct AttendArgs {
-    /// Which server this is.
+    /// This pod's server.
     #[command(flatten)]
     pub at: PodArgs,
     /// The administrator's context that `sealane kubernetes enter` wrote.
     #[arg(long, value_name = "CONTEXT-DIR")]
     pub admin: PathBuf,
-    /// The Secret for the identity by which backups are made: it may read what the servers know, and change nothing. The
-    /// Secret must exist.
+    /// The Secret for the read-only identity that makes backups. The Secret must exist.
     #[arg(long, value_name = "NAME")]
     pub backup_secret: Option<String>,
 }
 
-/// Attends to a server until the pod ends.
+/// Runs the controller until the pod ends.
 ///
 /// # Errors
-/// When the command line does not fit together, or there is no way to the API server.
+/// Fails if the flags are inconsistent, or no API server client can be created.
 pub async fn attend(args: AttendArgs) -> Result<()> {
     args.at.check()?;
     let me = args.at.servers[args.at.place()?].clone();
@@ -70,8 +69,8 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
     }
 }
 
-/// The administrator's context and the federation's command version, while the server of this pod leads the others. One that does
-/// not answer leads nobody.
+/// The administrator's context and the command version, if this pod's server is the leader. A server that does not respond
+/// counts as not leading.
 async fn leading(args: &AttendArgs, me: &Member) -> Option<(AdminContext, u32)> {
     let context = AdminContext::load(&args.admin).ok()?.without_proxy();
     let here = Reach { grpc: me.address.clone(), status: me.status_address.clone() };

@@ -9,14 +9,14 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-/// The option that names the cluster with the servers.
+/// The option that selects the Kubernetes cluster of the federation servers.
 const OPTION: &str = "--federation-context";
 
 impl Hub {
-    /// Runs the command of this process in a server's pod, and ends as it does there.
+    /// Runs this process's command in a server's pod, and returns its exit code.
     ///
     /// # Errors
-    /// When kubectl is missing, the command would write a file there, or only a part of a backup arrives.
+    /// Fails if kubectl is missing, the command would write a file in the pod, or a backup arrives incomplete.
     pub fn relay(&self, command: &Command, arguments: impl Iterator<Item = OsString>) -> Result<ExitCode> {
         let writes = matches!(command, Command::Token(TokenCommand::Create(args)) if args.out.is_some());
         ensure!(
@@ -37,7 +37,7 @@ impl Hub {
         );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
-            // The command in the pod sees neither where its output goes nor whether it arrives.
+            // The command in the pod cannot see where its output goes, or whether it arrives.
             spare_terminal()?;
             backup = Some(Checked::new(io::stdout().lock()));
         }
@@ -53,7 +53,7 @@ impl Hub {
     }
 }
 
-/// The arguments of a command line, without the program's name and without the option that leads to the pod.
+/// The command line for the pod: without the program's name and `--federation-context`.
 fn own(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let _program = arguments.next();
     let mut words = Vec::new();

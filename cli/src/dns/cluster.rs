@@ -1,6 +1,7 @@
-//! The cluster that a plan is made for, and carried out in.
+//! Reads a cluster's DNS state, and applies plans to it.
 //!
-//! Law: a ConfigMap is written at the version that was read. Where somebody else was faster, everything is looked at again.
+//! Invariant: a ConfigMap is written with the resourceVersion that was read. After a conflict, the state is read and planned
+//! again.
 
 use super::observed::{ConfigMap, Distribution, Found, Node, Server, Version, cloud_dns};
 use super::plan::{self, Change, Method, Plan, Refusal, Write};
@@ -22,61 +23,61 @@ use std::net::IpAddr;
 use tokio::time::timeout;
 use tokio::try_join;
 
-/// Where a cluster's DNS server is.
+/// The namespace of the cluster's DNS server.
 const SYSTEM: &str = "kube-system";
-/// Who writes: the field manager, the label of what is made, and the name of CoreDNS's further rights.
+/// The field manager, the managed-by label, and the name of CoreDNS's additional RBAC objects.
 const OWNER: &str = "sealane-dns";
 /// The Service of the agents' DNS server.
 const SERVICE: &str = "sealane-dns";
-/// How often somebody else may be faster.
+/// The maximum number of attempts after write conflicts.
 const TRIES: usize = 5;
 
-/// A cluster, and where Sealane is in it.
+/// A cluster, and Sealane's namespace in it.
 pub struct Cluster {
     client: Client,
     namespace: Namespace,
 }
 
 impl Cluster {
-    /// A cluster whose agents are in this namespace.
+    /// Creates a handle for a cluster whose agents run in this namespace.
     #[must_use]
     pub fn new(client: Client, namespace: Namespace) -> Self {
         Cluster { client, namespace }
     }
 
-    /// What [`Cluster::apply`] would do.
+    /// Plans [`DnsCluster::apply`] without changing anything.
     ///
     /// # Errors
-    /// When the API server refuses to tell, or the cluster's DNS server can not do it.
+    /// Fails if the API server refuses a read, or the cluster's DNS server is not supported.
     pub async fn plan(&self, method: Option<Method>) -> Result<Plan> {
         Ok(plan::apply(&self.look().await?, method)?)
     }
 
-    /// Makes the names of `clusterset.local` resolve. What is done already is not done again.
+    /// Makes the names of `clusterset.local` resolve. Idempotent.
     ///
     /// # Errors
-    /// As [`Cluster::plan`], and when a change is refused.
+    /// Fails like [`DnsCluster::plan`], or if a write is refused.
     pub async fn apply(&self, method: Option<Method>) -> Result<Plan> {
         self.carry_out(|found| plan::apply(found, method)).await
     }
 
-    /// What [`Cluster::undo`] would do.
+    /// Plans [`DnsCluster::undo`] without changing anything.
     ///
     /// # Errors
-    /// When the API server refuses to tell, or somebody changed what is to be taken out.
+    /// Fails if the API server refuses a read, or somebody changed the part to remove.
     pub async fn plan_undo(&self) -> Result<Plan> {
         Ok(plan::undo(&self.look().await?)?)
     }
 
-    /// Takes out what [`Cluster::apply`] added, and nothing else.
+    /// Removes exactly what [`DnsCluster::apply`] added.
     ///
     /// # Errors
-    /// As [`Cluster::plan_undo`], and when a change is refused.
+    /// Fails like [`DnsCluster::plan_undo`], or if a write is refused.
     pub async fn undo(&self) -> Result<Plan> {
         self.carry_out(plan::undo).await
     }
 
-    /// Carries out the plan of what is found, whose changes are then those that were made.
+    /// Observes, plans and applies, with retries on conflicts. The returned plan lists the changes that were made.
     async fn carry_out(&self, decide: impl Fn(&Found) -> Result<Plan, Refusal>) -> Result<Plan> {
         let mut done = Vec::new();
         for _ in 0..TRIES {
@@ -149,7 +150,7 @@ impl Cluster {
         Ok(found)
     }
 
-    /// Any node, or any with a label.
+    /// Any one node, optionally with a label.
     async fn node(&self, label: Option<&str>) -> Result<Option<Node>> {
         let nodes: Api<Object> = Api::all_with(self.client.clone(), &kind("", "Node", "nodes"));
         let one = ListParams { label_selector: label.map(str::to_owned), ..ListParams::default().limit(1) };
@@ -161,7 +162,7 @@ impl Cluster {
         }))
     }
 
-    /// Which DNS servers the kubelet of a node tells its pods; nothing where it may not be asked.
+    /// The DNS servers that a node's kubelet gives its pods; `None` if its config cannot be read.
     async fn told(&self, node: &str) -> Option<Vec<IpAddr>> {
         let path = format!("/api/v1/nodes/{node}/proxy/configz");
         let request = http::Request::get(path).body(Vec::new()).ok()?;
@@ -188,7 +189,7 @@ impl Cluster {
         Ok(ask(&format!("read the {} {name}", kind.kind), api.get_opt(name)).await?.flatten())
     }
 
-    /// Whether a change was made; false where somebody else was faster.
+    /// Applies a change. Returns false on a write conflict.
     async fn make(&self, change: &Change) -> Result<bool> {
         match change {
             Change::ConfigMap(write) => self.write(write).await,
@@ -290,7 +291,7 @@ fn is_ours(meta: &ObjectMeta) -> bool {
     bears(meta, MANAGED_BY, OWNER)
 }
 
-/// Whether EKS applies the Corefile, as it does for its add-on.
+/// Whether EKS manages the Corefile, as it does for its CoreDNS add-on.
 fn is_of_eks(meta: &ObjectMeta) -> bool {
     meta.managed_fields.iter().flatten().any(|entry| {
         let fields = entry.fields_v1.as_ref().map(|fields| &fields.0);
@@ -310,7 +311,7 @@ fn server(deployment: &Object) -> Server {
     }
 }
 
-/// The addresses of a Service, that of its first family first.
+/// The cluster IPs of a Service, primary family first.
 fn addresses(service: &Object) -> Vec<IpAddr> {
     let addresses = service.data["spec"]["clusterIPs"].as_array().into_iter().flatten();
     addresses.filter_map(|address| address.as_str()?.parse().ok()).collect()

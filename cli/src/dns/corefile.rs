@@ -1,48 +1,48 @@
-//! A Corefile, read as CoreDNS reads it, with the place of everything in its text: whoever changes one part of the text keeps
-//! every other byte.
+//! A Corefile parser that follows CoreDNS, and keeps the byte range of every part. An edit to one part can thus preserve all
+//! other bytes.
 //!
-//! Law: what is not understood is refused. A block that is added to a text which ends within another one stops the DNS of the
-//! whole cluster.
+//! Invariant: unparsable input is rejected. Appending a block to a text that ends inside another block would break DNS for
+//! the whole cluster.
 
 use std::ops::Range;
 
-/// No server block can be added to this text.
+/// Why no server block can be added to a Corefile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
-    /// Everything after it is one word.
+    /// A quotation mark is not closed, so the rest of the file is one word.
     #[error("a quotation mark is not closed")]
     Quote,
-    /// Everything after such a server belongs to it.
+    /// A server has no braces, so the rest of the file belongs to it.
     #[error("the server in line {0} has no braces, so no other server can stand beside it")]
     NoBraces(usize),
-    /// A block has no end.
+    /// A block has no closing brace.
     #[error("the block that begins in line {0} has no closing brace")]
     Open(usize),
 }
 
-/// What a text consists of.
+/// A parsed Corefile.
 #[derive(Debug, Default)]
 pub(super) struct Corefile {
-    /// Its server blocks, and its snippets, whose only key is in parentheses.
+    /// The Corefile's server blocks and snippets. A snippet's only key is in parentheses.
     pub(super) blocks: Vec<Block>,
-    /// What is imported beside the blocks.
+    /// The top-level imports.
     imports: Vec<String>,
 }
 
-/// A server block.
+/// A server block of a Corefile.
 #[derive(Debug)]
 pub(super) struct Block {
-    /// The zones that it answers for, as they are written.
+    /// The zones that the block serves, as written.
     keys: Vec<String>,
     directives: Vec<Directive>,
-    /// From its first key to its closing brace.
+    /// The byte range from its first key to its closing brace.
     pub(super) at: Range<usize>,
 }
 
-/// What a block says about one plugin.
+/// One plugin directive in a block.
 #[derive(Debug)]
 struct Directive {
-    /// The words of its first line.
+    /// The tokens of the directive's first line.
     words: Vec<String>,
     at: Range<usize>,
 }
@@ -66,7 +66,7 @@ impl Corefile {
         Ok(file)
     }
 
-    /// Whether something in it answers for a zone: a block of its own, or a plugin in a block of others.
+    /// Whether a block or a plugin in the file answers for a zone.
     pub(super) fn serves(&self, name: &str) -> bool {
         self.blocks.iter().any(|block| {
             block.port(name).is_some()
@@ -76,19 +76,19 @@ impl Corefile {
         })
     }
 
-    /// Whether any of its blocks names a plugin.
+    /// Whether any server block uses this plugin.
     pub(super) fn has(&self, plugin: &str) -> bool {
         self.blocks.iter().any(|block| block.directive(plugin).next().is_some())
     }
 
-    /// Whether it imports whole server blocks from the files of a folder, as providers do who write the Corefile themselves.
+    /// Whether the file imports server blocks from a directory, as in providers' managed Corefiles.
     pub(super) fn imports_servers(&self) -> bool {
         self.imports.iter().any(|pattern| pattern.ends_with("*.server"))
     }
 }
 
 impl Block {
-    /// The port at which it answers for a zone by plain DNS: `:53`, or nothing where the default is meant.
+    /// The port at which the block serves a zone by plain DNS, such as `:53`; empty for the default port.
     pub(super) fn port(&self, of: &str) -> Option<&str> {
         self.keys.iter().find_map(|key| {
             let key = match key.split_once("://") {
@@ -105,7 +105,7 @@ impl Block {
         })
     }
 
-    /// What it says about a plugin: of each such directive the words after the name, on its first line.
+    /// The first-line arguments of each directive of a plugin.
     pub(super) fn directive<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = &'a [String]> {
         self.directives.iter().filter_map(move |directive| match &directive.words[..] {
             [name, rest @ ..] if name == plugin => Some(rest),
@@ -113,7 +113,7 @@ impl Block {
         })
     }
 
-    /// The same block under another key and without one plugin. `text` is what it was read from.
+    /// Copies the block with another key and without one plugin. `text` is the source that it was parsed from.
     pub(super) fn copy(&self, text: &str, key: &str, without: &str) -> String {
         let mut copy = format!("{key} {{\n");
         for directive in &self.directives {
@@ -125,17 +125,17 @@ impl Block {
     }
 }
 
-/// A zone in the way in which names are compared. The root has no name.
+/// Normalizes a zone name for comparison. The root zone becomes empty.
 fn zone(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// One word, without its quotation marks.
+/// One token, without its quotation marks.
 #[derive(Debug)]
 struct Word {
     text: String,
     at: Range<usize>,
-    /// The lines where it begins and where it ends.
+    /// The token's first and last line.
     lines: (usize, usize),
 }
 
@@ -166,10 +166,10 @@ fn words(source: &str) -> Result<Vec<Word>, Malformed> {
                 word.text.push(c);
                 escaped = false;
             }
-            // CoreDNS passes over it, within a word too.
+            // CoreDNS skips these characters, also within a word.
             _ if c == '\r' || (at == 0 && c == '\u{feff}') => {}
             _ if c.is_whitespace() => {
-                // A comment that begins within a word ends with the word, not with the line.
+                // A comment that starts inside a token ends with that token, not with the line.
                 comment &= c != '\n' && open.is_none();
                 found.extend(open.take());
             }
@@ -196,17 +196,17 @@ fn begins_line(words: &[Word], at: usize) -> bool {
     at == 0 || words[at - 1].lines.1 < words[at].lines.0
 }
 
-/// The first word of the next line.
+/// The index of the first token of the next line.
 fn line_end(words: &[Word], at: usize) -> usize {
     (at + 1..words.len()).find(|next| begins_line(words, *next)).unwrap_or(words.len())
 }
 
-/// The block whose first key is at this word, and the word after it.
+/// Parses the block that starts at this token. Also returns the index after it.
 fn block(words: &[Word], first: usize) -> Result<(Block, usize), Malformed> {
     let mut keys: Vec<String> = Vec::new();
     let (mut at, mut more) = (first, true);
     while words.get(at).is_some_and(|word| word.text != "{") {
-        // After a comma the keys go on in the next line.
+        // After a comma the keys continue on the next line.
         if !more && begins_line(words, at) {
             return Err(Malformed::NoBraces(words[first].lines.0));
         }
@@ -231,7 +231,7 @@ fn block(words: &[Word], first: usize) -> Result<(Block, usize), Malformed> {
     Ok((Block { keys, directives, at: words[first].at.start..close.at.end }, at + 1))
 }
 
-/// The word after a directive, which ends with its line, or with the brace that closes what it opened.
+/// The index after a directive, which ends with its line or with the brace that closes its body.
 fn directive_end(words: &[Word], first: usize) -> usize {
     let mut depth = 0_usize;
     for (at, word) in words.iter().enumerate().skip(first) {
@@ -250,7 +250,7 @@ fn directive_end(words: &[Word], first: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// Of each block its keys, and the first lines of its directives.
+    /// The keys of each block, and the first lines of its directives.
     fn read(text: &str) -> Vec<(String, Vec<String>)> {
         let file = Corefile::read(text).unwrap();
         let lines = |block: &Block| block.directives.iter().map(|d| d.words.join(" ")).collect();

@@ -1,46 +1,46 @@
-//! The server block that delegates `clusterset.local`, and how it comes into a Corefile and out of it.
+//! Adds and removes the Corefile server block that delegates `clusterset.local`.
 //!
-//! Law: a comment before the block says that it is ours. Everything else in the text keeps every byte, and a block that
-//! somebody else changed is theirs.
+//! Invariant: a marker comment identifies our block. All other bytes are preserved, and a block that somebody else changed
+//! is no longer managed.
 
 use super::corefile::{Block, Corefile, Malformed};
 use std::net::IpAddr;
 use std::ops::Range;
 
-/// The zone of all imports.
+/// The DNS zone of imported services.
 pub(super) const ZONE: &str = "clusterset.local";
-/// What the comment begins with.
+/// The start of the marker comment.
 const MARK: &str = "# sealane-dns:";
 const ABOUT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";
 
-/// Who answers for the zone.
+/// Which server answers for the zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delegation {
-    /// CoreDNS itself, from the ServiceImports.
+    /// CoreDNS resolves the zone itself, from the ServiceImports.
     Plugin,
-    /// The agents, whose Service has this address.
+    /// CoreDNS forwards the zone to the agents' Service, which has this address.
     Stub(IpAddr),
 }
 
-/// Where a DNS server listens. Another block must not listen elsewhere, or nobody asks it.
+/// Where a DNS server listens. Our block must listen there too, or it gets no queries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Listen {
-    /// `:53`, or nothing for the server's default.
+    /// The port, such as `:53`; empty for the server's default.
     port: String,
     bind: Vec<String>,
 }
 
-/// What becomes of a text.
+/// The result of editing a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Next {
-    /// This. If it is what the text was, there is nothing to do.
+    /// The new text. If it equals the old one, there is nothing to do.
     Text(String),
-    /// Nothing: somebody else configured the zone, or changed our block.
+    /// No edit: somebody else configured the zone, or changed our block.
     Theirs,
 }
 
 impl Listen {
-    /// As the block that answers for a zone does; the root has no name.
+    /// The listener of the block that answers for a zone. The root zone's name is empty.
     pub(super) fn like(file: &Corefile, zone: &str) -> Option<Self> {
         file.blocks.iter().find_map(|block| Listen::of(block, zone))
     }
@@ -50,7 +50,7 @@ impl Listen {
         Some(Listen { port: block.port(zone)?.to_owned(), bind })
     }
 
-    /// The key of our block.
+    /// The key of Sealane's server block: the zone and the port.
     pub(super) fn key(&self) -> String {
         format!("{ZONE}{}", self.port)
     }
@@ -62,7 +62,7 @@ impl Default for Listen {
     }
 }
 
-/// The server block, without a line end.
+/// Renders Sealane's server block, without a trailing newline.
 pub(super) fn block(listen: &Listen, delegation: Delegation) -> String {
     let mut lines = vec![format!("{} {{", listen.key()), "    errors".to_owned()];
     if !listen.bind.is_empty() {
@@ -81,7 +81,7 @@ pub(super) fn block(listen: &Listen, delegation: Delegation) -> String {
     lines.join("\n")
 }
 
-/// The text with our block in it, once.
+/// Returns the text with exactly one copy of our block.
 pub(super) fn apply(text: &str, listen: &Listen, delegation: Delegation) -> Result<Next, Malformed> {
     let file = Corefile::read(text)?;
     let Some(at) = ours(text, &file) else {
@@ -104,7 +104,7 @@ pub(super) fn apply(text: &str, listen: &Listen, delegation: Delegation) -> Resu
     Ok(Next::Text([&text[..at.start], block.as_str(), &text[at.end..]].concat()))
 }
 
-/// The text without our block.
+/// Returns the text without our block.
 pub(super) fn undo(text: &str) -> Result<Next, Malformed> {
     if !text.contains(MARK) {
         return Ok(Next::Text(text.to_owned()));
@@ -117,13 +117,13 @@ pub(super) fn undo(text: &str) -> Result<Next, Malformed> {
     let (end, before, after) = (line_end(there), &text[..at.start], &text[at.end..]);
     Ok(Next::Text(match after.strip_prefix(end) {
         Some(after) => [before, after].concat(),
-        // The text had no line end at its end, so one was added before the block.
+        // The text had no final line end, so one was added before the block.
         None if after.is_empty() => before.strip_suffix(end).unwrap_or(before).to_owned(),
         None => [before, after].concat(),
     }))
 }
 
-/// Where our block is, with its comment.
+/// The byte range of our block, with its marker comment.
 fn ours(text: &str, file: &Corefile) -> Option<Range<usize>> {
     let mut gap = 0;
     for block in &file.blocks {
@@ -140,12 +140,12 @@ fn marked(listen: &Listen, delegation: Delegation, end: &str) -> String {
     format!("{MARK} {ABOUT}\n{}", block(listen, delegation)).replace('\n', end)
 }
 
-/// How the lines of a text end.
+/// The line ending that a text uses.
 fn line_end(text: &str) -> &'static str {
     if text.contains("\r\n") { "\r\n" } else { "\n" }
 }
 
-/// Whether our block says what we write, however it is indented.
+/// Whether our block is unmodified, ignoring indentation.
 fn is_as_written(there: &str) -> bool {
     let Ok(file) = Corefile::read(there) else { return false };
     let [own] = &file.blocks[..] else { return false };
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(applied(KUBEADM, Delegation::Plugin), expected);
         let stub = applied(KUBEADM, stub());
         assert!(stub.ends_with("clusterset.local:53 {\n    errors\n    forward . 10.96.0.53\n}\n"), "{stub}");
-        // The other way of delegating takes the place of the first one.
+        // The other kind of delegation replaces the first.
         assert_eq!(applied(&stub, Delegation::Plugin), expected);
     }
 
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(undo(&tabs), Ok(Next::Text(expected.replace("    ", "\t"))));
     }
 
-    /// Corefiles, as people write them.
+    /// A proptest strategy for realistic Corefiles.
     fn corefile() -> impl Strategy<Value = String> {
         let part = prop::sample::select(vec![
             "",
@@ -249,7 +249,7 @@ mod tests {
         )
     }
 
-    /// Anything that is made of what means something to CoreDNS.
+    /// Arbitrary sequences of tokens that are special to CoreDNS.
     fn soup() -> impl Strategy<Value = String> {
         let part = prop::sample::select(vec![
             "a",

@@ -1,31 +1,31 @@
-//! What a cluster tells of itself and of its DNS server, as plain data.
+//! The observed state of a cluster and its DNS server, as plain data.
 
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Who made a cluster.
+/// The Kubernetes distribution of a cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Distribution {
-    /// Amazon's EKS.
+    /// Amazon EKS.
     Eks,
-    /// Google's GKE.
+    /// Google GKE.
     Gke,
-    /// Microsoft's AKS.
+    /// Azure AKS.
     Aks,
-    /// kind, on one machine.
+    /// A local kind cluster.
     Kind,
-    /// kubeadm, on any machines.
+    /// A cluster set up by kubeadm.
     Kubeadm,
-    /// Somebody else.
+    /// Any other distribution.
     #[default]
     Other,
 }
 
 impl Distribution {
-    /// By the API server's version, what a node says of itself, and whether kubeadm left its configuration.
+    /// Detects it from the API server's version, a node's metadata, and the presence of kubeadm's ConfigMap.
     pub(super) fn of(version: &str, node: &Node, kubeadm: bool) -> Self {
         if version.contains("-eks-") {
             Distribution::Eks
@@ -60,7 +60,7 @@ impl fmt::Display for Distribution {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) name: String,
-    /// `spec.providerID`.
+    /// The node's `spec.providerID`.
     pub(super) provider: String,
     pub(super) labels: BTreeMap<String, String>,
 }
@@ -70,22 +70,22 @@ pub(super) struct Node {
 pub(super) struct ConfigMap {
     pub(super) data: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
-    /// Its resourceVersion.
+    /// The ConfigMap's resourceVersion.
     pub(super) version: String,
-    /// Whether this command made it.
+    /// Whether this command created it.
     pub(super) ours: bool,
-    /// Whether EKS writes its Corefile.
+    /// Whether EKS manages the Corefile in this ConfigMap.
     pub(super) of_eks: bool,
 }
 
 /// The Deployment of CoreDNS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Server {
-    /// Unknown where the image has no tag.
+    /// `None` if the image has no version tag.
     pub(super) version: Option<Version>,
-    /// Its ServiceAccount.
+    /// The ServiceAccount of CoreDNS.
     pub(super) account: String,
-    /// Whether it reads the ConfigMap `coredns-custom` too.
+    /// Whether CoreDNS also reads the ConfigMap `coredns-custom`.
     pub(super) custom: bool,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Server {
 pub(super) struct Version(pub(super) [u32; 3]);
 
 impl Version {
-    /// What the tag of an image says: that of `eks/coredns:v1.12.2-eksbuild.4` is 1.12.2.
+    /// Parses an image tag: `eks/coredns:v1.12.2-eksbuild.4` is 1.12.2.
     pub(super) fn of(image: &str) -> Option<Self> {
         let (_, tag) = image.split('@').next()?.rsplit('/').next()?.split_once(':')?;
         let mut numbers = tag
@@ -112,13 +112,13 @@ impl fmt::Display for Version {
     }
 }
 
-/// Everything that a plan is made of.
+/// All inputs of a DNS plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) distribution: Distribution,
     /// Whether there are nodes of EKS Auto Mode, which run a DNS server of their own.
     pub(super) auto_mode: bool,
-    /// Whether GKE's pods ask Cloud DNS; unknown where nobody tells.
+    /// Whether GKE's pods use Cloud DNS; `None` if that cannot be determined.
     pub(super) cloud_dns: Option<bool>,
     pub(super) coredns: Option<Server>,
     /// The ConfigMap `coredns`.
@@ -133,14 +133,14 @@ pub(super) struct Found {
     pub(super) service: Option<IpAddr>,
     /// Whether there is a CRD for ServiceImports.
     pub(super) imports: bool,
-    /// Whether our ClusterRole is there.
+    /// Whether our ClusterRole exists.
     pub(super) role: bool,
-    /// Which ServiceAccount our ClusterRoleBinding names.
+    /// The ServiceAccount that Sealane's ClusterRoleBinding is bound to.
     pub(super) bound: Option<String>,
 }
 
-/// Whether GKE's pods ask Cloud DNS, and not the Service of kube-dns: by the name of a node, since Autopilot has nothing else,
-/// or by what its kubelet tells pods.
+/// Whether GKE's pods use Cloud DNS instead of kube-dns. Autopilot always does, and shows in the node name. Otherwise the
+/// kubelet's DNS servers decide.
 pub(super) fn cloud_dns(node: &str, told: Option<&[IpAddr]>, kube_dns: &[IpAddr]) -> Option<bool> {
     if node.starts_with("gk3-") {
         return Some(true);

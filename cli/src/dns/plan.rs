@@ -1,7 +1,7 @@
-//! What is to be done, from what was found.
+//! Computes the DNS changes from the observed state.
 //!
-//! Law: a plan changes only what can be taken out again and told from what others wrote. Where the DNS is configured outside
-//! of the cluster, or by somebody who writes the configuration anew, the plan says what people have to set there.
+//! Invariant: a plan makes only changes that can be undone, and told apart from other people's. If DNS is configured outside
+//! the cluster, or a provider overwrites the configuration, the plan lists manual settings instead.
 
 use super::corefile::Corefile;
 use super::delegation::{self, Delegation, Listen, Next, ZONE};
@@ -12,100 +12,100 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The first CoreDNS that answers from ServiceImports.
+/// The first CoreDNS version that answers from ServiceImports.
 const PLUGIN: Version = Version([1, 12, 2]);
-/// The key of our block in the ConfigMap `coredns-custom`.
+/// The key of Sealane's server block in the ConfigMap `coredns-custom`.
 const OWN_KEY: &str = "sealane.server";
-/// The annotation of the ConfigMap `kube-dns` that remembers what we wrote into it.
+/// The annotation on the ConfigMap `kube-dns` that records our entry.
 const MARK: &str = "sealane.dev/stub-domain";
 
-/// The ConfigMaps and keys that are written.
+/// The ConfigMaps and keys that `sealane dns` writes.
 const COREDNS: (&str, &str) = ("coredns", "Corefile");
 const CUSTOM: (&str, &str) = ("coredns-custom", OWN_KEY);
 const KUBE_DNS: (&str, &str) = ("kube-dns", "stubDomains");
 /// The key of NodeLocal DNSCache's configuration in the ConfigMap `node-local-dns`.
 const NODE_LOCAL: &str = "Corefile";
 
-/// How the cluster's DNS server learns the names.
+/// How the cluster's DNS server resolves the names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Method {
-    /// CoreDNS 1.12.2 or newer reads the ServiceImports by itself.
+    /// CoreDNS 1.12.2 or newer reads the ServiceImports directly.
     Multicluster,
-    /// The DNS server forwards the names to the agents' Service `sealane-dns`.
+    /// The DNS server forwards queries to the agents' Service `sealane-dns`.
     StubDomain,
 }
 
-/// What a command does in a cluster, or did.
+/// The planned or applied DNS changes in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Plan {
-    /// Who made the cluster.
+    /// The cluster's distribution.
     pub cluster: Distribution,
-    /// Which DNS server its pods ask.
+    /// The DNS server that its pods use.
     pub server: String,
-    /// What the command changes.
+    /// The changes that the command makes.
     pub changes: Vec<Change>,
-    /// What people have to set.
+    /// The settings that the user must make manually.
     pub by_hand: Vec<Setting>,
-    /// What else there is to know.
+    /// Further notes.
     pub notes: Vec<String>,
 }
 
-/// One change in the cluster.
+/// One change that a DNS plan makes in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Change {
-    /// A ConfigMap says something else.
+    /// Write a ConfigMap.
     ConfigMap(Write),
-    /// CoreDNS may read ServiceImports.
+    /// Allow CoreDNS to read ServiceImports.
     Grant {
-        /// Its ServiceAccount.
+        /// The ServiceAccount of CoreDNS.
         service_account: String,
     },
-    /// That right is taken back.
+    /// Revoke that permission.
     Revoke,
 }
 
-/// What a key of a ConfigMap in kube-system says.
+/// A write to one key of a ConfigMap in kube-system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Write {
     /// The ConfigMap's name.
     pub name: &'static str,
-    /// The key.
+    /// The key in the ConfigMap's data.
     pub key: &'static str,
-    /// Its value; nothing where the key is removed.
+    /// The new value; `None` removes the key.
     pub value: Option<String>,
-    /// What the value gets, or loses.
+    /// The part that is added or removed.
     #[serde(skip)]
     pub(super) part: Part,
     #[serde(skip)]
     pub(super) annotations: BTreeMap<&'static str, Option<String>>,
-    /// The resourceVersion that was read; nothing where the ConfigMap is to be made.
+    /// The resourceVersion that was read; `None` creates the ConfigMap.
     #[serde(skip)]
     pub(super) version: Option<String>,
-    /// Whether the ConfigMap goes with the key: this command made it, and nothing else is in it.
+    /// Whether to delete the whole ConfigMap: this command created it, and it has no other key.
     #[serde(skip)]
     pub(super) last: bool,
 }
 
-/// What makes a new value differ from the old one.
+/// The difference between the old and the new value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
-    /// This is new.
+    /// This text is added.
     Added(String),
-    /// This was ours.
+    /// This managed part is removed.
     Removed(String),
 }
 
-/// Something that this command can not set, or that would not stay.
+/// A setting that this command cannot make, or that would be overwritten.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Setting {
-    /// Where it is to be set, and why there.
+    /// Where to set it, and why there.
     pub place: String,
-    /// What is to be set.
+    /// The text to set.
     pub text: String,
 }
 
-/// There is no plan.
+/// Why no plan can be made.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
@@ -140,7 +140,7 @@ pub(super) enum Refusal {
     Changed { name: &'static str, key: &'static str },
 }
 
-/// What makes names of the zone resolve.
+/// Plans the changes that make the zone's names resolve.
 pub(super) fn apply(found: &Found, wish: Option<Method>) -> Result<Plan, Refusal> {
     let mut plan = Plan::of(found);
     if found.distribution == Distribution::Gke && found.coredns.is_none() {
@@ -164,7 +164,7 @@ pub(super) fn apply(found: &Found, wish: Option<Method>) -> Result<Plan, Refusal
     Ok(plan)
 }
 
-/// What takes out everything that [`apply`] added.
+/// Plans the removal of everything that [`apply`] added.
 pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
     let mut plan = Plan::of(found);
     let mut served = false;
@@ -235,7 +235,7 @@ impl Found {
     }
 }
 
-/// CoreDNS in the cluster, whose blocks are in one ConfigMap, or in two where a provider writes the first one.
+/// Plans for CoreDNS. Its blocks are in one ConfigMap, or in two if a provider manages the first.
 fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan) -> Result<(), Refusal> {
     let main = found.corefile.as_ref().ok_or(Refusal::NoCorefile)?;
     let text = main.data.get(COREDNS.1).ok_or(Refusal::NoCorefile)?;
@@ -299,7 +299,7 @@ fn method(found: &Found, server: &Server, wish: Option<Method>) -> Result<Delega
     }
 }
 
-/// kube-dns, and GKE's NodeLocal DNSCache, which reads the same ConfigMap.
+/// Plans for kube-dns, and for GKE's NodeLocal DNSCache, which reads the same ConfigMap.
 fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
     let servers = stub_domains::servers(found.service()?);
     let map = found.kube_dns.as_ref();
@@ -318,10 +318,10 @@ fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// NodeLocal DNSCache, which asks the cluster's DNS server for the cluster's own zone alone.
+/// Plans for NodeLocal DNSCache, which forwards only the cluster's own zone to the cluster's DNS server.
 fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
     let Some(text) = found.node_local.as_ref().and_then(|map| map.data.get(NODE_LOCAL)) else { return };
-    // The cache makes a block of each stub domain, and refuses two blocks for one zone.
+    // NodeLocal DNSCache generates a server block for each stub domain, and rejects two blocks for one zone.
     if found
         .kube_dns
         .as_ref()
@@ -377,7 +377,7 @@ fn auto_mode(service: IpAddr) -> Setting {
     }
 }
 
-/// Whether a block that is not ours answers for the zone, among those that CoreDNS imports.
+/// Whether an unmanaged block that CoreDNS imports answers for the zone.
 fn others_serve(custom: &ConfigMap) -> bool {
     let mut blocks =
         custom.data.iter().filter(|(key, _)| key.ends_with(".server") && key.as_str() != OWN_KEY);
@@ -395,7 +395,7 @@ fn write(
     part: Part,
     annotations: BTreeMap<&'static str, Option<String>>,
 ) -> Change {
-    // Only the Corefile must be there whatever is in it.
+    // Remove a key that becomes empty, except the Corefile, which must exist.
     let value = Some(value).filter(|value| !value.trim().is_empty() || key == COREDNS.1);
     let last = value.is_none() && map.is_some_and(|map| map.ours && map.data.len() <= 1);
     let version = map.map(|map| map.version.clone());

@@ -1,19 +1,18 @@
-//! `stubDomains` of kube-dns: a JSON object, which has no comments. What we wrote into it is remembered beside it, in an
-//! annotation.
+//! Edits `stubDomains` of kube-dns. It is a JSON object without comments, so an annotation records our entry.
 
 use super::delegation::{Next, ZONE};
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
-/// Why the value can not be changed.
+/// Why the value cannot be parsed.
 pub(super) type Malformed = serde_json::Error;
 
-/// What is written for the zone, and remembered.
+/// The entry for the zone, which is also recorded in the annotation.
 pub(super) fn servers(address: IpAddr) -> String {
     json!([address]).to_string()
 }
 
-/// The value with our servers in it. `mark` is what we wrote before.
+/// Returns the value with our servers in it. `mark` is the entry that we wrote before.
 pub(super) fn apply(value: &str, mark: Option<&str>, servers: &str) -> Result<Next, Malformed> {
     let mut domains = domains(value)?;
     match domains.get(ZONE).map(Value::to_string) {
@@ -25,7 +24,7 @@ pub(super) fn apply(value: &str, mark: Option<&str>, servers: &str) -> Result<Ne
     Ok(Next::Text(Value::Object(domains).to_string()))
 }
 
-/// The value without our servers; nothing where no domain is left.
+/// Returns the value without our servers; empty if no domain is left.
 pub(super) fn undo(value: &str, mark: &str) -> Result<Next, Malformed> {
     let mut domains = domains(value)?;
     match domains.get(ZONE).map(Value::to_string) {
@@ -38,7 +37,7 @@ pub(super) fn undo(value: &str, mark: &str) -> Result<Next, Malformed> {
     Ok(Next::Text(left))
 }
 
-/// Whether the value has servers for the zone, whoever wrote them.
+/// Whether `stubDomains` has an entry for the zone, from Sealane or anyone else.
 pub(super) fn serves(value: &str) -> bool {
     domains(value).is_ok_and(|domains| domains.contains_key(ZONE))
 }
@@ -68,7 +67,7 @@ mod tests {
         let alone = r#"{"clusterset.local":["10.0.0.53"]}"#;
         assert_eq!(apply(" \n", None, OURS).unwrap(), text(alone));
         assert_eq!(undo(alone, OURS).unwrap(), text(""));
-        // The Service was made anew, with another address.
+        // The Service was recreated with another address.
         assert_eq!(apply(alone, Some(OURS), r#"["10.0.0.54"]"#).unwrap(), text(&alone.replace("53", "54")));
     }
 

@@ -1,8 +1,8 @@
-//! The Admission of a cluster that `sealane cluster add` installs: the object by which Terraform and GitOps let a cluster join,
-//! too. It stands in the namespace of the servers, which follow it from then on.
+//! The Admission object of a cluster that `sealane cluster add` installs. Terraform and GitOps admit clusters with the same
+//! object. It lives in the servers' namespace, and they reconcile it from then on.
 //!
-//! Law: an object that somebody else wrote stays as it is. The servers let the cluster join before there is an object, so nobody
-//! is held up who may not write one.
+//! Invariant: an object that somebody else wrote is never changed. The servers admit the cluster before the object exists,
+//! so a user who may not write one is not blocked.
 
 use super::lanes::{MANAGER, is_own};
 use super::membership::found;
@@ -18,15 +18,15 @@ use sealane_core::state::Grant;
 use sealane_proto::federation::v1::add_cluster_request::Issuer;
 use serde_json::{Value, json};
 
-/// Its kind, as kubectl names it.
+/// The resource name for kubectl.
 pub(super) const KIND: &str = "admissions.sealane.dev";
-/// Has kubectl show who wrote an object.
+/// Makes kubectl show an object's field managers.
 const WRITERS: &str = "--show-managed-fields";
 
-/// Refuses what the servers would undo a moment later, because the cluster's object says something else.
+/// Rejects a command that the servers would revert, because the cluster's Admission contradicts it.
 ///
 /// # Errors
-/// Then, with the way out; also when the servers do not answer.
+/// Fails with advice on such a conflict, or if the servers do not respond.
 pub(super) async fn ensure_followed(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
     let Servers::Kubernetes(hub) = servers else { return Ok(()) };
     let Some(object) = seen(hub.cluster(), &args.name).await? else { return Ok(()) };
@@ -34,7 +34,7 @@ pub(super) async fn ensure_followed(servers: Servers<'_>, args: &AddArgs, issuer
     agree(hub.cluster().name(), &args.name, &object, unsaid)
 }
 
-/// The object that the command would write; `None` where it would write none.
+/// The object that the command would write, if any.
 pub(super) async fn planned(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<Option<Value>> {
     let Servers::Kubernetes(hub) = servers else { return Ok(None) };
     if seen(hub.cluster(), &args.name).await?.is_some_and(|object| !is_own(&object)) {
@@ -43,8 +43,7 @@ pub(super) async fn planned(servers: Servers<'_>, args: &AddArgs, issuer: &Issue
     Ok(manifest(args, issuer, &servers.clusters().await?).ok())
 }
 
-/// Writes the object, where the servers run on Kubernetes and the command was told in which cluster. Tells people why if that
-/// cluster refuses it.
+/// Writes the object, if the servers are reached by `--federation-context`. If their cluster refuses it, prints why.
 pub(super) async fn write(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
     let Servers::Kubernetes(hub) = servers else { return Ok(()) };
     step("write the cluster's Admission for the servers", async {
@@ -60,11 +59,11 @@ pub(super) async fn write(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer)
     .await
 }
 
-/// Deletes the object of a cluster that was removed, if `sealane cluster add` wrote it. Otherwise a federation that somebody
-/// founds there later would let the cluster join.
+/// Deletes the Admission of a removed cluster, if `sealane cluster add` wrote it. Otherwise a later federation in that
+/// namespace would admit the cluster.
 ///
 /// # Errors
-/// When kubectl cannot run.
+/// Fails if kubectl cannot run.
 pub(crate) async fn forget(hub: &Hub, name: &ClusterName) -> Result<()> {
     let cluster = hub.cluster();
     let forgotten = async {
@@ -79,7 +78,7 @@ pub(crate) async fn forget(hub: &Hub, name: &ClusterName) -> Result<()> {
     })
 }
 
-/// The object, as far as whoever asks may see it.
+/// The object, if it exists and the user may read it.
 async fn seen(hub: &Cluster, name: &ClusterName) -> Result<Option<Value>> {
     match found(hub, &[KIND, name.as_str(), WRITERS]).await {
         Err(error) if error.is::<Refused>() => Ok(None),
@@ -88,7 +87,7 @@ async fn seen(hub: &Cluster, name: &ClusterName) -> Result<Option<Value>> {
 }
 
 async fn put(hub: &Cluster, name: &ClusterName, mut object: Value) -> Result<()> {
-    // The hub may be the cluster that got the CRD a moment ago. Whoever may not see it hears more from what follows.
+    // The hub may have got the CRD only a moment ago. Ignore errors: the next steps report missing permissions better.
     let crd = format!("customresourcedefinition/{KIND}");
     let _ = hub.kubectl(&["wait", "--for=condition=Established", "--timeout=20s", &crd], b"").await;
     match found(hub, &[KIND, name.as_str(), WRITERS]).await? {
@@ -99,7 +98,7 @@ async fn put(hub: &Cluster, name: &ClusterName, mut object: Value) -> Result<()>
             ));
             return Ok(());
         }
-        // The servers keep out whom somebody removed since the object was created.
+        // Recreate it: the servers refuse a cluster that was removed after its object was created.
         Some(known) if is_refused(&known) => delete(hub, name).await?,
         _ => {}
     }
@@ -113,7 +112,7 @@ async fn delete(hub: &Cluster, name: &ClusterName) -> Result<()> {
     hub.kubectl(&["delete", KIND, name.as_str(), "--ignore-not-found"], b"").await.map(drop)
 }
 
-/// Goes on where a cluster refused something, and says so.
+/// Turns a refusal by the cluster into a warning.
 fn told(done: Result<()>, tell: impl FnOnce(&str) -> String) -> Result<()> {
     match done {
         Err(error) => match error.downcast_ref::<Refused>() {
@@ -127,7 +126,7 @@ fn told(done: Result<()>, tell: impl FnOnce(&str) -> String) -> Result<()> {
     }
 }
 
-/// What people are told where there is no object.
+/// The warning for an object that could not be written.
 fn unwritten(context: &str, said: &str) -> String {
     let why = if said.contains("no matches for kind") {
         "that cluster does not have the CRD. Install the chart sealane-crds there, and run this command again"
@@ -137,13 +136,13 @@ fn unwritten(context: &str, said: &str) -> String {
     format!("  the cluster may join, but the context {context} has no Admission that says so: {why}")
 }
 
-/// Whether the servers said that they do not follow an object.
+/// Whether the servers have set the condition Accepted to False.
 fn is_refused(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.into_iter().flatten().any(|c| c["type"] == "Accepted" && c["status"] == "False")
 }
 
-/// Compares the command with an object that is there.
+/// Checks the command against an existing object.
 fn agree(context: &str, name: &ClusterName, object: &Value, unsaid: Option<&str>) -> Result<()> {
     let delete = format!("`kubectl --context {context} --namespace {NAMESPACE} delete {KIND} {name}`");
     ensure!(
@@ -160,10 +159,10 @@ fn agree(context: &str, name: &ClusterName, object: &Value, unsaid: Option<&str>
     Ok(())
 }
 
-/// The object that says what the command line says, or the option that no object can state. Patterns that are usual are left out.
+/// The object for this command line, or the option that an Admission cannot express. Default patterns are omitted.
 fn manifest(args: &AddArgs, issuer: &Issuer, known: &Clusters) -> Result<Value, &'static str> {
     let name = args.name.as_str();
-    // A member keeps the trust domain that it has.
+    // An existing member keeps its trust domain.
     if args.trust_domain.is_some() && !known.clusters.iter().any(|member| member.name == name) {
         return Err("--trust-domain");
     }
@@ -219,7 +218,7 @@ mod tests {
         Issuer::Keys(GivenKeys { name: name.to_owned(), jwks: b"{\"keys\":[]}".to_vec() })
     }
 
-    /// What the servers say of a cluster that may export this.
+    /// The servers' cluster list, with a cluster that may export these namespaces.
     fn known(members: &[&str], exports: &[&str]) -> Clusters {
         let added = Added {
             name: "east".to_owned(),

@@ -1,7 +1,7 @@
 //! Load balancers on AWS: their annotations, readiness gates and timeouts.
 //!
-//! Only a new load balancer gets our defaults. A change of the scheme or the type would make the controller replace an existing
-//! one under a new host name, and could make an internal one public.
+//! Only a new load balancer gets Sealane's defaults. Changing the scheme or the type would make the controller replace an
+//! existing one under a new host name, and could make an internal one public.
 
 use super::expose::load_balancer_services;
 use super::membership::found;
@@ -27,14 +27,14 @@ const TARGET_GROUP_ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balan
 const ATTRIBUTES: &str = "service.beta.kubernetes.io/aws-load-balancer-attributes";
 const IP_ADDRESS_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-ip-address-type";
 
-/// Namespace labels that turn on readiness gates. Auto Mode ignores that of the controller.
+/// Namespace labels that enable readiness gates. EKS Auto Mode ignores the label of the AWS Load Balancer Controller.
 const CONTROLLER_GATE_LABEL: &str = "elbv2.k8s.aws/pod-readiness-gate-inject";
 const AUTO_MODE_GATE_LABEL: &str = "eks.amazonaws.com/pod-readiness-gate-inject";
 
 /// Annotations or labels.
 pub(super) type Metadata = Map<String, Value>;
 
-/// A cluster on AWS.
+/// The load balancer capabilities of a cluster on AWS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Aws {
     /// Whether EKS Auto Mode manages load balancers.
@@ -75,10 +75,11 @@ impl Aws {
         Ok(Some(added))
     }
 
-    /// The annotations of a new load balancer, beside those that the user states.
+    /// The default annotations of a new load balancer, except those that the user sets.
     fn defaults(self, stated: &Metadata) -> Metadata {
         let has_nlb = self.has_nlb_controller();
-        // With a type of the user's choice, the legacy controller may be in charge. It rejects some of our annotations.
+        // If the user chose the load balancer type, the legacy controller may handle it, and it rejects some of Sealane's
+        // annotations.
         let has_nlb = has_nlb && stated.get(TYPE).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
         let defaults = [
             (SCHEME, "internet-facing", !stated.contains_key(INTERNAL)),
@@ -86,9 +87,9 @@ impl Aws {
             (TARGET_TYPE, "ip", true),
             // The controller's Service webhook may be turned off.
             (TYPE, "external", self.controller),
-            // With the client's address, a connection that returns to the client's own node or pod times out.
+            // With client IP preservation, a hairpin connection to the client's own node or pod times out.
             (TARGET_GROUP_ATTRIBUTES, "preserve_client_ip.enabled=false", has_nlb),
-            // A server is one pod in one zone.
+            // Each server is a single pod in one zone, so it needs cross-zone load balancing.
             (ATTRIBUTES, "load_balancing.cross_zone.enabled=true", has_nlb),
             (IP_ADDRESS_TYPE, "dualstack", self.ipv6),
         ];
@@ -96,7 +97,7 @@ impl Aws {
         missing.map(|(key, value, _)| (key.to_owned(), json!(value))).collect()
     }
 
-    /// The namespace labels by which a new pod is ready only when its load balancer finds it healthy.
+    /// The namespace labels that keep a new pod unready until its load balancer reports it healthy.
     pub(super) fn readiness_gate_labels(self) -> Metadata {
         let labels = [
             (CONTROLLER_GATE_LABEL, self.controller || !self.auto_mode),
@@ -131,7 +132,7 @@ pub(super) fn is_load_balancer_address(address: &str) -> bool {
     address.contains(".elb.") && address.contains(".amazonaws.com")
 }
 
-/// Adds the labels that our namespace lacks. Only warns if the user may not: the installation works without them.
+/// Adds missing labels to Sealane's namespace. Only warns if the user lacks permission: the installation works without them.
 pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Result<()> {
     if labels.is_empty() {
         return Ok(());
@@ -180,7 +181,7 @@ mod tests {
             TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES: cross_zone,
         });
         assert_eq!(defaults(AUTO_MODE, &json!({})), expected);
-        // With the type `external`, nobody would create a load balancer.
+        // With the type `external`, no controller would create a load balancer.
         assert_eq!(defaults(CLASSIC, &json!({})), json!({SCHEME: "internet-facing", TARGET_TYPE: "ip"}));
     }
 

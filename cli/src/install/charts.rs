@@ -1,4 +1,4 @@
-//! The Helm charts of this version: built into the program, and in a folder for as long as Helm needs them.
+//! The Helm charts of this version. They are built into the program, and unpacked to a temporary directory for Helm.
 
 use crate::transcode;
 use anyhow::{Context, Result};
@@ -8,12 +8,12 @@ use tempfile::TempDir;
 
 include!(concat!(env!("OUT_DIR"), "/charts.rs"));
 
-/// The folder.
+/// The temporary directory with the charts.
 #[derive(Debug)]
 pub(super) struct Charts(TempDir);
 
 impl Charts {
-    /// Writes all charts into a new folder, which is removed with this value.
+    /// Unpacks all charts into a temporary directory, which is removed on drop.
     pub(super) fn unpack() -> Result<Self> {
         let folder = tempfile::tempdir().context("cannot create a temporary directory for the charts")?;
         for (name, text) in FILES {
@@ -26,12 +26,13 @@ impl Charts {
         Ok(Charts(folder))
     }
 
-    /// Where a chart is.
+    /// The path of a chart.
     pub(super) fn path(&self, chart: &str) -> String {
         self.0.path().join(chart).display().to_string()
     }
 
-    /// The paths by which Helm can read the user's values files. Copies keep their names, which Helm's errors show.
+    /// The paths of the user's values files, converted to UTF-8 for Helm if needed. Copies keep their file names, which
+    /// Helm's errors show.
     pub(super) fn values_in_utf8(&self, files: &[PathBuf]) -> Result<Vec<String>> {
         let convert = |(index, file): (usize, &PathBuf)| {
             let copy =
@@ -43,7 +44,7 @@ impl Charts {
         files.iter().enumerate().map(convert).collect()
     }
 
-    /// Writes values for a chart, and gives where they are. JSON is YAML.
+    /// Writes values for a chart as JSON, which is valid YAML, and returns the path.
     pub(super) fn write(&self, chart: &str, values: &Value) -> Result<String> {
         let path = self.0.path().join(format!("{chart}.json"));
         std::fs::write(&path, values.to_string())

@@ -1,8 +1,8 @@
-//! Whether a new cluster has the same pod addresses as another one of its network. Probes between their gateways pass all the
-//! same, and calls fail: they go from pod to pod.
+//! Detects overlapping pod addresses between a new cluster and others in its network. Gateway probes would still pass, but
+//! calls go from pod to pod and would fail.
 //!
-//! It is looked for twice: before anything changes, by what the cluster's nodes say and what the servers know of the others; and
-//! at the end, by the servers' problems, because two clusters may enter a network at the same time.
+//! The check runs twice: before any change, from the cluster's nodes and the servers' data; and at the end, from the
+//! servers' problems, because two clusters may enter a network at the same time.
 
 use super::step;
 use crate::k8s::hub::Servers;
@@ -17,17 +17,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long it may take until the servers know the addresses: agents tell them every ten seconds.
+/// How long to wait for the servers to learn the pod ranges. Agents report them every ten seconds.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// The pause between two looks.
+/// The interval between checks.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// A line for each node: the network that it names, if any, and its ranges.
+/// The kubectl output with one line per node: its network annotation, if any, and its pod ranges.
 const NODES: &str = r#"--output=jsonpath={range .items[*]}{.metadata.annotations.sealane\.dev/network}={.spec.podCIDRs[*]}{"\n"}{end}"#;
-/// The addresses of all pods.
+/// The kubectl output with the addresses of all pods.
 const PODS: &str = "--output=jsonpath={.items[*].status.podIPs[*].ip}";
 
-/// Refuses to bring a cluster into a network in which another one has the same pod addresses.
+/// Rejects adding a cluster to a network in which another one has overlapping pod addresses.
 pub(super) async fn ensure_none(
     servers: Servers<'_>,
     cluster: &Cluster,
@@ -40,7 +40,7 @@ pub(super) async fn ensure_none(
     else {
         return Ok(());
     };
-    // Without the option, the release would keep the network that it has.
+    // Without `--network`, the release would keep its current network.
     let own = if name == network { "ANOTHER-NAME" } else { name };
     bail!(
         "pods of {name} have the same addresses as pods of {other} ({range}), which is in the network {network}. Calls between \
@@ -49,7 +49,7 @@ pub(super) async fn ensure_none(
     )
 }
 
-/// A cluster of the network that has the same pod addresses, and which these are.
+/// Finds a cluster of the network with overlapping pod addresses, and the overlapping range.
 async fn foresee(
     servers: Servers<'_>,
     cluster: &Cluster,
@@ -79,19 +79,20 @@ async fn foresee(
     }
 }
 
-/// The clusters of a network that a cluster is about to enter. None if it is there already: then the command breaks nothing.
+/// The clusters of a network that a cluster is about to enter. Empty if it is already there, since the command then breaks
+/// nothing.
 fn neighbours<'a>(members: &'a [Member], name: &str, network: &str) -> Vec<&'a Member> {
     let all: Vec<&Member> = members.iter().filter(|member| member.network == network).collect();
     if all.iter().any(|member| member.name == name) { Vec::new() } else { all }
 }
 
-/// Whether a Kubernetes cluster has not told its addresses: its agent may have started a moment ago.
+/// Whether a Kubernetes cluster may still report its pod ranges: its agent may have just started.
 fn may_yet_tell(member: &Member) -> bool {
     member.pod_ranges.is_empty() && member.uid.is_some() && member.standing == Standing::Live
 }
 
-/// The ranges that the cluster's agent would tell, from what kubectl prints for [`NODES`] and [`PODS`]. Not every network plugin
-/// takes addresses from the nodes' ranges, so only a range counts in which a pod is.
+/// The pod ranges that the cluster's agent would report, from kubectl's output for [`NODE_RANGES_OUTPUT`] and
+/// [`POD_IPS_OUTPUT`]. Not every network plugin uses the nodes' ranges, so only a range with a pod in it counts.
 fn ranges(nodes: &str, pods: &str, network: &str) -> Vec<Cidr> {
     let nodes = nodes.lines().filter_map(|line| line.rsplit_once('='));
     let own = nodes.filter(|(named, _)| named.is_empty() || *named == network);
@@ -112,8 +113,8 @@ fn shared(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
     })
 }
 
-/// What the servers say of it, and what to do; `None` where they find nothing. `stated` is the network that the cluster is to
-/// have.
+/// The servers' overlap problem for this cluster, with advice; `None` if there is none. `stated` is the cluster's intended
+/// network.
 pub(super) async fn find(
     servers: Servers<'_>,
     name: &str,
@@ -137,8 +138,7 @@ pub(super) async fn find(
     }
 }
 
-/// The clusters of its network, itself among them. `None` as long as the servers do not know the cluster, or know it in another
-/// network than it is to have.
+/// The clusters of its network, including itself. `None` until the servers know the cluster in its intended network.
 fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) -> Option<Vec<&'a str>> {
     let own = members.iter().find(|member| member.name == name)?;
     if stated.is_some_and(|stated| own.network != stated.as_str()) {
@@ -148,8 +148,8 @@ fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) 
     Some(same.map(|member| member.name.as_str()).collect())
 }
 
-/// The problem between a cluster and another one of its network. Of two clusters, the one that joined later has it. That may be
-/// the other one, if this one was a member already; then the message names this one.
+/// Finds the overlap problem between a cluster and another of its network. Its subject is the cluster that joined later. If
+/// that is the other one, the message names this one.
 fn of<'a>(problems: &'a [Problem], network: &[&str], name: &str) -> Option<&'a Problem> {
     let names = |message: &str| {
         message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').any(|word| word == name)

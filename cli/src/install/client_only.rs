@@ -1,4 +1,4 @@
-//! Clusters that only call others: whether a cluster is one of them, and why. What decides is [`of`].
+//! Detects clusters that only call others and cannot be called, and why. The decision is in [`of`].
 
 use super::expose::GATEWAYS;
 use crate::k8s::hub::Servers;
@@ -17,9 +17,9 @@ pub(super) const AGENT: &str = "sealane-agent";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Uncalled {
-    /// Its gateways have no address outside the cluster, and will get none.
+    /// The cluster's gateways have no external address, and will not get one.
     NoAddress,
-    /// The federation lets it export nothing.
+    /// The federation allows it no exports.
     NoExports,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Uncalled {
     }
 }
 
-/// Finds it out; `None` where others can call the cluster, or should be able to.
+/// Why other clusters cannot call this one; `None` if they can, or should be able to.
 pub(super) async fn find(servers: Servers<'_>, cluster: &Cluster, name: &str) -> Result<Option<Uncalled>> {
     let service = cluster.get(&["service", GATEWAYS]).await?;
     let agent = cluster.get(&["statefulset", AGENT]).await?;
@@ -46,7 +46,7 @@ pub(super) async fn find(servers: Servers<'_>, cluster: &Cluster, name: &str) ->
     Ok(of(&service, &agent, exports.as_ref()))
 }
 
-/// By the Service of the gateways, the agent's StatefulSet, and what the cluster may export.
+/// Decides from the gateways' Service, the agent's StatefulSet and the export grant.
 fn of(service: &Value, agent: &Value, exports: Option<&Grant>) -> Option<Uncalled> {
     if exports.is_some_and(Grant::is_empty) {
         return Some(Uncalled::NoExports);
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(of(service("ClusterIP", Some(" ")), &bare), Some(Uncalled::NoAddress));
         assert_eq!(of(service("ClusterIP", Some("gw.example.org")), &bare), None);
         assert_eq!(of(service("ClusterIP", None), &told), None);
-        // An address that is not there yet is waited for.
+        // A pending load balancer address counts as callable.
         assert_eq!(of(service("LoadBalancer", None), &bare), None);
         assert_eq!(of(service("NodePort", None), &bare), None);
 

@@ -1,4 +1,4 @@
-//! `sealane cluster add --kube-context`: adds a cluster to the federation, and installs in it what it needs to be a member.
+//! `sealane cluster add --kube-context`: admits a cluster to the federation, and installs Sealane in it.
 
 use super::aws::{self, Metadata};
 use super::charts::Charts;
@@ -26,24 +26,24 @@ use std::time::Duration;
 
 const CHART: &str = "sealane-cluster";
 
-/// A cluster that was added, and runs.
+/// The output for a cluster that was added and is running.
 #[derive(Debug, Serialize)]
 struct Joined {
     cluster: String,
     federation: String,
     trust_domain: String,
-    /// The clusters to which probes pass; from these they pass too, unless others cannot call the cluster.
+    /// The clusters that its probes reach. Their probes reach it too, unless it is not callable.
     reached: Vec<String>,
-    /// Why others cannot call it; `null` where they can, and where it has no gateways.
+    /// Why other clusters cannot call it; `null` if they can, or if it has no gateways.
     uncalled: Option<Uncalled>,
 }
 
-/// Adds a cluster, and waits until its agent and its gateways are ready, and until these reach another cluster's and are
-/// reached from there, unless others cannot call the cluster.
+/// Adds a cluster, and waits until its agent and gateways are ready and probes pass to another cluster's gateways. Probes
+/// must also pass back, unless the cluster is not callable.
 ///
 /// # Errors
-/// With the step that failed, and why; also when its pods have the same addresses as others of its network. If the servers know
-/// that in time, nothing is changed.
+/// The error names the failed step. Also fails if pod addresses overlap within the network; if that is known in advance,
+/// nothing is changed.
 pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Format) -> Result<()> {
     args.common.ensure_readable()?;
     let (cluster, charts) = (Cluster::new(context), Charts::unpack()?);
@@ -54,7 +54,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     let known = known.unwrap_or_else(|| json!({}));
     let standing = Standing::of(servers, &cluster);
     let standing = step("find out whether the cluster is a member already", standing).await?;
-    // Outside of the step, which did find it out.
+    // Check outside the step, whose name would mislead in the error.
     standing.ensure_free(&cluster, &args.name)?;
     let issuer = step("read the keys of the cluster's tokens", issuer(&cluster, args, &platform)).await?;
     admission::ensure_followed(servers, args, &issuer).await?;
@@ -96,7 +96,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
         )
         .await?;
     }
-    // Early: a DNS server may take two minutes to read what it is told.
+    // Do this early: a DNS server may take two minutes to reload.
     step("let the cluster's DNS server know clusterset.local", dns_setup::resolve(&cluster, context)).await?;
     let (reached, uncalled) =
         start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
@@ -110,7 +110,7 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     output::print(format, &Joined { cluster, federation, trust_domain, reached, uncalled }, text)
 }
 
-/// Waits for the gateways, if there are any. Gives the clusters that they reach, and why others cannot call this one.
+/// Waits for the gateways, if there are any. Returns the clusters that they reach, and why this one is not callable.
 async fn start_gateways(
     servers: Servers<'_>,
     cluster: &Cluster,
@@ -131,7 +131,7 @@ async fn start_gateways(
     Ok((step("test the way to other clusters", test).await?, uncalled))
 }
 
-/// Adds what the platform's load balancer needs to the values. Gives the labels that the namespace needs.
+/// Adds what the platform's load balancer needs to the values. Returns the labels that the namespace needs.
 async fn configure_load_balancer(
     release: &Release<'_>,
     common: &Common,
@@ -152,8 +152,8 @@ async fn configure_load_balancer(
     Ok(aws.readiness_gate_labels())
 }
 
-/// The network that the cluster is to be in, if somebody states one. The files of `--values` win, so they are tried here if they
-/// can be read twice.
+/// The cluster's configured network, if any. The `--values` files take precedence, so they are rendered here if they can be
+/// read twice.
 async fn network(
     servers: Servers<'_>,
     release: Release<'_>,
@@ -178,12 +178,12 @@ fn stated_network(given: Option<&NetworkName>, values: &Value) -> Option<String>
     given.map(NetworkName::as_str).or(kept).map(str::to_owned)
 }
 
-/// The network that manifests tell the agent.
+/// The agent's `--network` in rendered manifests.
 fn rendered_network(manifests: &str) -> Option<&str> {
     manifests.lines().find_map(|line| line.trim().strip_prefix("- --network="))
 }
 
-/// Who issues the cluster's tokens: the cluster itself says it, where nobody else does.
+/// The issuer of the cluster's tokens: from the flags, or else read from the cluster.
 async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Result<Issuer> {
     if args.jwks.is_some() || args.oidc_issuer.is_some() {
         return cluster_add::issuer(args);
@@ -199,7 +199,7 @@ async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Resul
     Ok(Issuer::Keys(GivenKeys { name: String::new(), jwks }))
 }
 
-/// The values that the release has, with gateways. Those that it has stay, unless somebody says how they are exposed.
+/// The release's values with gateways enabled. Existing gateway settings stay unless `--expose` is given.
 async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: &Platform) -> Result<Value> {
     let expose = match args.common.expose {
         Some(Expose::None) => return Ok(known),
@@ -216,13 +216,13 @@ async fn exposed(cluster: &Cluster, mut known: Value, args: &AddArgs, platform: 
     Ok(known)
 }
 
-/// Whether values say that there are gateways, or where.
+/// Whether the values enable gateways, or give their addresses.
 fn has_gateways(values: &Value) -> bool {
     let addresses = values["cluster"]["gatewayAddresses"].as_array();
     values["gateway"]["enabled"] == true || addresses.is_some_and(|addresses| !addresses.is_empty())
 }
 
-/// The values by which the agent joins.
+/// The chart values that the agent needs to join.
 fn joining(added: &Added, args: &AddArgs) -> Value {
     let mut values = json!({"join": {
         "method": "serviceAccount",
@@ -237,7 +237,7 @@ fn joining(added: &Added, args: &AddArgs) -> Value {
     values
 }
 
-/// Lays values over others as Helm does: objects are merged, and all else is replaced.
+/// Merges values as Helm does: objects are merged, and everything else is replaced.
 fn lay(over: Value, values: &mut Value) {
     match (values, over) {
         (Value::Object(values), Value::Object(over)) => {

@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// Whom a cluster's tokens speak for, if nobody says it: its agent.
+/// The default subject of a cluster's tokens: its agent's ServiceAccount.
 pub(crate) const AGENT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 
-/// The examples of `--help`.
+/// The examples of `sealane cluster add --help`.
 pub const HELP: &str = "\
 Examples:
   sealane cluster add east --kube-context east --federation-context hub
@@ -44,7 +44,7 @@ URL. Otherwise they use the keys that they are given, until the cluster is added
 The cluster's tokens must have the federation's id as their only audience, be valid for at most a day, and be signed \
 with RS256, ES256 or ES384. If --oidc-issuer is given, they must name that issuer.";
 
-/// `sealane cluster add`.
+/// Arguments of `sealane cluster add`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("keys").required(true).multiple(true).args(["oidc_issuer", "jwks", "kube_context"]))]
 pub struct AddArgs {
@@ -55,44 +55,43 @@ pub struct AddArgs {
     /// for EKS, which rotates them, the servers fetch them from the cluster's issuer.
     #[arg(long, value_name = "CONTEXT")]
     pub kube_context: Option<String>,
-    /// The issuer that the cluster's tokens name. Without --jwks this must be an https URL where the servers can fetch
-    /// the issuer's keys.
+    /// The OIDC issuer of the cluster's tokens. Without --jwks, this must be an https URL where the servers can fetch the
+    /// issuer's keys.
     #[arg(long, value_name = "URL")]
     pub oidc_issuer: Option<IssuerName>,
-    /// A PEM file with the certificate authorities that the servers trust when they fetch the issuer's keys; `-` reads
-    /// standard input [default: the authorities that the servers' machines trust].
+    /// A PEM file with the CA certificates that the servers trust when they fetch the issuer's keys; `-` reads standard
+    /// input [default: the system CAs of the servers' machines].
     #[arg(long, value_name = "FILE", conflicts_with = "jwks")]
     pub oidc_ca: Option<PathBuf>,
-    /// A file with the issuer's keys, as `kubectl get --raw /openid/v1/jwks` prints them; `-` reads standard input.
+    /// A JWKS file with the issuer's keys, as printed by `kubectl get --raw /openid/v1/jwks`; `-` reads standard input.
     #[arg(long, value_name = "FILE")]
     pub jwks: Option<PathBuf>,
     /// The subject that the cluster's tokens must have: the ServiceAccount of its agent.
     #[arg(long, default_value = AGENT)]
     pub subject: Subject,
-    /// The cluster's trust domain [default: NAME.FEDERATION-TRUST-DOMAIN, or for a member the one that it has].
+    /// The cluster's trust domain [default: NAME.FEDERATION-TRUST-DOMAIN, or a member's current trust domain].
     #[arg(long)]
     pub trust_domain: Option<TrustDomain>,
-    /// A pattern for the namespaces from which the cluster may export services: `*` stands for any characters, and a
-    /// pattern with `!` in front excludes namespaces. Repeat the option for several patterns [default: `*`, `!kube-*`
-    /// and `!sealane-system`, or for a member what it already has].
+    /// A pattern for the namespaces from which the cluster may export services: `*` matches any characters, and a leading
+    /// `!` excludes namespaces. Repeat the option for several patterns [default: `*`, `!kube-*` and `!sealane-system`, or a
+    /// member's current patterns].
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
     pub exports: Vec<String>,
     /// A pattern for the namespaces into which the cluster may import services. Repeat the option for several patterns
-    /// [default: `*`, or for a member what it already has].
+    /// [default: `*`, or a member's current patterns].
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
     pub imports: Vec<String>,
-    /// The name of the network that the cluster's pods are in, if they reach the pods of other clusters directly: the
-    /// same name in each of these clusters. No two of them may have pods with equal addresses: calls would end at the wrong
-    /// pods, and fail. The command refuses the cluster if it finds that [default: a network of its own, or for a member the one
-    /// that it has].
+    /// The network of the cluster's pods, if they reach the pods of other clusters directly: use the same name in each of
+    /// these clusters. Their pod addresses must not overlap, or calls would reach the wrong pods and fail. The command
+    /// refuses the cluster if it finds an overlap [default: a network of its own, or for a member the one that it has].
     #[arg(long, value_name = "NAME", requires = "kube_context")]
     pub network: Option<NetworkName>,
-    /// How it is installed.
+    /// The installation options.
     #[command(flatten)]
     pub common: Common,
 }
 
-/// What the cluster's agent has to know. None of it is a secret.
+/// The settings that the cluster's agent needs to join. None of them is secret.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Added {
     pub(crate) cluster: String,
@@ -102,10 +101,10 @@ pub(crate) struct Added {
     pub(crate) trust_domain: String,
 }
 
-/// Adds a cluster.
+/// Runs `sealane cluster add`.
 ///
 /// # Errors
-/// When a file can not be used, or the write is refused.
+/// Fails if a file is unusable, or the write is refused.
 pub async fn run(servers: Servers<'_>, args: &AddArgs, format: Format) -> Result<()> {
     if let Some(context) = &args.kube_context {
         return super::cluster(servers, context, args, format).await;
@@ -114,7 +113,7 @@ pub async fn run(servers: Servers<'_>, args: &AddArgs, format: Format) -> Result
     output::print(format, &added, |added| values(added, args.common.dry_run))
 }
 
-/// Allows a cluster to join by tokens of this issuer.
+/// Allows a cluster to join with tokens from this issuer.
 pub(crate) async fn admit(servers: Servers<'_>, args: &AddArgs, issuer: Issuer) -> Result<Added> {
     if args.common.dry_run {
         return expected(servers, args, &issuer).await;
@@ -125,7 +124,7 @@ pub(crate) async fn admit(servers: Servers<'_>, args: &AddArgs, issuer: Issuer) 
     }
 }
 
-/// What the servers would answer, without a change.
+/// The result of a dry run, which changes nothing.
 pub(crate) async fn expected(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer) -> Result<Added> {
     match servers {
         Servers::Dialled(context) => foresee(context, args).await,
@@ -133,7 +132,7 @@ pub(crate) async fn expected(servers: Servers<'_>, args: &AddArgs, issuer: &Issu
     }
 }
 
-/// The same, by what the servers say of their clusters.
+/// Computes the result of a dry run from the servers' list of clusters.
 async fn foresee(context: &AdminContext, args: &AddArgs) -> Result<Added> {
     let client = StatusClient::new(context.clone());
     let clusters = client.clusters().await?;
@@ -165,14 +164,14 @@ async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<A
     added(context, &args.name, reply)
 }
 
-/// Adds it in a server's pod, or only asks there; the pod gets by its standard input what files of this machine hold.
+/// Runs the command, or its dry run, in a server's pod. Local files are passed on standard input.
 async fn add_in_pod(hub: &Hub, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<Added> {
     let (words, input) = words(args, issuer, dry_run);
     let said = hub.sealane(&words, &input).await?;
     serde_json::from_str(&said).context(OTHER_VERSION)
 }
 
-/// The command in a server's pod, and its input.
+/// The command line for a server's pod, and its standard input.
 fn words(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
     let mut words = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
     words.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
@@ -203,7 +202,7 @@ fn words(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8
     (words, input)
 }
 
-/// The issuer that the command line names.
+/// Builds the OIDC issuer from the command-line options.
 pub(crate) fn issuer(args: &AddArgs) -> Result<Issuer> {
     let name = args.oidc_issuer.as_ref().map(ToString::to_string).unwrap_or_default();
     let Some(path) = &args.jwks else {
@@ -223,7 +222,7 @@ fn authorities(path: &Path) -> Result<Vec<Vec<u8>>> {
     Ok(found.iter().map(|authority| authority.to_vec()).collect())
 }
 
-/// One byte more than is taken, so that what is too large is called that.
+/// Reads a file or standard input. Reads one byte beyond the limit, so that oversized input is reported as such.
 fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
     let limit = most as u64 + 1;
     let mut bytes = Vec::new();
@@ -235,7 +234,7 @@ fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
     Ok(if bytes.len() > most { bytes } else { decode(&bytes).into_bytes() })
 }
 
-/// A root that we do not trust is not passed on.
+/// Converts the reply, and rejects a root or federation that the context does not trust.
 fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<Added> {
     let root = RootHash(
         reply.root_hash.as_slice().try_into().context("the server's answer has no root certificate")?,
@@ -261,7 +260,7 @@ fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> 
     })
 }
 
-/// As values for the chart.
+/// Formats the settings as values for the chart.
 fn values(added: &Added, dry_run: bool) -> String {
     let may = if dry_run { "was not changed. It could join" } else { "may join" };
     let mut text = format!(
@@ -294,7 +293,7 @@ mod tests {
         assert!(parse(&[]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-ca", "c"]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-issuer", "https://a"]).is_ok());
-        // The cluster itself has them too. Without access to it nothing is installed.
+        // The keys can also come from the cluster. Without access to it nothing is installed.
         assert!(parse(&["--kube-context", "east", "--network", "flat"]).is_ok());
         assert!(parse(&["--jwks", "f", "--network", "flat"]).is_err());
         assert!(parse(&["--jwks", "f", "--values", "v"]).is_err());
@@ -314,7 +313,7 @@ mod tests {
         let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
         let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
         assert_eq!(told, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
-        // It is understood there.
+        // The pod's command line parses.
         let line = std::iter::once("sealane").chain(told.iter().map(String::as_str));
         assert!(crate::args::Args::try_parse_from(line).is_ok());
 

@@ -1,4 +1,4 @@
-//! The CRDs of Sealane. They are a release of their own in every cluster: they stay when all else goes, and another product may
+//! Sealane's CRDs. They are a separate release in every cluster, because they outlive an uninstall, and another product may
 //! have installed some of them.
 
 use super::membership::found;
@@ -8,29 +8,29 @@ use crate::k8s::tools::Cluster;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// Their chart.
+/// The CRD chart.
 pub(super) const CHART: &str = "sealane-crds";
 
-/// Their release, in the cluster of another release.
+/// The CRD release in the same cluster as another release.
 pub(super) fn beside<'a>(other: &Release<'a>) -> Release<'a> {
     Release { chart: CHART, files: &[], ..*other }
 }
 
-/// Installs them in the cluster of the servers. These need only the kind Admission, and run without it: so whoever may not create
-/// CRDs installs the servers all the same, and is told what is missing.
+/// Installs the CRDs in the servers' cluster. Servers use only Admission and run without it, so a user who may not create
+/// CRDs gets a warning, not an error.
 pub(super) async fn for_servers(servers: &Release<'_>) -> Result<()> {
     let cluster = servers.cluster;
     if may_create(cluster).await {
         return beside(servers).install(&json!({})).await;
     }
-    // Somebody who may create them may have done so.
+    // An administrator may have installed them already.
     if matches!(found(cluster, &[admission::KIND]).await, Ok(None)) {
         say(&missing(cluster.name()));
     }
     Ok(())
 }
 
-/// Whether whoever asks may create CRDs. Where the cluster does not say so, the attempt will.
+/// Whether the user may create CRDs. If the review fails, assume so and let the attempt decide.
 async fn may_create(cluster: &Cluster) -> bool {
     let attributes =
         json!({"group": "apiextensions.k8s.io", "resource": "customresourcedefinitions", "verb": "create"});
@@ -44,12 +44,12 @@ async fn may_create(cluster: &Cluster) -> bool {
     !said.is_ok_and(|said| denies(&said))
 }
 
-/// Whether a cluster answered that somebody may not do something.
+/// Whether an access review denies the permission.
 fn denies(said: &str) -> bool {
     serde_json::from_str::<Value>(said).is_ok_and(|review| review["status"]["allowed"] == false)
 }
 
-/// What people are told who may not install them.
+/// The warning for a user who may not install CRDs.
 fn missing(context: &str) -> String {
     format!(
         "  you may not create CRDs in the context {context}. Without them, Terraform and GitOps cannot let clusters join by an \

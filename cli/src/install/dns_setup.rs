@@ -1,5 +1,5 @@
-//! The names of `clusterset.local` in a cluster that joined: its own DNS server learns them where nobody but its owner configures
-//! it, as with kubeadm and kind. Elsewhere people are told the command that does it.
+//! DNS setup for `clusterset.local` in a cluster that joined. Self-managed DNS servers, as with kubeadm and kind, are
+//! configured automatically. Otherwise the user is told which command to run.
 
 use super::say;
 use crate::dns::{Cluster as Dns, Distribution, Plan};
@@ -10,11 +10,11 @@ use sealane_core::name::Namespace;
 use std::io::Write;
 use tempfile::NamedTempFile;
 
-/// Makes the names resolve, or says what is left to do for that.
+/// Makes the names resolve, or prints what is left to do.
 pub(super) async fn resolve(cluster: &Cluster, context: &str) -> Result<()> {
     let (dns, plan) = match look(cluster, context).await {
         Ok(found) => found,
-        // A cluster whose DNS server is an unknown one is a member all the same.
+        // A cluster with an unsupported DNS server is still a member.
         Err(why) => {
             say(&left(context, Some(&why)));
             return Ok(());
@@ -29,7 +29,7 @@ pub(super) async fn resolve(cluster: &Cluster, context: &str) -> Result<()> {
     Ok(())
 }
 
-/// The way to the cluster's DNS server, and what would have to be changed there.
+/// Connects to the cluster, and plans its DNS changes.
 async fn look(cluster: &Cluster, context: &str) -> Result<(Dns, Plan)> {
     let file = kubeconfig(cluster).await?;
     let access = Access { kubeconfig: Some(file.path().to_owned()), kube_context: Some(context.to_owned()) };
@@ -38,7 +38,7 @@ async fn look(cluster: &Cluster, context: &str) -> Result<(Dns, Plan)> {
     Ok((dns, plan))
 }
 
-/// What kubectl knows of the way to the cluster, in one file that nobody else can read: people may have several.
+/// Writes the cluster's kubeconfig to one private file. The user's may be spread over several.
 async fn kubeconfig(cluster: &Cluster) -> Result<NamedTempFile> {
     let text = cluster.kubectl(&["config", "view", "--raw", "--minify", "--flatten"], b"").await?;
     let mut file = NamedTempFile::new().context("cannot create a temporary file for the kubeconfig")?;
@@ -46,12 +46,12 @@ async fn kubeconfig(cluster: &Cluster) -> Result<NamedTempFile> {
     Ok(file)
 }
 
-/// Whether a change of the DNS server's configuration stays: clouds write their own one again.
+/// Whether changes to the DNS server's configuration persist. Clouds overwrite them.
 fn is_its_owners(distribution: Distribution) -> bool {
     matches!(distribution, Distribution::Kind | Distribution::Kubeadm)
 }
 
-/// What people have to do where this command does not.
+/// The message for when the user must configure DNS.
 fn left(context: &str, why: Option<&anyhow::Error>) -> String {
     let why = why.map(|why| format!(" ({why:#})")).unwrap_or_default();
     format!(
@@ -60,7 +60,7 @@ fn left(context: &str, why: Option<&anyhow::Error>) -> String {
     )
 }
 
-/// What people should know of changes that were made.
+/// The notes to print after the changes were applied.
 fn told(plan: &Plan, context: &str) -> Vec<String> {
     let by_hand = (!plan.by_hand.is_empty()).then(|| left(context, None));
     plan.notes.iter().map(|note| format!("  {note}")).chain(by_hand).collect()

@@ -1,5 +1,5 @@
-//! Where clusters elsewhere reach what runs in this one. Servers tell their addresses to each other, so these are found before
-//! anything is installed. Those of gateways are found by the agent.
+//! How other clusters reach this one. Servers advertise their addresses to each other, so those are determined before the
+//! installation. The agent finds the gateways' addresses.
 
 use super::platform::Platform;
 use super::release::Release;
@@ -10,37 +10,37 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a load balancer may take.
+/// How long a load balancer may take to get an address.
 const BALANCED: Duration = Duration::from_secs(300);
-/// How often it is looked for.
+/// The interval between checks for that address.
 const LOOK: Duration = Duration::from_secs(2);
-/// The most nodes whose addresses are told.
+/// The maximum number of node addresses to advertise.
 const NODES: usize = 3;
-/// Whose nodes have no load balancer in front of them.
+/// The node providers that have no load balancers.
 const WITHOUT_BALANCER: [&str; 3] = ["", "kind", "k3s"];
 
-/// The ports of the first server at a node, gRPC and status; those of the next are ten further.
+/// The first server's node ports, for gRPC and status. Each further server's are ten higher.
 const SERVER_AT_NODE: (u16, u16) = (30_443, 30_444);
-/// The ports of a server behind a load balancer of its own.
+/// The gRPC and status ports of a server behind its own load balancer.
 const SERVER: (u16, u16) = (7443, 7444);
 
-/// The port of the gateways at a node.
+/// The node port of the gateways.
 const GATEWAY_AT_NODE: u16 = 31_443;
-/// Their Service.
+/// The gateways' Service.
 pub(super) const GATEWAYS: &str = "sealane-gateway";
 
-/// How clusters elsewhere reach what is installed.
+/// How other clusters reach the installed programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Expose {
-    /// Through load balancers that the cluster's cloud makes.
+    /// Through load balancers of the cluster's cloud.
     LoadBalancer,
-    /// At ports of the cluster's nodes.
+    /// Use NodePort Services.
     NodePort,
-    /// As the files of --values say.
+    /// Use the settings in the --values files.
     None,
 }
 
-/// The nodes of a cluster, as far as others dial them.
+/// The addresses at which a cluster's nodes are dialled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Nodes {
     hosts: Vec<String>,
@@ -73,18 +73,18 @@ impl Nodes {
         }
     }
 
-    /// What suits them where nobody says it.
+    /// The default way to expose services on these nodes.
     fn usual(&self) -> Expose {
         if self.balanced { Expose::LoadBalancer } else { Expose::NodePort }
     }
 
-    /// By which hosts a port of all nodes is told.
+    /// The node hosts to advertise for a node port.
     pub(super) fn hosts(&self) -> &[String] {
         &self.hosts[..self.hosts.len().min(NODES)]
     }
 }
 
-/// How to expose something if the user does not say. A managed cluster may have no node yet.
+/// The default for `--expose`. A managed cluster may have no nodes yet.
 pub(super) async fn default_expose(cluster: &Cluster, platform: &Platform) -> Result<Expose> {
     if platform.is_managed || platform.aws.is_some() {
         return Ok(Expose::LoadBalancer);
@@ -92,19 +92,19 @@ pub(super) async fn default_expose(cluster: &Cluster, platform: &Platform) -> Re
     Ok(Nodes::of(cluster).await?.usual())
 }
 
-/// Where a node is dialled: from outside if it says so.
+/// A node's address: the external one if it has one.
 fn address(node: &Value) -> Option<String> {
     let addresses = node["status"]["addresses"].as_array()?;
     let of = |kind: &str| addresses.iter().find(|a| a["type"] == kind).and_then(|a| a["address"].as_str());
     of("ExternalIP").or_else(|| of("InternalIP")).map(host)
 }
 
-/// A host as it stands before a port.
+/// Formats a host for `HOST:PORT`, with brackets around IPv6.
 fn host(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 
-/// Values for servers that are reached this way, at these hosts: those of nodes, or one of a load balancer for each server.
+/// The chart values for servers exposed this way. `hosts` are nodes, or one load balancer for each server.
 pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
     let places = || (0..u16::from(count)).zip(hosts.iter().cycle());
     let address = |host: &String, (grpc, status): (u16, u16)| {
@@ -135,8 +135,8 @@ pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
     }
 }
 
-/// Values for gateways that are reached this way. The agent finds out where that is, and follows it: nodes and load balancers
-/// change.
+/// The chart values for gateways exposed this way. The agent discovers and tracks their addresses, since nodes and load
+/// balancers change.
 pub(super) fn gateway(expose: Expose) -> Value {
     let service = match expose {
         Expose::NodePort => json!({"type": "NodePort", "nodePort": GATEWAY_AT_NODE}),
@@ -145,7 +145,7 @@ pub(super) fn gateway(expose: Expose) -> Value {
     json!({"cluster": {"gatewayAddresses": []}, "gateway": {"enabled": true, "service": service}})
 }
 
-/// Waits until the load balancer of the gateways has an address, where they have one.
+/// Waits until the gateways' load balancer has an address, if they have one.
 pub(super) async fn balanced_gateways(cluster: &Cluster) -> Result<()> {
     let service = cluster.get(&["service", GATEWAYS]).await?;
     if service["spec"]["type"] == "LoadBalancer" {
@@ -154,17 +154,16 @@ pub(super) async fn balanced_gateways(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Names that stand for the hosts of load balancers that are not there yet.
+/// Placeholder hosts for load balancers that do not exist yet.
 pub(super) fn pending(count: u8) -> Vec<String> {
     (0..count).map(|n| format!("pending-{n}.invalid")).collect()
 }
 
-/// Makes the Services of a release that load balancers stand before, and gives the hosts by which these are dialled. The
-/// release takes the Services over when it is installed.
+/// Creates a release's LoadBalancer Services, and returns their hosts. The release adopts the Services when it is installed.
 pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Vec<String>> {
     let services = load_balancer_services(&release.render(values).await?, release.chart)?;
     for service in &services {
-        // By the name that Helm has there: it goes on with what is its own.
+        // Use Helm's field manager name, so that Helm later owns these fields.
         release.cluster.apply("helm", service).await?;
     }
     let mut hosts = Vec::new();
@@ -175,7 +174,7 @@ pub(super) async fn balanced(release: &Release<'_>, values: &Value) -> Result<Ve
     Ok(hosts)
 }
 
-/// The Services of a render that get a load balancer, marked as Helm marks what belongs to a release.
+/// The LoadBalancer Services in rendered manifests, with Helm's ownership annotations.
 pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Vec<Value>> {
     let mut found = Vec::new();
     for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
@@ -191,7 +190,7 @@ pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Ve
     Ok(found)
 }
 
-/// The host of a Service's load balancer, once it has one.
+/// Waits for the host of a Service's load balancer.
 async fn balancer(cluster: &Cluster, name: &str) -> Result<String> {
     let deadline = Instant::now() + BALANCED;
     loop {

@@ -1,8 +1,8 @@
-//! Whether the gateway of a new cluster reaches another cluster's, and is reached from there: what both sides' probes say. Of a
-//! cluster that only calls others, the one direction counts.
+//! Checks by their probes that a new cluster's gateway and another cluster's reach each other. For a cluster that only calls
+//! others, the outbound direction is enough.
 //!
-//! Clusters that share no service are not told of each other's gateways, and do not probe them. So the new one exports an
-//! empty Service until the answer is there.
+//! Clusters that share no service do not learn or probe each other's gateways. So the new cluster exports an empty Service
+//! during the check.
 
 use super::aws;
 use super::client_only::Uncalled;
@@ -14,39 +14,40 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long probes may take to pass.
+/// The timeout for probes to succeed.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// The pause between two looks.
+/// The interval between checks.
 const LOOK: Duration = Duration::from_secs(2);
-/// The Service that is exported, in a namespace that every cluster has.
+/// The Service that is exported for the test, in a namespace that every cluster has.
 const NAME: &str = "sealane-joining";
 const NAMESPACE: &str = "--namespace=default";
-/// Who makes it and its export, and all else that this command applies.
+/// The field manager of everything that this command applies.
 pub(super) const MANAGER: &str = "sealane";
 
-/// The ways between a cluster and the others that have gateways.
+/// The state of the lanes between a cluster and the others that have gateways.
 #[derive(Debug, PartialEq, Eq)]
 enum Ways {
-    /// There are no others.
+    /// No other live cluster has gateways.
     Alone,
-    /// Probes pass between it and these, in every direction that there can be.
+    /// Probes pass between it and these clusters, in every possible direction.
     Open(Vec<String>),
-    /// There is no such other. What is known of each direction, and what comes of waiting.
+    /// Probes pass with no other cluster. Has the state of each direction, and whether waiting can help.
     Shut { why: Vec<String>, probes: Probes },
 }
 
-/// What comes of probes that do not pass.
+/// Whether probes have run, or still can.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Probes {
-    /// Somebody probed.
+    /// At least one probe has run.
     Made,
-    /// Nobody did, and somebody may.
+    /// No probe has run yet.
     Awaited,
-    /// Nobody did, and nobody will: the clusters share no service, and the new one has none to share.
+    /// No probe will run: the clusters share no service, and the new one may export none.
     Needless,
 }
 
-/// The clusters to which probes pass, and from which they do too if others can call this one: none where no other has a gateway.
+/// Returns the clusters with which probes pass, in both directions if this one is callable. Empty if no other cluster has a
+/// gateway.
 pub(super) async fn open(
     servers: Servers<'_>,
     cluster: &Cluster,
@@ -55,7 +56,7 @@ pub(super) async fn open(
     registration_timeout: Duration,
 ) -> Result<Vec<String>> {
     let reached = meet(servers, cluster, name, uncalled, registration_timeout).await;
-    // Also what an earlier run left that was interrupted.
+    // This also cleans up after an interrupted earlier run.
     let parted = part(cluster).await;
     let reached = reached?;
     parted.map(|()| reached)
@@ -80,7 +81,7 @@ async fn meet(
     wait(servers, name, uncalled, timeout).await
 }
 
-/// Takes the export back. What others made under this name stays.
+/// Deletes the test export. Objects of this name that others wrote stay.
 async fn part(cluster: &Cluster) -> Result<()> {
     for kind in ["serviceexports.multicluster.x-k8s.io", "services"] {
         let object = format!("{kind}/{NAME}");
@@ -94,14 +95,14 @@ async fn part(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Whether this command alone wrote an object, its status aside.
+/// Whether this command is the only field manager of an object, apart from its status.
 pub(super) fn is_own(object: &Value) -> bool {
     let entries = object["metadata"]["managedFields"].as_array().map(Vec::as_slice).unwrap_or_default();
     let mut writers = entries.iter().filter(|entry| entry["subresource"] != "status").peekable();
     writers.peek().is_some() && writers.all(|entry| entry["manager"] == MANAGER)
 }
 
-/// The same of what kubectl prints; it prints nothing where there is no object.
+/// Like `is_managed` for kubectl's output, which is empty if there is no object.
 fn is_ours(said: &str) -> Result<bool> {
     if said.trim().is_empty() {
         return Ok(false);
@@ -114,7 +115,7 @@ async fn look(servers: Servers<'_>, name: &str, uncalled: Option<Uncalled>) -> R
     Ok(ways(&servers.clusters().await?.clusters, name, uncalled))
 }
 
-/// How long to wait for probes. Another cluster's load balancer may be as new as that of this cluster.
+/// The timeout for probes to succeed. It allows for another cluster's load balancer being as new as this cluster's.
 fn probe_timeout(members: &[Member], registration_timeout: Duration) -> Duration {
     let mut gateways = members.iter().flat_map(|member| &member.gateways);
     if gateways.any(|gateway| aws::is_load_balancer_address(&gateway.address)) {
@@ -158,9 +159,9 @@ async fn wait(
     }
 }
 
-/// Exports a Service without endpoints.
+/// Exports a Service without endpoints, so that the clusters start probing each other.
 async fn greet(cluster: &Cluster) -> Result<()> {
-    // The API server keeps no writer of an object that has nothing but a name.
+    // The API server records no field manager for an object that has only a name.
     let labels = json!({"app.kubernetes.io/managed-by": MANAGER});
     let metadata = json!({"name": NAME, "namespace": "default", "labels": labels});
     let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
@@ -201,7 +202,7 @@ fn ways(members: &[Member], name: &str, uncalled: Option<Uncalled>) -> Ways {
     Ways::Shut { why: all.into_iter().map(|(from, to)| told(from, to)).collect(), probes }
 }
 
-/// The directions that can be open between a cluster and another.
+/// The directions that can be up between a cluster and another.
 fn directions<'a>(
     own: &'a Member,
     other: &'a Member,
@@ -210,7 +211,7 @@ fn directions<'a>(
     std::iter::once((own, other)).chain(uncalled.is_none().then_some((other, own)))
 }
 
-/// What is known of a direction, for people.
+/// Describes the state of one direction.
 fn told(from: &Member, to: &Member) -> String {
     let verdict = match lane(from, to) {
         Some(LaneVerdict::Up) => "passes".to_owned(),
@@ -221,7 +222,7 @@ fn told(from: &Member, to: &Member) -> String {
     format!("{} to {}: {verdict}", from.name, to.name)
 }
 
-/// What a cluster's probes of another say.
+/// The state of the lane from one cluster to another.
 fn lane(from: &Member, to: &Member) -> Option<LaneVerdict> {
     from.lanes.iter().find(|lane| lane.to == to.name).map(|lane| lane.verdict)
 }
@@ -230,7 +231,7 @@ fn lane(from: &Member, to: &Member) -> Option<LaneVerdict> {
 pub(super) mod tests {
     use super::*;
 
-    /// A live member with a gateway, and what it says of its ways.
+    /// A live member with a gateway, and these lanes.
     pub(in crate::install) fn member(name: &str, lanes: &[(&str, &str)]) -> Member {
         let lane =
             |(to, verdict): &(&str, &str)| json!({"to": to, "verdict": verdict, "since": "", "rtt_us": null});
@@ -266,7 +267,7 @@ pub(super) mod tests {
         let entry = |manager: &str| json!({"manager": manager, "operation": "Apply"});
         let status = json!({"manager": "sealane-agent", "operation": "Apply", "subresource": "status"});
         assert!(ours(json!([entry("sealane"), status])).unwrap());
-        // To apply something that is there already adds an entry to it.
+        // Applying an existing object adds a field manager entry.
         for others in
             [json!([entry("kubectl")]), json!([entry("kubectl"), entry("sealane")]), json!([status])]
         {
@@ -291,7 +292,7 @@ pub(super) mod tests {
             shut(&["west to east: not probed yet", "east to west: not probed yet"], Probes::Awaited);
         assert_eq!(ways(&[member("east", &[]), member("west", &[])]), expected);
 
-        // It should be reached, and is not.
+        // The cluster should be reachable, but is not.
         let unreached = Member { gateways: Vec::new(), ..member("west", &[("east", "up")]) };
         let why = ["west to east: passes", "east to west: the gateways of west have no address yet"];
         assert_eq!(ways(&[member("east", &[]), unreached]), shut(&why, Probes::Made));
@@ -309,7 +310,7 @@ pub(super) mod tests {
         let expected = shut(&["west to east: fails"], Probes::Made);
         assert_eq!(ways(&down, "west", Some(Uncalled::NoAddress)), expected);
 
-        // Nobody probes clusters with which nothing is shared, and a cluster without exports cannot change that.
+        // Clusters that share nothing are not probed, and a cluster without exports cannot change that.
         let session = json!({
             "id": "1", "instance": "1", "opened": "", "synced": true, "sequence": 1, "fenced": null, "closed": false,
             "refused": null,

@@ -1,4 +1,5 @@
-//! Which member of the federation a cluster is already. Whoever mistakes a context is told before anything changes.
+//! Checks whether a cluster is already a member of a federation, so that a wrong context is reported before anything
+//! changes.
 
 use super::client_only::AGENT;
 use crate::k8s::hub::Servers;
@@ -9,30 +10,30 @@ use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::name::ClusterName;
 use serde_json::Value;
 
-/// The kind of the properties by which a cluster says what it is.
+/// The ClusterProperty resource, for kubectl.
 const KIND: &str = "clusterproperties.about.k8s.io";
-/// The property that names a cluster in its ClusterSet.
+/// The ClusterProperty that holds a cluster's name in its ClusterSet.
 const NAME: &str = "cluster.clusterset.k8s.io";
-/// The property that names its ClusterSet, which is its federation.
+/// The ClusterProperty that holds a cluster's ClusterSet, which is its federation.
 const FEDERATION: &str = "clusterset.k8s.io";
 
-/// The argument by which its agent was told the federation. One that was removed from there keeps the identity that it had.
+/// The agent's flag that names its federation. An agent that was removed from it keeps its identity.
 const JOINS: &str = "--join-federation=";
 
-/// What a cluster says of itself.
+/// A cluster's identity, as read from the cluster itself.
 #[derive(Debug)]
 struct Identity {
-    /// The UID of its namespace kube-system, by which the servers know it.
+    /// The UID of its namespace kube-system, by which the servers identify it.
     uid: String,
-    /// The name that its ClusterProperty gives it.
+    /// The cluster's name, from its ClusterProperty.
     name: Option<String>,
-    /// The federation that its ClusterProperty names, or else its agent.
+    /// The cluster's federation, from its ClusterProperty or else from its agent.
     federation: Option<String>,
-    /// Whether somebody else than Sealane wrote that ClusterProperty.
+    /// Whether another product wrote that ClusterProperty.
     is_claimed: bool,
 }
 
-/// What a cluster says of itself, and what the servers say of their federation.
+/// A cluster's own identity, and the federation's id and members.
 #[derive(Debug)]
 pub(super) struct Standing {
     own: Identity,
@@ -41,7 +42,7 @@ pub(super) struct Standing {
 }
 
 impl Standing {
-    /// Asks the cluster and the servers.
+    /// Reads the state from the cluster and the servers.
     pub(super) async fn of(servers: Servers<'_>, cluster: &Cluster) -> Result<Self> {
         let uid = cluster.uid().await?;
         let name = property(cluster, NAME).await?;
@@ -57,19 +58,19 @@ impl Standing {
         })
     }
 
-    /// Refuses a member of another federation, a member under another name, and a name that another cluster has.
+    /// Rejects a member of another federation, a member under another name, and a name that another cluster has.
     pub(super) fn ensure_free(&self, cluster: &Cluster, name: &ClusterName) -> Result<()> {
         ensure_ours(cluster.name(), &self.own, &self.federation)?;
         judge(name.as_ref(), cluster.name(), &self.own, &self.members)
     }
 }
 
-/// The federation that a cluster is a member of, as far as it says so.
+/// The federation that a cluster's ClusterProperty names.
 pub(super) async fn federation(cluster: &Cluster) -> Result<Option<String>> {
     property(cluster, FEDERATION).await
 }
 
-/// What a property of the cluster says.
+/// The value of a ClusterProperty.
 async fn property(cluster: &Cluster, name: &str) -> Result<Option<String>> {
     Ok(found(cluster, &[KIND, name]).await?.as_ref().and_then(value))
 }
@@ -78,7 +79,7 @@ fn value(property: &Value) -> Option<String> {
     property["spec"]["value"].as_str().map(str::to_owned)
 }
 
-/// An object, if there is one. A cluster that never was a member may not even know its kind.
+/// Gets an object, if it exists. A cluster that never was a member may not even have its CRD.
 pub(super) async fn found(cluster: &Cluster, words: &[&str]) -> Result<Option<Value>> {
     match cluster.get(words).await {
         Ok(object) => Ok(Some(object)),
@@ -89,20 +90,20 @@ pub(super) async fn found(cluster: &Cluster, words: &[&str]) -> Result<Option<Va
     }
 }
 
-/// The federation that an agent joins, by its StatefulSet; `None` where it joins by a token that is a secret.
+/// The federation in an agent's StatefulSet; `None` if it joins with a join token.
 fn joins(agent: &Value) -> Option<String> {
     let containers = agent["spec"]["template"]["spec"]["containers"].as_array()?;
     let mut arguments = containers.iter().filter_map(|container| container["args"].as_array()).flatten();
     arguments.find_map(|argument| argument.as_str()?.strip_prefix(JOINS).map(str::to_owned))
 }
 
-/// Whether kubectl says that there is no such object, or no such kind.
+/// Whether kubectl's error means that the object or its kind does not exist.
 fn is_absent(said: &str) -> bool {
     said.contains("(NotFound)") || said.contains("the server doesn't have a resource type")
 }
 
-/// Refuses a cluster whose agent serves another federation: it would leave that one without a word. An agent refuses to join
-/// from the ClusterSet of another product.
+/// Rejects a cluster whose agent belongs to another federation, which it would silently leave. Also rejects another
+/// product's ClusterSet, from which an agent refuses to join.
 fn ensure_ours(context: &str, own: &Identity, federation: &str) -> Result<()> {
     let Some(other) = own.federation.as_deref().filter(|other| *other != federation) else { return Ok(()) };
     ensure!(
@@ -136,7 +137,7 @@ fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Resul
         "the member {name} is another cluster than that of the context {context}: choose another name or another context. If \
          the other cluster is gone for good, run `sealane cluster remove {name}` first"
     );
-    // Its agent would wait until one of both is so.
+    // Otherwise its agent would wait until the names match or the property is deleted.
     let called = own.name.as_deref().unwrap_or(name);
     ensure!(
         called == name,
@@ -174,7 +175,7 @@ mod tests {
         {
             assert_eq!(add(name, uid, said), Ok(()));
         }
-        // Somebody else named it, or nobody cleaned up when it left a federation.
+        // Another tool named the cluster, or the property was left over from an earlier federation.
         assert!(
             add("north", "u-new", Some("south"))
                 .unwrap_err()

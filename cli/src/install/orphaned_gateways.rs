@@ -1,6 +1,6 @@
-//! Gateways that `sealane uninstall` left running. It deletes the agent and the cluster's root, and the next agent makes a new
-//! root. These gateways stay ready, but trust the former root until the kubelet brings them the new one, about a minute later.
-//! Nobody accepts their certificates meanwhile. So they are replaced.
+//! Gateways that `sealane uninstall` left running. It deletes the agent and the cluster's root, and the next agent creates a
+//! new root. These gateways stay ready, but trust the old root until the kubelet delivers the new one, about a minute later.
+//! No peer accepts their certificates meanwhile, so they are replaced.
 
 use super::client_only::AGENT;
 use super::membership::found;
@@ -8,10 +8,10 @@ use crate::k8s::tools::{Cluster, selector};
 use anyhow::Result;
 use serde_json::Value;
 
-/// The ConfigMap by which proxies know their agent.
+/// The ConfigMap with the roots by which proxies verify their agent.
 const ROOTS: &str = "sealane-roots";
 
-/// The names of their pods. It must be asked before the agent is installed.
+/// The names of the orphaned gateway pods. Call it before the agent is installed.
 pub(super) async fn find(cluster: &Cluster) -> Result<Vec<String>> {
     if found(cluster, &["statefulset", AGENT]).await?.is_some() {
         return Ok(Vec::new());
@@ -22,15 +22,15 @@ pub(super) async fn find(cluster: &Cluster) -> Result<Vec<String>> {
     ))
 }
 
-/// Deletes them, once the new agent is ready. They carry no call from then on, so they get no time to drain.
+/// Deletes the pods once the new agent is ready. They carry no call by then, so they get no time to drain.
 pub(super) async fn replace(cluster: &Cluster, pods: &[String]) -> Result<()> {
     let mut words = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
     words.extend(pods.iter().map(String::as_str));
     cluster.kubectl(&words, b"").await.map(drop)
 }
 
-/// By the gateways' pods in a cluster without an agent, and the ConfigMap with its roots. If that is still there, somebody deleted
-/// only the agent, and the next one has the same root.
+/// Selects the orphans among the gateway pods of a cluster without an agent. If the roots ConfigMap still exists, only the
+/// agent was deleted, and the next one has the same root.
 fn of(pods: &Value, roots: Option<&Value>) -> Vec<String> {
     let pods = pods["items"].as_array().into_iter().flatten().filter(|_| roots.is_none());
     pods.filter_map(|pod| pod["metadata"]["name"].as_str()).map(str::to_owned).collect()

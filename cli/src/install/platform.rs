@@ -1,7 +1,7 @@
 //! Platform detection: which cloud a cluster runs on, and whether Sealane supports it.
 //!
-//! [`Platform::from_responses`] is a pure function of what the API server shows. An object that the user may not read counts as
-//! absent. The settings of AWS load balancers are in [`super::aws`].
+//! [`Platform::from_responses`] is a pure function of the API server's responses. An object that the user may not read
+//! counts as absent.
 
 use super::aws::Aws;
 use super::say;
@@ -15,14 +15,14 @@ use std::time::Duration;
 const VERSION: &str = "/version";
 const API_GROUPS: &str = "/apis";
 const OIDC_DISCOVERY: &str = "/.well-known/openid-configuration";
-/// It has the cluster's primary IP family.
+/// The `kubernetes` Service, which has the cluster's primary IP family.
 const API_SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 const FARGATE_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type%3Dfargate";
 const OTHER_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type!%3Dfargate";
-/// Asked for the AWS Load Balancer Controller, because its CRDs outlive it and its webhooks do not.
+/// Used to detect the AWS Load Balancer Controller, because its CRDs outlive it and its webhooks do not.
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
 const AUTO_MODE_RESOURCES: &str = "/apis/eks.amazonaws.com/v1";
-/// AKS Automatic has this policy, and AKS Standard does not.
+/// The admission policy that identifies AKS Automatic: AKS Standard does not have it.
 const AKS_AUTOMATIC_POLICY: &str =
     "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/aks-managed-protect-system-namespaces";
 /// The rule of AKS Deployment Safeguards against Services with equal selectors. The charts have such Services.
@@ -63,20 +63,20 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// What installation has to know about a cluster's platform.
+/// The properties of a cluster's platform that affect the installation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Platform {
-    /// `None` outside AWS.
+    /// The AWS load balancer capabilities; `None` outside AWS.
     pub(super) aws: Option<Aws>,
     /// The public OIDC issuer of an EKS cluster. EKS rotates its signing key every 7 days, so a copy of the keys expires.
     pub(super) rotating_issuer: Option<String>,
-    /// Whether this is EKS, GKE or AKS. These have load balancers, also while they have no node.
+    /// Whether the platform is EKS, GKE or AKS. These provide load balancers, even while they have no nodes.
     pub(super) is_managed: bool,
-    /// What does not work here.
+    /// The platform's known limitations.
     pub(crate) limitations: Vec<Limitation>,
 }
 
-/// Something that does not work on a platform.
+/// A known limitation of a platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limitation {
     /// All pods run on EKS Fargate.
@@ -87,12 +87,12 @@ pub(crate) enum Limitation {
     ClassicLoadBalancer,
     /// AKS Deployment Safeguards reject the charts.
     AksSafeguards,
-    /// AKS Automatic, with our namespace excluded from the safeguards.
+    /// AKS Automatic, with Sealane's namespace excluded from the safeguards.
     AksAutomatic,
 }
 
 impl Limitation {
-    /// Whether an installation would fail.
+    /// Whether this limitation would make an installation fail.
     pub(crate) fn blocks_install(self) -> bool {
         matches!(self, Limitation::FargateOnly | Limitation::AksSafeguards)
     }
@@ -137,14 +137,14 @@ impl Limitation {
 }
 
 impl Platform {
-    /// Detects the platform. `get` gives the JSON at a path of the API server, or `None` if it is absent or forbidden.
+    /// Detects the platform. `get` returns the JSON at a path of the API server, or `None` if it is absent or forbidden.
     pub(crate) async fn detect(get: impl AsyncFn(&'static str) -> Result<Option<Value>>) -> Result<Self> {
         let responses = try_join_all(PATHS.map(|path| get(path))).await?;
         let found = PATHS.into_iter().zip(responses).filter_map(|(path, response)| Some((path, response?)));
         Ok(Self::from_responses(&Responses(found.collect())))
     }
 
-    /// Detects it by kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
+    /// Detects the platform with kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
     pub(super) async fn of(cluster: &Cluster, common: &super::Common) -> Result<Self> {
         let get = async |path: &str| -> Result<Option<Value>> {
             let text = unless_hidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
@@ -165,7 +165,7 @@ impl Platform {
         let version = responses.get(VERSION)["gitVersion"].as_str().unwrap_or_default();
         let issuer = responses.get(OIDC_DISCOVERY)["issuer"].as_str();
         let rotating_issuer = issuer.filter(|issuer| is_eks_issuer(issuer)).map(str::to_owned);
-        // EKS Anywhere has the same versions, but another issuer.
+        // EKS Anywhere has the same version strings as EKS, but a different issuer.
         let is_eks = rotating_issuer.is_some() || (issuer.is_none() && version.contains("-eks-"));
         let is_aks = issuer
             .and_then(issuer_host)
@@ -181,7 +181,8 @@ impl Platform {
         }
     }
 
-    /// Prints the limitations, and fails if one blocks a first installation. Upgrades and `--skip-platform-check` go on.
+    /// Prints the platform's limitations, and fails if one blocks a first installation. Upgrades and `--skip-platform-check`
+    /// continue.
     pub(super) fn ensure_supported(&self, common: &super::Common, is_installed: bool) -> Result<()> {
         for limitation in &self.limitations {
             let (cause, remedy) = (limitation.cause(), limitation.remedy());
@@ -200,7 +201,7 @@ impl Platform {
     }
 }
 
-/// The result of a kubectl request; `None` if the object is absent, or the user may not read it.
+/// The result of a kubectl request; `None` if the object is not found or access is forbidden.
 fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
     let is_hidden =
         |refused: &Refused| ["(NotFound)", "(Forbidden)"].iter().any(|why| refused.said.contains(why));
@@ -214,7 +215,8 @@ fn issuer_host(issuer: &str) -> Option<&str> {
     issuer.strip_prefix("https://")?.split('/').next()
 }
 
-/// `oidc.eks.REGION.amazonaws.com`, also in China, or the dual-stack `oidc-eks.REGION.api.aws`.
+/// Whether an issuer is that of EKS: `oidc.eks.REGION.amazonaws.com`, also in China, or the dual-stack
+/// `oidc-eks.REGION.api.aws`.
 fn is_eks_issuer(issuer: &str) -> bool {
     const DOMAINS: [&str; 4] =
         [".amazonaws.com", ".amazonaws.com.cn", ".api.aws", ".api.amazonwebservices.com.cn"];
@@ -252,14 +254,14 @@ fn fargate_limitation(responses: &Responses, aws: Option<Aws>) -> Option<Limitat
 fn aks_limitation(responses: &Responses) -> Option<Limitation> {
     let is_automatic = !responses.get(AKS_AUTOMATIC_POLICY).is_null();
     let constraints = responses.items(UNIQUE_SELECTOR_CONSTRAINTS);
-    // AKS Automatic enforces the constraint also if the user may not read it.
+    // AKS Automatic enforces the constraint even if the user cannot read it.
     if constraints.iter().any(denies_our_namespace) || (is_automatic && constraints.is_empty()) {
         return Some(Limitation::AksSafeguards);
     }
     is_automatic.then_some(Limitation::AksAutomatic)
 }
 
-/// Whether a Gatekeeper constraint is enforced in our namespace.
+/// Whether a Gatekeeper constraint is enforced in Sealane's namespace.
 fn denies_our_namespace(constraint: &Value) -> bool {
     let spec = &constraint["spec"];
     let matches = |pattern: &str| match (pattern.strip_suffix('*'), pattern.strip_prefix('*')) {

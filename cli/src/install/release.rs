@@ -1,4 +1,4 @@
-//! A release of one of the charts in a cluster, which bears the chart's name.
+//! A Helm release of one of the charts, named after its chart.
 
 use super::charts::Charts;
 use super::crds;
@@ -7,25 +7,25 @@ use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// What Helm 3 and 4 say if somebody else has begun to install the same release.
+/// The errors of Helm 3 and 4 when another command is installing the same release.
 const TAKEN: [&str; 3] = [
     "another operation (install/upgrade/rollback) is in progress",
     "release: already exists",
     "a name that is still in use",
 ];
 
-/// A release, installed or not.
+/// A Helm release, which may not be installed yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Release<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) charts: &'a Charts,
     pub(super) chart: &'static str,
-    /// Values files of whoever installs it; they win.
+    /// The user's values files, which take precedence.
     pub(super) files: &'a [PathBuf],
 }
 
 impl Release<'_> {
-    /// The values that it has; `None` where it is not installed.
+    /// The release's values; `None` if it is not installed.
     pub(super) async fn values(&self) -> Result<Option<Value>> {
         let filter = format!("--filter=^{}$", self.chart);
         let releases = self.ask(&["list", &filter, "--output=json"]).await?;
@@ -36,7 +36,7 @@ impl Release<'_> {
         Ok(Some(if values.is_null() { json!({}) } else { values }))
     }
 
-    /// Installs it, or brings it up to this version. Values that it has stay, where these say nothing else.
+    /// Installs or upgrades the release. Existing values stay unless overridden.
     pub(super) async fn install(&self, values: &Value) -> Result<()> {
         let files = self.files(values)?;
         let chart = self.charts.path(self.chart);
@@ -46,13 +46,13 @@ impl Release<'_> {
         installed.map(drop).map_err(|error| explained(error, self.cluster.name(), self.chart))
     }
 
-    /// Its objects, as YAML.
+    /// Renders the release's objects as YAML.
     pub(super) async fn render(&self, values: &Value) -> Result<String> {
         let files = self.files(values)?;
         let chart = self.charts.path(self.chart);
         let mut words = vec!["template", self.chart, &chart];
         if self.chart == crds::CHART {
-            // The files are those of another chart, and most of what they say is not for this one.
+            // The values files belong to another chart, and would fail this one's schema.
             words.push("--skip-schema-validation");
         }
         words.extend(files.iter().map(String::as_str));
@@ -70,7 +70,7 @@ impl Release<'_> {
     }
 }
 
-/// Helm's error; in plain words, with the way out, if another command was first. One that was killed looks the same to Helm.
+/// Explains Helm's error for a concurrent installation, with advice. An installation that was killed causes the same error.
 fn explained(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error {
     let is_taken = |refused: &Refused| TAKEN.iter().any(|words| refused.said.contains(words));
     if !error.downcast_ref().is_some_and(is_taken) {
@@ -84,8 +84,8 @@ fn explained(error: anyhow::Error, context: &str, chart: &str) -> anyhow::Error 
     )
 }
 
-/// Of what Helm lists: a first installation that failed left nothing that has to be kept. Helm 4 also lists releases that were
-/// uninstalled with `--keep-history`.
+/// Whether an entry of `helm list` counts as installed. A failed first installation does not. Helm 4 also lists releases
+/// that were uninstalled with `--keep-history`.
 fn is_installed(release: &Value) -> bool {
     !release.is_null()
         && release["status"] != "uninstalled"

@@ -1,4 +1,4 @@
-//! Waiting until what was installed is ready, and why it is not.
+//! Waits for the rollout of installed workloads, and reports why they are not ready.
 
 use crate::k8s::tools::{Cluster, PATIENCE, selector};
 use anyhow::{Result, bail};
@@ -6,13 +6,13 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a node may try in vain to get the image. In this time it tries about three times.
+/// How long an image pull may keep failing. A node tries about three times in this period.
 const IMAGE: Duration = Duration::from_secs(30);
-/// The pause between two looks.
+/// The interval between checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// What a container waits for that gets no image.
+/// The waiting reasons of a container that cannot get its image.
 const NO_IMAGE: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
-/// Of these, what does not change by itself.
+/// The reasons among those that a retry cannot fix.
 const FINAL: [&str; 2] = ["ErrImageNeverPull", "InvalidImageName"];
 
 /// Waits until all workloads of a component are ready. Behind a load balancer, each pod may take `registration_timeout` longer.
@@ -26,14 +26,14 @@ pub(super) async fn ready(cluster: &Cluster, component: &str, registration_timeo
     Ok(())
 }
 
-/// Pods are replaced one after the other, and each waits for its readiness gate.
+/// The rollout timeout of a workload. Pods are replaced one at a time, and each waits for its readiness gate.
 fn rollout_timeout(workload: &Value, registration_timeout: Duration) -> Duration {
     let replicas = workload["spec"]["replicas"].as_u64().and_then(|replicas| u32::try_from(replicas).ok());
     PATIENCE + registration_timeout * replicas.unwrap_or(1)
 }
 
-/// Deletes pods that have waited for an image since an earlier run. Their nodes look for it again only after a minute or more,
-/// and for new pods at once.
+/// Deletes pods that still wait for an image from an earlier run. Their pull backoff is a minute or more, while new pods
+/// pull at once.
 async fn replace_imageless(cluster: &Cluster, selector: &str) -> Result<()> {
     let pods = waiting(&cluster.get(&["pods", selector]).await?);
     let names: Vec<&str> =
@@ -45,13 +45,14 @@ async fn replace_imageless(cluster: &Cluster, selector: &str) -> Result<()> {
     Ok(())
 }
 
-/// The workloads of a component that are to stay, as `KIND/NAME`.
+/// The workloads of a component that are not being replaced, as `KIND/NAME`.
 pub(super) async fn workloads(cluster: &Cluster, selector: &str) -> Result<Vec<String>> {
     let words = ["get", "statefulsets,deployments", selector, "--output=name"];
     Ok(staying(&cluster.kubectl(&words, b"").await?))
 }
 
-/// Of names, a line each: a StatefulSet beside a Deployment of its name is the former gateway, which the agent deletes.
+/// Filters workload names, one per line. A StatefulSet with a Deployment of the same name is the legacy gateway, which the
+/// agent deletes.
 fn staying(names: &str) -> Vec<String> {
     let is_replaced = |name: &str| {
         let replacement =
@@ -96,8 +97,8 @@ async fn roll_out(cluster: &Cluster, workload: &str, selector: &str, timeout: Du
     Ok(())
 }
 
-/// Leaves out pods of an earlier run that lack their image: they stay until new ones are ready, and nobody waits for them any
-/// more. The workload is read only if a pod lacks an image.
+/// Drops pods from an earlier run that lack their image. They stay until new ones are ready, but do not block the rollout.
+/// The workload is read only if a pod lacks an image.
 async fn awaited(
     mut pods: Vec<Waiting>,
     workload: impl Future<Output = Result<Value>>,
@@ -109,7 +110,7 @@ async fn awaited(
     Ok(pods)
 }
 
-/// The images that a workload's new pods have.
+/// The images in a workload's pod template.
 fn images(workload: &Value) -> Vec<String> {
     let pod = &workload["spec"]["template"]["spec"];
     let containers =
@@ -117,7 +118,7 @@ fn images(workload: &Value) -> Vec<String> {
     containers.filter_map(|container| container["image"].as_str()).map(str::to_owned).collect()
 }
 
-/// What to do about an image that the nodes cannot get.
+/// The advice for an image that the nodes cannot pull.
 fn no_image(image: &str) -> String {
     format!(
         "the nodes have no image {image} and cannot pull it: load it onto them (with kind: `kind load image-archive FILE --name \
@@ -126,11 +127,11 @@ fn no_image(image: &str) -> String {
     )
 }
 
-/// The end of a pod's log, as the end of a sentence; nothing where there is none.
+/// The tail of a pod's log, to append to an error; empty if there is none.
 async fn log(cluster: &Cluster, pod: Option<&Waiting>) -> String {
     let Some(pod) = pod else { return String::new() };
     let words = ["logs", &pod.name, "--all-containers", "--tail=3"];
-    // It is beside the reason, and a pod that did not start has none.
+    // Ignore errors: the log is only extra detail, and a pod that did not start has none.
     let lines = cluster.kubectl(&words, b"").await.unwrap_or_default();
     let lines = lines.trim().replace('\n', "; ");
     if lines.is_empty() { lines } else { format!(". Its log ends with: {lines}") }
@@ -141,19 +142,19 @@ async fn log(cluster: &Cluster, pod: Option<&Waiting>) -> String {
 struct Waiting {
     name: String,
     state: String,
-    /// The image that its node cannot get.
+    /// The image that the pod's node cannot pull.
     missing: Option<Missing>,
 }
 
-/// An image that a node cannot get.
+/// An image that a node cannot pull.
 #[derive(Debug, PartialEq, Eq)]
 struct Missing {
     image: String,
-    /// Whether the node will not try to pull it.
+    /// Whether the node will never try to pull the image.
     is_final: bool,
 }
 
-/// The pods that are not ready, and what each waits for.
+/// Lists the pods that are not ready, each with the reason.
 fn waiting(list: &Value) -> Vec<Waiting> {
     let pods = list["items"].as_array().into_iter().flatten();
     pods.filter(|pod| condition(pod, "Ready").is_none_or(|c| c["status"] != "True")).map(state).collect()
@@ -172,7 +173,7 @@ fn state(pod: &Value) -> Waiting {
     let containers = ["initContainerStatuses", "containerStatuses"].into_iter();
     let containers = containers.filter_map(|key| pod["status"][key].as_array()).flatten();
     let reasons = containers.filter(|container| container["state"]["waiting"]["reason"].is_string());
-    // What a node says of an image that it cannot get is long, and changes with every attempt.
+    // A node's image pull message is long and changes with every attempt, so it is summarized.
     let (imageless, others): (Vec<&Value>, Vec<&Value>) =
         reasons.partition(|c| NO_IMAGE.iter().any(|reason| c["state"]["waiting"]["reason"] == *reason));
     let mut words = vec![text(&pod["status"]["phase"])];

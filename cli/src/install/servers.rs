@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const CHART: &str = "sealane-federation";
-/// The delay before servers behind a new load balancer are asked again.
+/// The delay before servers behind a new load balancer are queried again.
 const STATUS_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How many servers there are where nobody says it.
+/// The default number of servers.
 const SERVERS: u8 = 3;
-/// What the chart says if there are more or fewer addresses than servers.
+/// The chart's error if the number of addresses differs from the number of servers.
 const MISCOUNTED: &str = "servers: give one for each";
 
-/// The examples of `--help`.
+/// The examples of `sealane federation install --help`.
 pub const HELP: &str = "\
 Examples:
   sealane federation install --kube-context hub
@@ -37,19 +37,19 @@ installed. Afterwards, ask the servers with --federation-context:
 
 If the servers are installed already, the command brings them up to its own version, and leaves their values as they are.";
 
-/// `sealane federation install`.
+/// Arguments of `sealane federation install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// The kubeconfig context of the cluster where the servers are to run.
+    /// The kubeconfig context of the cluster in which to run the servers.
     #[arg(long, value_name = "CONTEXT")]
     pub kube_context: String,
-    /// How many servers there are: 1, 3 or 5 [default: 3].
+    /// The number of servers: 1, 3 or 5 [default: 3].
     #[arg(long, value_name = "NUMBER", value_parser = count)]
     pub servers: Option<u8>,
-    /// How they are installed.
+    /// The installation options.
     #[command(flatten)]
     pub common: Common,
-    /// The format of the output.
+    /// The output format.
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Format,
 }
@@ -63,20 +63,20 @@ fn count(text: &str) -> Result<u8, String> {
     }
 }
 
-/// What was installed.
+/// The output of `sealane federation install`.
 #[derive(Debug, Serialize)]
 struct Installed {
     federation: String,
     servers: Vec<Value>,
     context: String,
-    /// The other federation that the cluster is a member of; `null` where there is none.
+    /// Another federation that the cluster is a member of; `null` if there is none.
     member_of: Option<String>,
 }
 
-/// Installs the servers of a federation, and waits until they answer.
+/// Installs the servers of a federation, and waits until they respond.
 ///
 /// # Errors
-/// With the step that failed, and why.
+/// The error names the failed step.
 pub async fn run(args: InstallArgs) -> Result<()> {
     install(args).await.map_err(explained)
 }
@@ -115,14 +115,14 @@ async fn install(args: InstallArgs) -> Result<()> {
     let timeout = platform.registration_timeout();
     step("start the servers", rollout::ready(&cluster, "federation", timeout)).await?;
     let mut installed = step("ask the servers", ask_with_retries(&args.kube_context, timeout)).await?;
-    // Who may install servers may not see it, and needs it only to be told.
+    // Ignore errors: the user may not be allowed to read it, and it is only informational.
     let member_of = membership::federation(&cluster).await.ok().flatten();
     installed.member_of = member_of.filter(|other| *other != installed.federation);
     output::print(args.output, &installed, text)
 }
 
-/// An error; with the way out, if the chart says that there is not one address for each server. The command plans the addresses
-/// for the number of `--servers`, and does not read the files.
+/// Adds advice if the chart reports that there is not one address for each server. The command plans addresses for
+/// `--servers`, and does not read the values files.
 fn explained(error: anyhow::Error) -> anyhow::Error {
     if !format!("{error:#}").contains(MISCOUNTED) {
         return error;
@@ -133,7 +133,7 @@ fn explained(error: anyhow::Error) -> anyhow::Error {
     )
 }
 
-/// The values of a first installation.
+/// The chart values for a first installation.
 async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) -> Result<Value> {
     let count = args.servers.unwrap_or(SERVERS);
     let expose = match args.common.expose {
@@ -160,7 +160,7 @@ async fn values(release: &Release<'_>, args: &InstallArgs, platform: &Platform) 
     Ok(values)
 }
 
-/// How these values expose the servers.
+/// The `--expose` mode that these chart values correspond to.
 fn exposure(values: &Value) -> Expose {
     match (&values["external"]["enabled"], values["external"]["type"].as_str()) {
         (Value::Bool(true), Some("NodePort")) => Expose::NodePort,
@@ -169,7 +169,7 @@ fn exposure(values: &Value) -> Expose {
     }
 }
 
-/// Refuses what would change servers that are there: they recorded their addresses when they joined.
+/// Rejects flags that would change installed servers, which recorded their addresses when they joined.
 fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
     let count = known["servers"]["replicas"].as_u64().unwrap_or(SERVERS.into());
     let expose = exposure(known);
@@ -182,7 +182,8 @@ fn agree(known: &Value, args: &InstallArgs) -> Result<()> {
     Ok(())
 }
 
-/// The request goes to the servers' own addresses, and a new load balancer may not forward yet.
+/// Queries the servers, with retries: the request goes to their advertised addresses, and a new load balancer may not
+/// forward yet.
 async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -194,7 +195,7 @@ async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed>
     }
 }
 
-/// What the servers say of themselves.
+/// Queries the servers' status.
 async fn ask(context: &str) -> Result<Installed> {
     let said = Hub::new(context).sealane(&["--output=json".to_owned(), "status".to_owned()], b"").await?;
     let said: Value = serde_json::from_str(&said).context("cannot read what they answer")?;
@@ -260,7 +261,7 @@ mod tests {
             let refused = agree(&known, &parse(other).unwrap()).unwrap_err().to_string();
             assert!(refused.starts_with("the servers are installed already (replicas: 1)"), "{refused}");
         }
-        // Installed by Helm, with default values.
+        // Servers that were installed by Helm, with default values.
         assert!(agree(&json!({}), &parse(&["--servers", "3", "--expose", "none"]).unwrap()).is_ok());
         assert!(parse(&["--servers", "2"]).unwrap_err().to_string().contains("1, 3 or 5 servers"));
     }

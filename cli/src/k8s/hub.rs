@@ -1,5 +1,5 @@
-//! The servers of a federation that run on Kubernetes, asked from outside: the command runs in one of their pods, where an
-//! administrator's context is. So no key leaves that cluster, and whoever may `kubectl exec` there is an administrator.
+//! Access to federation servers on Kubernetes from outside. The command runs in a server's pod, which has an administrator's
+//! context. So no key leaves that cluster, and anyone who may `kubectl exec` there is an administrator.
 
 use crate::k8s::tools::{Cluster, NAMESPACE, PATIENCE, Refused, selector};
 use anyhow::{Context, Result, anyhow};
@@ -13,26 +13,26 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-/// Any server's pod; kubectl takes a ready one first.
+/// Selects any server's pod; kubectl prefers a ready one.
 pub(crate) const EXEC: [&str; 3] = ["exec", "statefulset/sealane-federation", "--container=server"];
 pub(crate) const PROGRAM: [&str; 2] = ["--", "/sealane"];
-/// The pause between two attempts while the servers start.
+/// The delay between attempts while the servers start.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Why an answer may be none.
+/// The error for unparsable output of a server's pod.
 pub(crate) const OTHER_VERSION: &str =
     "cannot read the answer of the server's pod, which may run another version than this command";
 
-/// The servers of a federation, by the way that leads to them.
+/// How the servers of a federation are reached.
 #[derive(Debug, Clone, Copy)]
 pub enum Servers<'a> {
-    /// By their addresses, with an administrator's context of this machine.
+    /// Directly, with a local administrator's context.
     Dialled(&'a AdminContext),
-    /// In the pods of their cluster.
+    /// By `kubectl exec` in their pods.
     Kubernetes(&'a Hub),
 }
 
 impl Servers<'_> {
-    /// The id of their federation.
+    /// The id of the servers' federation.
     pub(crate) async fn federation(self) -> Result<String> {
         match self {
             Servers::Dialled(context) => Ok(context.federation().to_owned()),
@@ -40,7 +40,7 @@ impl Servers<'_> {
         }
     }
 
-    /// What they say of all clusters.
+    /// Lists all clusters.
     pub(crate) async fn clusters(self) -> Result<Clusters> {
         match self {
             Servers::Dialled(context) => StatusClient::new(context.clone()).clusters().await,
@@ -51,7 +51,7 @@ impl Servers<'_> {
         }
     }
 
-    /// What they say is wrong; nothing if they are of a version that does not look for problems.
+    /// Lists the problems; empty for servers too old to report them.
     pub(crate) async fn problems(self) -> Result<Vec<Problem>> {
         match self {
             Servers::Dialled(context) => {
@@ -63,7 +63,7 @@ impl Servers<'_> {
     }
 }
 
-/// What `sealane status` prints as JSON, as far as it is read here.
+/// The relevant fields of the JSON output of `sealane status`.
 #[derive(Debug, Deserialize)]
 struct Glance {
     status: Status,
@@ -76,18 +76,18 @@ struct Glance {
 pub struct Hub(Cluster);
 
 impl Hub {
-    /// By its context in the kubeconfig.
+    /// Selects the cluster by its kubeconfig context.
     #[must_use]
     pub fn new(context: &str) -> Self {
         Hub(Cluster::new(context))
     }
 
-    /// The cluster itself.
+    /// The Kubernetes cluster that hosts the servers.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.0
     }
 
-    /// What `sealane` prints in a server's pod, after it read this input. Waits for servers that still start.
+    /// Runs `sealane` in a server's pod with this input, and returns its output. Waits for servers that are still starting.
     pub(crate) async fn sealane(&self, words: &[String], input: &[u8]) -> Result<String> {
         let mut all = EXEC.to_vec();
         all.push("--stdin");
@@ -100,7 +100,7 @@ impl Hub {
                 Ok(said) => return Ok(said),
                 Err(error) => error,
             };
-            // Where there is no container yet, the command did not run, so that it can be given again.
+            // Without a container the command did not run, so a retry is safe.
             let starts = error.downcast_ref::<Refused>().is_some_and(|refused| is_starting(&refused.said));
             if !starts || begun.elapsed() > PATIENCE {
                 return Err(failure(error, self.0.name()));
@@ -116,12 +116,12 @@ impl Hub {
         }
     }
 
-    /// Leads a port of this machine to the status API of a server, as long as the outcome lasts.
+    /// Forwards a local port to a server's status API, until the child is dropped.
     pub(crate) fn forward(&self, local: Option<u16>) -> Result<Child> {
         self.0.forward("statefulset/sealane-federation", local, 7444)
     }
 
-    /// What a server says of the federation.
+    /// The federation's status.
     pub(crate) async fn status(&self) -> Result<Status> {
         Ok(self.glance().await?.status)
     }
@@ -131,15 +131,15 @@ impl Hub {
         serde_json::from_str(&said).context(OTHER_VERSION)
     }
 
-    /// The name of its context, if none of these clusters is the one where the servers run. Who may not see which one that is,
-    /// gets the name too.
+    /// The context's name, unless the servers' cluster is one of these members. Also returns it if the user may not read the
+    /// cluster's UID.
     pub(crate) async fn unless_among(&self, clusters: &[Member]) -> Option<String> {
         let uid = self.0.uid().await.ok();
         let is_member = uid.is_some() && clusters.iter().any(|cluster| cluster.uid == uid);
         (!is_member).then(|| self.0.name().to_owned())
     }
 
-    /// The version of the program in each server's pod, by the pod's name; none where the pod does not run.
+    /// The program version in each server's pod, by pod name; `None` if the pod is not running.
     pub(crate) async fn versions(&self) -> Result<Vec<(String, Option<String>)>> {
         let pods = self.0.get(&["pods", &selector("federation")]).await?;
         let pods = pods["items"].as_array().into_iter().flatten();
@@ -153,7 +153,8 @@ impl Hub {
         Ok(versions)
     }
 
-    /// What people are told instead of a line of kubectl's own; nothing where the command in the pod has said why it ended.
+    /// Rewrites a line of kubectl's standard error. `None` drops kubectl's exit code line, since the command in the pod has
+    /// given the reason.
     pub(crate) fn instead(&self, said: &str) -> Option<String> {
         let is_ending = said.starts_with("command terminated with exit code");
         let absent = self.0.unknown(said).or_else(|| unserved(said, self.0.name()));
@@ -162,7 +163,7 @@ impl Hub {
     }
 }
 
-/// The failure that the command in the pod ended with, as if it had run here.
+/// Converts the exit code and error of the command in the pod, as if it had run locally.
 fn failure(error: anyhow::Error, context: &str) -> anyhow::Error {
     let Some((code, said)) = error.downcast_ref::<Refused>().map(|r| (r.code, r.said.clone())) else {
         return error;
@@ -182,12 +183,12 @@ fn failure(error: anyhow::Error, context: &str) -> anyhow::Error {
     }
 }
 
-/// Whether kubectl says that the pod has no running server yet.
+/// Whether kubectl's error means that the pod's server container has not started yet.
 fn is_starting(said: &str) -> bool {
     said.contains("container not found (\"server\")")
 }
 
-/// What to say of kubectl's words where they mean that a cluster has no servers, or none yet.
+/// The message for a kubectl error that means that the cluster has no servers, or none yet.
 fn unserved(said: &str, context: &str) -> Option<String> {
     if is_starting(said) {
         return Some(format!(

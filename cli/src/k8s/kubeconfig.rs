@@ -1,4 +1,4 @@
-//! Which cluster an operator means, told as one tells it to kubectl.
+//! Selects a cluster by kubeconfig and context, as kubectl does.
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -8,7 +8,7 @@ use sealane_core::name::Namespace;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-/// The way to a cluster's API server.
+/// The options that select a cluster's API server.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Access {
     /// The kubeconfig file for access to the cluster [default: the file that KUBECONFIG names, or ~/.kube/config].
@@ -20,10 +20,10 @@ pub struct Access {
 }
 
 impl Access {
-    /// A client of the API server. It dials nothing yet.
+    /// Creates a client of the API server, without connecting yet.
     ///
     /// # Errors
-    /// When the kubeconfig can not be used, or is not known.
+    /// Fails if the kubeconfig is unusable or ambiguous.
     pub async fn client(&self) -> Result<Client> {
         let kubernetes = Kubernetes {
             kubeconfig: Some(self.file(std::env::var_os("KUBECONFIG").as_deref())?),

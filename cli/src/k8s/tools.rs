@@ -1,6 +1,6 @@
-//! `kubectl` and `helm`, as whoever runs this command has them: with their kubeconfig, their way to sign in and their proxies.
+//! Runs the user's `kubectl` and `helm`, with their kubeconfig, authentication and proxies.
 //!
-//! Law: nothing secret is an argument, which every user of the machine can read; it goes through standard input.
+//! Invariant: secrets go through standard input, never into arguments, which every local user can read.
 
 mod stderr_filter;
 
@@ -16,33 +16,33 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Child;
 use tokio::time::timeout;
 
-/// Where the charts install everything.
+/// The namespace in which the charts install everything.
 pub(crate) const NAMESPACE: &str = "sealane-system";
-/// How long a workload may take until it is ready.
+/// How long a workload may take to become ready.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
-/// How long one call may take.
+/// The timeout for one invocation.
 const LIMIT: Duration = Duration::from_secs(300);
-/// How much is repeated of what a program said of its failure.
+/// How much of a failed program's standard error is kept.
 const SAID: usize = 2_000;
 
 const KUBECTL: Program = Program { name: "kubectl", source: "https://kubernetes.io/docs/tasks/tools" };
 const HELM: Program = Program { name: "helm", source: "https://helm.sh/docs/intro/install" };
 
-/// A program that others wrote, and where people get it.
+/// An external program, and where to get it.
 #[derive(Debug, Clone, Copy)]
 struct Program {
     name: &'static str,
     source: &'static str,
 }
 
-/// A program ended without success.
+/// An external program exited with an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{program}: {said}")]
 pub(crate) struct Refused {
     pub(crate) program: &'static str,
-    /// Its exit code; `None` where a signal ended it.
+    /// Its exit code; `None` if a signal ended it.
     pub(crate) code: Option<i32>,
-    /// What it said, on one line.
+    /// Its standard error, on one line.
     pub(crate) said: String,
 }
 
@@ -55,46 +55,46 @@ impl Cluster {
         Cluster(context.to_owned())
     }
 
-    /// The name of the context.
+    /// The name of the kubeconfig context.
     pub(crate) fn name(&self) -> &str {
         &self.0
     }
 
-    /// What kubectl prints, in the namespace of Sealane, after it read this input.
+    /// Runs kubectl in Sealane's namespace with this input, and returns its output.
     pub(crate) async fn kubectl(&self, words: &[&str], input: &[u8]) -> Result<String> {
         let mut command = self.command();
         command.args(words);
         run(KUBECTL, command, input).await.map_err(|error| self.explained(error))
     }
 
-    /// What kubectl gets, as JSON.
+    /// Runs `kubectl get`, and parses the JSON.
     pub(crate) async fn get(&self, words: &[&str]) -> Result<Value> {
         let said = self.kubectl(&[&["get", "--output=json"], words].concat(), b"").await?;
         serde_json::from_str(&said).context("kubectl did not print JSON")
     }
 
-    /// The UID of its namespace kube-system, by which the servers know it.
+    /// The UID of its namespace kube-system, by which the servers identify it.
     pub(crate) async fn uid(&self) -> Result<String> {
         let system = self.get(&["namespace/kube-system"]).await?;
         let uid = system["metadata"]["uid"].as_str().context("the namespace kube-system has no UID")?;
         Ok(uid.to_owned())
     }
 
-    /// Applies an object whose name is ours, under the name of a manager, whoever set its fields before.
+    /// Applies one of our objects server-side as this field manager, overriding conflicts.
     pub(crate) async fn apply(&self, manager: &str, object: &Value) -> Result<()> {
         let manager = format!("--field-manager={manager}");
         let words = ["apply", "--server-side", "--force-conflicts", &manager, "--filename=-"];
         self.kubectl(&words, object.to_string().as_bytes()).await.map(drop)
     }
 
-    /// What helm prints, in the namespace of Sealane.
+    /// Runs helm in Sealane's namespace, and returns its output.
     pub(crate) async fn helm(&self, words: &[&str]) -> Result<String> {
         let mut command = command_with_kubeconfig(HELM.name);
         command.arg(format!("--kube-context={}", self.0)).arg(format!("--namespace={NAMESPACE}")).args(words);
         run(HELM, command, b"").await.map_err(|error| self.explained(error))
     }
 
-    /// Has kubectl forward a port of this machine to one of a pod, until the outcome is dropped. Its first line names the port.
+    /// Starts `kubectl port-forward` to a pod, until the child is dropped. Its first line names the local port.
     pub(crate) fn forward(&self, pod: &str, local: Option<u16>, port: u16) -> Result<Child> {
         let mut command = self.command();
         let ports = format!("{}:{port}", local.map(|local| local.to_string()).unwrap_or_default());
@@ -104,8 +104,8 @@ impl Cluster {
         command.spawn().map_err(|error| KUBECTL.unstarted(error))
     }
 
-    /// Lets kubectl read and write in the place of this process; how it ended. People are told `instead` of what kubectl
-    /// itself says of a command in a pod. What the command prints goes `through` that, if it is given, and is written there.
+    /// Runs kubectl with this process's standard streams, and returns its exit status. `rewrite` replaces kubectl's own
+    /// lines on standard error. If `through` is given, standard output goes there.
     pub(crate) fn hand_over(
         &self,
         words: impl IntoIterator<Item = OsString>,
@@ -133,13 +133,13 @@ impl Cluster {
         Ok(ended)
     }
 
-    /// The error of a program, once and in plain words where the kubeconfig does not have the context.
+    /// Replaces the error with a clear message if the kubeconfig does not have the context.
     fn explained(&self, error: anyhow::Error) -> anyhow::Error {
         let said = error.downcast_ref::<Refused>().map(|refused| refused.said.as_str()).unwrap_or_default();
         self.unknown(said).map_or(error, |unknown| anyhow!(unknown))
     }
 
-    /// What to say of the words of kubectl or helm where they mean that the kubeconfig does not have this context.
+    /// The message for an error of kubectl or helm that means that the kubeconfig does not have this context.
     pub(crate) fn unknown(&self, said: &str) -> Option<String> {
         let context = self.name();
         let unknown =
@@ -177,7 +177,7 @@ async fn run(program: Program, command: Command, input: &[u8]) -> Result<String>
     let mut child = command.spawn().map_err(|error| program.unstarted(error))?;
     let mut stdin = child.stdin.take().context("it has no standard input")?;
     let write = async move {
-        // Whoever does not read to the end says why, or had enough.
+        // Ignore the error: a program that stops reading either reports why, or needs no more.
         let _ = stdin.write_all(input).await;
         drop(stdin);
     };
@@ -191,7 +191,7 @@ async fn run(program: Program, command: Command, input: &[u8]) -> Result<String>
     String::from_utf8(output.stdout).with_context(|| format!("{name} did not print text"))
 }
 
-/// What a program said of its failure, without what kubectl adds to the words of a program that it ran in a pod.
+/// The tail of a program's standard error on one line, without kubectl's exit code line.
 fn last_words(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
     let lines = text.lines().map(str::trim);

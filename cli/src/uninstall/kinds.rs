@@ -1,4 +1,4 @@
-//! What agents write: which kinds, and by which label or name their objects are found.
+//! The kinds that agents write, and the label or name by which their objects are found.
 
 use super::ownership::Proof;
 use crate::k8s::in_time;
@@ -7,15 +7,15 @@ use kube::Client;
 use kube::api::{ApiResource, GroupVersionKind};
 use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER};
 
-/// One kind of objects.
+/// One Kubernetes kind.
 #[derive(Debug)]
 pub(super) struct Kind {
     pub(super) group: &'static str,
-    /// The best first.
+    /// The API versions, most preferred first.
     pub(super) versions: &'static [&'static str],
     pub(super) kind: &'static str,
     pub(super) plural: &'static str,
-    /// The one name that those of agents have. Whoever may list only these must ask for them by it.
+    /// The only name that agents use for this kind. RBAC may allow listing only with this name as a field selector.
     pub(super) name: Option<&'static str>,
 }
 
@@ -50,7 +50,7 @@ pub(super) const CLUSTER_PROPERTY: Kind = Kind {
     plural: "clusterproperties",
     name: None,
 };
-/// The cluster's roots, beside the proxies that need them.
+/// The ConfigMap with the cluster's roots, in each namespace with proxies.
 const ROOTS: Kind = Kind {
     group: "",
     versions: &["v1"],
@@ -59,14 +59,14 @@ const ROOTS: Kind = Kind {
     name: Some("sealane-roots"),
 };
 
-/// What is found by a label, those first that own the others.
+/// The kinds that are found by a label. Owners come before the objects that they own.
 pub(super) const LABELLED: [(Kind, &str); 4] =
     [(IMPORT, MANAGED_BY), (SERVICE, MANAGED_BY), (SLICE, SLICE_MANAGER), (ROOTS, MANAGED_BY)];
 
-/// What people make, and agents say the conditions of.
+/// The users' kinds on which agents write conditions.
 pub(super) const JUDGED: [Kind; 2] = [EXPORT, POLICY];
 
-/// What is found by its name, and what says that it is ours.
+/// The objects that are found by name, each with its ownership check.
 pub(super) const OWN: [(Kind, &str, Proof); 5] = [
     (CLUSTER_PROPERTY, "clusterset.k8s.io", Proof::Written),
     (CLUSTER_PROPERTY, "cluster.clusterset.k8s.io", Proof::Written),
@@ -76,14 +76,14 @@ pub(super) const OWN: [(Kind, &str, Proof); 5] = [
 ];
 
 impl Kind {
-    /// It, in one version.
+    /// The API resource in one version.
     pub(super) fn resource(&self, version: &str) -> ApiResource {
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(self.group, version, self.kind), self.plural)
     }
 
-    /// It, in the best version that is served; none where the API server does not know it.
+    /// The API resource in the most preferred served version; `None` if the API server does not have the kind.
     pub(super) async fn served(&self, client: &Client) -> Result<Option<ApiResource>> {
-        // What every API server has need not be asked for.
+        // Built-in kinds need no discovery.
         if let ["v1"] = self.versions {
             return Ok(Some(self.resource("v1")));
         }

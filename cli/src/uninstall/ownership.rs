@@ -1,20 +1,20 @@
-//! What says that an object which has its name from us is ours.
+//! Ownership checks for our objects with fixed names.
 
 use kube::core::ObjectMeta;
 use sealane_agent_k8s::ownership::{bears, is_ours};
 use sealane_core::labels::{MANAGED_BY, MANAGER};
 
-/// The labels of the agents and their pods, as the chart gives them.
+/// The labels that the chart gives the agents and their pods.
 pub(super) const AGENTS: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";
 
-/// What must be so of it.
+/// What an object must have to count as ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// Our label, and that we wrote it.
+    /// Our label, and our entry in `managedFields`.
     Written,
-    /// Our label.
+    /// The object has Sealane's label.
     Labelled,
-    /// The labels that the chart gives the agents.
+    /// The object has the labels that the chart gives the agents.
     Chart,
 }
 

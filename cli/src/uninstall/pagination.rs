@@ -1,4 +1,4 @@
-//! All objects of a kind, page by page.
+//! Paginated listing of all objects of a kind.
 
 use super::kinds::Kind;
 use crate::k8s::in_time;
@@ -8,20 +8,20 @@ use kube::api::ListParams;
 use kube::core::{ObjectList, Request};
 use sealane_agent_k8s::object::Object;
 
-/// How many objects are asked for at a time.
+/// The number of objects per page.
 pub(super) const PAGE: u32 = 500;
-/// How often a listing that took too long for the API server is begun anew.
+/// How often a listing restarts after its continue token has expired.
 const ANEW: usize = 10;
 
-/// What lies at a page.
+/// The objects of one page.
 pub(super) type Page = Vec<Object>;
 
-/// All objects of a kind, page by page, and of each what it says of itself: however many there are, one page is held.
+/// Lists the metadata of all objects of a kind, with only one page in memory.
 pub(super) struct Pages<'a> {
     api: &'a Api<Object>,
     kind: &'a Kind,
     label: Option<String>,
-    /// Where the next page begins; `None` after the last one.
+    /// The continue token of the next page; `None` after the last one.
     next: Option<String>,
     anew: usize,
 }
@@ -47,7 +47,7 @@ impl<'a> Pages<'a> {
                     self.next = page.metadata.continue_.filter(|token| !token.is_empty());
                     return Ok(Some(page.items));
                 }
-                // What the first pages showed was forgotten meanwhile; what was deleted of it is not shown again.
+                // The continue token has expired, so start over. Objects that were already deleted do not appear again.
                 Ok(Err(kube::Error::Api(status)))
                     if status.code == 410 && !token.is_empty() && self.anew < ANEW =>
                 {

@@ -4,10 +4,10 @@ use serde_json::Value;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
-/// What an API server was asked, as `VERB name` or `LIST token`.
+/// The requests to a mock API server, as `VERB name` or `LIST token`.
 type Asked = Arc<Mutex<Vec<String>>>;
 
-/// What an API server answers.
+/// The handler of a mock API server.
 type Answer = fn(&http::Request<Body>, &Asked) -> (u16, Value);
 
 fn api_server(asked: Asked, answer: Answer) -> Client {
@@ -27,7 +27,7 @@ fn import(name: &str) -> Value {
         "metadata": {"name": name, "namespace": "shop", "uid": name, "labels": labels, "managedFields": [entry]}})
 }
 
-/// Four ServiceImports in two pages, of which the second one is forgotten once.
+/// Four ServiceImports in two pages. The second page's continue token expires once.
 fn imports(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
     let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
     let mut asked = asked.lock().unwrap();
@@ -80,7 +80,7 @@ async fn a_page_is_deleted_before_the_next_one_is_asked_for() {
     assert_eq!(*asked.lock().unwrap(), expected);
 }
 
-/// An API server without ServiceExports. Agents wrote the conditions of one of its two AccessPolicies.
+/// A mock API server without ServiceExports. Agents wrote the conditions of one of its two AccessPolicies.
 fn policies(request: &http::Request<Body>, asked: &Asked) -> (u16, Value) {
     let path = request.uri().path();
     asked.lock().unwrap().push(format!("{} {path}", request.method()));
@@ -125,7 +125,7 @@ fn agents_that_linger_for_as_long_as_the_chart_allows_are_waited_for() {
     let schema = include_str!("../../../charts/sealane-cluster/values.schema.json");
     let schema: Value = serde_json::from_str(schema).unwrap();
     let linger = schema.pointer("/properties/agent/properties/lingerSeconds/maximum").unwrap();
-    // After it they stop by themselves, for which the chart gives them 10 s.
+    // After the linger time the chart gives them 10 s to stop.
     let longest = Duration::from_secs(linger.as_u64().unwrap() + 10);
     assert!(longest < ENDING, "{longest:?}");
 }

@@ -1,4 +1,4 @@
-//! The cluster's own root of trust. Its key never leaves the state directory, or the Secret that stands for it.
+//! The cluster's certificate authority. Its key never leaves the state directory or the equivalent Secret.
 
 mod client_auth;
 pub(crate) mod external;
@@ -28,18 +28,18 @@ use std::time::Duration;
 use token_mac::Seal;
 use zeroize::Zeroizing;
 
-/// How often importers should look for a newer bundle, in seconds. The store pushes; this is for other consumers.
+/// The bundle's refresh hint, in seconds. The servers push updates; the hint is for other consumers.
 const REFRESH_HINT_S: u32 = 300;
-/// The largest file of a root, or of all that is kept of the roots.
+/// Size limit of a root certificate file or the stored root state.
 const MAX_FILE: u64 = 256 * 1024;
 
-/// The authority could not be made, loaded or used.
+/// The CA could not be created, loaded or used.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// It could not be made, or it refused to sign.
+    /// Creating the CA or signing failed.
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// Its files could not be read or written.
+    /// The CA's files could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
     /// Its key could not be generated or parsed.
@@ -48,21 +48,21 @@ pub enum CaError {
     /// A key file could not be read or written.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// Its certificate is no root.
+    /// The CA's certificate is not a root certificate.
     #[error(transparent)]
     Bundle(#[from] BundleError),
-    /// What it issued to ourselves can not be used.
+    /// The agent's own certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Its certificate is damaged, or not its key's.
+    /// The CA's certificate is corrupt or does not match its key.
     #[error("{path} cannot be used with the key beside it: {source}", path = .path.display())]
     Damaged {
-        /// The certificate.
+        /// The path of the certificate file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: IssueError,
     },
-    /// Its key is gone, and proxies have certificates of it.
+    /// The CA's key is missing, but proxies hold certificates that it signed.
     #[error(
         "{path} is missing, and proxies have certificates that it signed: restore it from a backup; or delete serving.json \
          in the same --dir, and the agent makes a new root certificate, for which every proxy of this cluster needs a new \
@@ -70,26 +70,26 @@ pub enum CaError {
         path = .0.display()
     )]
     Lost(PathBuf),
-    /// What the agent kept could not be read.
+    /// The agent's state could not be read.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The root that the cluster's owner gives can not be used.
+    /// The external CA is unusable.
     #[error("--root-dir: {0}")]
     Given(Box<GivenError>),
-    /// What is kept of the roots is not what we wrote.
+    /// The stored root state is corrupt.
     #[error("what is kept of this cluster's root certificates is damaged ({0}): restore it from a backup")]
     Kept(String),
-    /// The root that is kept is another cluster's.
+    /// The stored root belongs to another cluster.
     #[error("the stored root certificate belongs to {found}, but this cluster is {expected}")]
     Foreign {
-        /// Whose root was found.
+        /// The trust domain of the stored root.
         found: TrustDomain,
-        /// Who this cluster is.
+        /// The trust domain of this cluster.
         expected: TrustDomain,
     },
 }
 
-/// The cluster's authority. Its roots may be exchanged while it is in use.
+/// The cluster's CA. Its roots can be rotated while it is in use.
 #[derive(Debug)]
 pub struct Ca {
     domain: TrustDomain,
@@ -114,15 +114,15 @@ impl Present {
 }
 
 impl Ca {
-    /// Loads the roots, or makes one at the first call, or takes the one that is given. An agent that served proxies once has a root: where its certificate was
-    /// lost it is taken from what tells of that, and another one is never made.
+    /// Loads the roots. On the first start, generates one or adopts the external CA. An agent that has served proxies never
+    /// generates another root: it restores a lost certificate from `serving.json`.
     ///
     /// # Errors
-    /// When the files can not be read or written, or hold the root of another trust domain; when the key was lost.
+    /// Fails if the files cannot be read or written, the root belongs to another trust domain, or the key is lost.
     pub fn open(state: &StateDir, domain: &TrustDomain, given: Option<&Given>) -> Result<Self, CaError> {
         if let Some(text) = state.roots()? {
             let ca = Ca::new(Roots::from_json(&text)?, domain)?;
-            // Older versions know no other files. The last change may not have come so far.
+            // Older versions read only these files, and the last change may not have reached them.
             state.mirror_root(&ca.root_pem(), &ca.key_pem())?;
             return Ok(ca);
         }
@@ -155,41 +155,41 @@ impl Ca {
         Ca::new(roots, domain)
     }
 
-    /// Makes a root that is kept nowhere yet, or takes the one that is given.
+    /// Generates a root or adopts the external CA, without storing it.
     ///
     /// # Errors
-    /// When there are no random bytes, or the given one can not be used.
+    /// Fails if randomness is unavailable or the external CA is unusable.
     pub fn make(domain: &TrustDomain, given: Option<&Given>) -> Result<Self, CaError> {
         Ca::new(first(domain, given)?, domain)
     }
 
-    /// Takes a root that was kept, in PEM.
+    /// Loads a stored root from PEM.
     ///
     /// # Errors
-    /// When it is damaged, or of another trust domain.
+    /// Fails if the root is corrupt or belongs to another trust domain.
     pub fn load(certificate: &[u8], key: &[u8], domain: &TrustDomain) -> Result<Self, CaError> {
         Ca::new(Roots::of(Authority::load(certificate, key)?), domain)
     }
 
-    /// Takes roots that were kept.
+    /// Creates the CA from stored roots.
     ///
     /// # Errors
-    /// When they are of another trust domain.
+    /// Fails if the roots belong to another trust domain.
     pub fn new(roots: Roots, domain: &TrustDomain) -> Result<Self, CaError> {
         let present = ArcSwap::from_pointee(Present::new(domain, roots)?);
         Ok(Ca { domain: domain.clone(), present })
     }
 
-    /// Exchanges the roots.
+    /// Replaces the roots.
     ///
     /// # Errors
-    /// When they are of another trust domain; the former ones stay then.
+    /// Fails, keeping the current roots, if the new ones belong to another trust domain.
     pub fn replace(&self, roots: Roots) -> Result<(), CaError> {
         self.present.store(Arc::new(Present::new(&self.domain, roots)?));
         Ok(())
     }
 
-    /// The roots as they are now.
+    /// The current roots.
     #[must_use]
     pub fn roots(&self) -> Roots {
         self.present.load().roots.clone()
@@ -207,13 +207,13 @@ impl Ca {
         self.present.load().roots.authority.key().to_pem()
     }
 
-    /// The roots that members of this cluster are verified to.
+    /// The bundle that verifies members of this cluster.
     #[must_use]
     pub fn bundle(&self) -> Bundle {
         self.present.load().members.clone()
     }
 
-    /// The roots as other clusters learn of them.
+    /// The bundle that is published to other clusters.
     #[must_use]
     pub fn record(&self) -> BundleRecord {
         let present = self.present.load();
@@ -225,28 +225,28 @@ impl Ca {
         }
     }
 
-    /// The seal that shows of a new token that an agent of this cluster made it.
+    /// The seal for new workload tokens. It proves that an agent of this cluster created them.
     pub(crate) fn seal(&self) -> Seal {
         self.present.load().roots.seal()
     }
 
-    /// Whether the secret of a token bears a seal of this cluster.
+    /// Whether a token's secret carries a seal of this cluster.
     pub(crate) fn has_sealed(&self, secret: &[u8]) -> bool {
         self.present.load().roots.seals().any(|seal| seal.is_on(secret))
     }
 
-    /// Issues a certificate. Whoever knows only the former root is shown that one's word for the present one.
+    /// Issues a certificate. The chain includes the cross-signed root for peers that trust only the previous root.
     ///
     /// # Errors
-    /// When the id is of another trust domain or the root's time is over.
+    /// Fails if the ID belongs to another trust domain or the root has expired.
     pub fn issue(&self, key: &PublicKey, id: SpiffeId, ttl: Duration) -> Result<Issued, CaError> {
         self.signed(|authority| authority.issue(key, &leaf(id, ttl)))
     }
 
-    /// Issues a certificate that states for which pod it is.
+    /// Issues a certificate that is bound to a pod UID.
     ///
     /// # Errors
-    /// As [`Ca::issue`].
+    /// Like [`Ca::issue`], but binds the certificate to one pod.
     pub fn issue_to_pod(
         &self,
         key: &PublicKey,
@@ -267,30 +267,31 @@ impl Ca {
         Ok(issued)
     }
 
-    /// A certificate for the agent itself, as its proxies see it.
+    /// Issues the certificate that the agent presents to its proxies.
     ///
     /// # Errors
-    /// When it can not be issued.
+    /// Fails if key generation or signing fails.
     pub fn own(&self, ttl: Duration) -> Result<(Issued, PrivateKey), CaError> {
         let key = PrivateKey::generate()?;
         let id = SpiffeId::cluster_agent(&self.domain);
         Ok((self.issue(key.public(), id, ttl)?, key))
     }
 
-    /// A certificate for the agent itself, for clients that know it by a DNS name and the published roots, as an API server does.
+    /// Issues a certificate for the agent with a DNS name, for clients such as the API server that verify by name and the
+    /// published roots.
     ///
     /// # Errors
-    /// When it can not be issued.
+    /// Fails if key generation or signing fails.
     pub fn named(&self, name: &DnsName, ttl: Duration) -> Result<(Issued, PrivateKey), CaError> {
         let key = PrivateKey::generate()?;
         let leaf = Leaf { dns_sans: vec![name.clone()], ..leaf(SpiffeId::cluster_agent(&self.domain), ttl) };
         Ok((self.signed(|authority| authority.issue(key.public(), &leaf))?, key))
     }
 
-    /// The agent's identity towards its proxies.
+    /// Issues the serving identity that the agent presents to its proxies.
     ///
     /// # Errors
-    /// When it can not be issued.
+    /// Fails if key generation or signing fails.
     pub fn own_identity(&self, ttl: Duration) -> Result<Identity, CaError> {
         let (issued, key) = self.own(ttl)?;
         Ok(Identity::new(issued.chain, &key)?)
@@ -306,7 +307,7 @@ fn leaf(spiffe_id: SpiffeId, ttl: Duration) -> Leaf {
     }
 }
 
-/// The first root of a cluster.
+/// Creates the initial root of a cluster, or loads it from the external CA.
 fn first(domain: &TrustDomain, given: Option<&Given>) -> Result<Roots, CaError> {
     let given = given.map(|given| given.read(domain, None)).transpose()?.flatten();
     let is_given = given.is_some();
@@ -355,14 +356,14 @@ mod tests {
         assert!(1 < second.record().sequence && second.record().sequence < third.record().sequence);
         let again = Ca::load(third.root_pem().as_bytes(), third.key_pem().as_bytes(), &east).unwrap();
         assert_eq!(again.record(), third.record());
-        // What it signs is verified to it, whatever else its name has.
+        // Issued certificates verify against the root regardless of the rest of its subject.
         let identity = again.own_identity(Duration::from_secs(60)).unwrap();
         let chain = identity.chain();
         let verified = verify_chain(&again.bundle(), &chain, clock::now(), Usage::Server, Expiry::Strict);
         assert_eq!(verified.unwrap().spiffe_id, SpiffeId::cluster_agent(&east));
     }
 
-    /// Whether somebody who trusts what was published then takes the agent's certificate of now.
+    /// Whether a peer that trusts `published` accepts the agent's current certificate.
     fn verifies(published: &BundleRecord, now: &Ca) -> bool {
         let roots = published.roots.iter().cloned().map(CertificateDer::from).collect();
         let bundle = Bundle::new(published.trust_domain.clone(), roots).unwrap();
@@ -379,7 +380,7 @@ mod tests {
         let withdrawn = second.withdrawn(now);
         let steps = [first.clone(), second, withdrawn.clone(), withdrawn.forgotten()];
         let steps = steps.map(|roots| {
-            // As an agent finds them that was stopped then.
+            // Reload the roots as a restarted agent would.
             let found = Roots::from_json(&roots.to_json()).unwrap();
             assert_eq!((found.edition(), found.rest()), (roots.edition(), roots.rest()));
             Ca::new(found, &east).unwrap()

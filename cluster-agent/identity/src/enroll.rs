@@ -1,4 +1,4 @@
-//! Joining the federation, keeping the certificate that joining brought, and coming back when that could not be kept.
+//! Joins the federation, renews the agent's certificate, and rejoins when renewal is no longer possible.
 
 pub mod certificate_status;
 mod join_credential;
@@ -32,16 +32,15 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
-/// How long one call may take.
 const CALL: Duration = Duration::from_secs(10);
 
-/// Joining or renewing failed.
+/// An error joining the federation or renewing the agent's certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
-    /// The token is refused, or not for a cluster.
+    /// The join token is rejected, or is not for a cluster.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The token admits a server.
+    /// The join token is for a federation server, not for a cluster.
     #[error("the join token is for a federation server: make one with `sealane token create --cluster NAME`")]
     NotForACluster,
     /// No token was given and the cluster has not joined.
@@ -50,58 +49,58 @@ pub enum EnrollError {
          --join-token-projected (see `sealane cluster add`)"
     )]
     NoToken,
-    /// A token of an issuer was given in a join token's place.
+    /// A ServiceAccount token was given instead of a join token.
     #[error("this is not a join token, but one of a ServiceAccount: give it as --join-token-projected")]
     Projected,
-    /// The token of a file is refused.
+    /// The token in a file is invalid.
     #[error("{path}: {error}", path = .path.display())]
     GivenToken {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         error: Box<EnrollError>,
     },
-    /// The token leads to another federation than the one of this cluster.
+    /// The token belongs to a different federation than this cluster.
     #[error(
         "the join token is of federation {token}, but this cluster belongs to {own}: to come back, it needs a token of its own \
          federation"
     )]
     OtherFederation {
-        /// The token's.
+        /// The token's federation.
         token: FederationId,
-        /// The cluster's.
+        /// The cluster's federation.
         own: FederationId,
     },
-    /// The servers know nothing of readmission.
+    /// The servers do not support readmission.
     #[error(
         "the federation's servers are too old to admit a cluster again: upgrade them, and run `sealane server raise-version`"
     )]
     OldServers,
-    /// The store refused.
+    /// The server rejected the call.
     #[error("{}", sealane_runtime::error_text::causes(&**.0))]
     Call(Box<tonic::Status>),
-    /// No server could be dialled.
+    /// No federation server could be reached.
     #[error(transparent)]
     Channel(#[from] ChannelError),
-    /// The reply makes no sense; the server is to blame.
+    /// The server's reply is invalid.
     #[error("the federation server sent a reply that cannot be right: {0}")]
     Reply(String),
-    /// A key could not be made or kept.
+    /// A key could not be generated or stored.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The request could not be made.
+    /// The certificate signing request could not be created.
     #[error(transparent)]
     Csr(#[from] CsrError),
     /// A file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// What joining brought, or is to bring, can not be kept or found.
+    /// The key store could not be read or written.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// The certificate can not be used.
+    /// The agent's certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The roots can not be used.
+    /// The federation's root certificates are unusable.
     #[error(transparent)]
     Roots(#[from] BundleError),
     /// A PEM file is damaged.
@@ -110,7 +109,7 @@ pub enum EnrollError {
 }
 
 impl EnrollError {
-    /// Whether trying again later can help.
+    /// Whether a retry can succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         use tonic::Code;
@@ -122,7 +121,7 @@ impl EnrollError {
                     | Code::InvalidArgument
                     | Code::NotFound
                     | Code::AlreadyExists
-                    // A used or expired token.
+                    // The join token is already used or expired.
                     | Code::FailedPrecondition
             ),
             EnrollError::Vault(error) => error.is_transient(),
@@ -131,7 +130,7 @@ impl EnrollError {
     }
 }
 
-// Not as a source: its text would follow once more, with the code that is for programs.
+// Not `#[from]`: as a source, the status would be printed again, with its gRPC code.
 impl From<Box<tonic::Status>> for EnrollError {
     fn from(status: Box<tonic::Status>) -> Self {
         EnrollError::Call(status)
@@ -144,17 +143,17 @@ impl From<NameError> for EnrollError {
     }
 }
 
-/// Joins. The key is kept before it is shown, so that a joiner that fell over half-way may retry.
+/// Joins the federation. The key is stored before it is used, so an agent that crashes midway can retry.
 ///
 /// # Errors
-/// When no server admits it; [`Ticket::may_pass`] tells whether to try again.
+/// Fails if no server admits the cluster; [`JoinCredential::is_retryable`] says whether to retry.
 pub async fn join(vault: &Vault, ticket: &Ticket) -> Result<Credentials, EnrollError> {
     let key = vault.joining_key().await?;
     let brought = admit(ticket, &key).await?;
     Ok(vault.keep(None, brought).await?)
 }
 
-/// Asks to be admitted with a key.
+/// Sends a join request for `key`.
 async fn admit(ticket: &Ticket, key: &PrivateKey) -> Result<Credentials, EnrollError> {
     let request = ticket.request(&Csr::create(key)?)?;
     let (mut client, pinned) = stranger(ticket.root(), ticket.servers())?;
@@ -162,7 +161,7 @@ async fn admit(ticket: &Ticket, key: &PrivateKey) -> Result<Credentials, EnrollE
     admitted(reply, ticket.federation(), &pinned, key)
 }
 
-/// A way to servers under a root, for who has no certificate that they take.
+/// A client without a certificate that verifies the servers against a pinned root.
 fn stranger(
     root: RootHash,
     servers: &[String],
@@ -172,7 +171,7 @@ fn stranger(
     Ok((EnrollClient::new(channel(servers, tls, &dialling())?), pinned))
 }
 
-/// What a server's answer brings to the holder of the key.
+/// Validates a join reply and builds the credentials.
 fn admitted(
     reply: wire::JoinReply,
     federation: FederationId,
@@ -226,7 +225,7 @@ fn membership(
     Ok(membership)
 }
 
-/// The federation's roots: those of the reply, which must hold the one that was verified.
+/// The federation's roots from the reply. They must include the root that verified the server.
 fn roots(given: Vec<Vec<u8>>, verified: &Bundle, membership: &Membership) -> Result<Bundle, EnrollError> {
     let roots: Vec<CertificateDer<'static>> = given.into_iter().map(CertificateDer::from).collect();
     if !verified.roots().iter().any(|root| roots.contains(root)) {
@@ -249,10 +248,10 @@ fn check_identity(identity: &Identity, membership: &Membership) -> Result<(), En
     }
 }
 
-/// What joining or renewing brought, to be used: the identity and the federation's roots.
+/// Parses stored credentials into the identity and the federation's roots.
 ///
 /// # Errors
-/// When they are damaged.
+/// Fails if the credentials are corrupt.
 pub fn load(kept: &Credentials) -> Result<(Identity, Bundle), EnrollError> {
     let identity = Identity::new(pem::certificates(&kept.identity)?, &PrivateKey::from_pem(&kept.identity)?)?;
     check_identity(&identity, &kept.membership)?;

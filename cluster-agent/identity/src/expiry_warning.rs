@@ -1,5 +1,5 @@
-//! Says that a certificate ends soon, though it should have been renewed by now: in the log, and on Kubernetes by Events. The
-//! server names those of the federation: people of this cluster may not be able to ask it.
+//! Warns about certificates that expire soon and should have been renewed: in the log, and as Events on Kubernetes. It
+//! includes the federation's certificates, because this cluster's operators may have no access to the servers.
 
 use crate::ca::Ca;
 use crate::federation_client::Store;
@@ -17,30 +17,30 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked. What is renewed as the agent starts has been renewed by the first look.
+/// Certificates that are renewed at startup are fresh by the first check.
 const LOOK: Duration = Duration::from_secs(60);
-/// How often the same is said. An API server keeps Events for an hour.
+/// How often an unchanged warning is repeated. An API server keeps Events for an hour.
 const AGAIN: Duration = Duration::from_secs(3600);
 
-/// The certificates, and who is told.
+/// The monitored certificates and the Event recorder.
 pub struct Watched {
-    /// The agent's identity towards the store.
+    /// Holds the agent's identity towards the servers.
     pub store: Arc<Store>,
-    /// Its identity towards its proxies.
+    /// The agent's identity towards its proxies.
     pub serving: Identity,
-    /// The cluster's root.
+    /// The cluster's certificate authority.
     pub ca: Arc<Ca>,
-    /// Whether the cluster's owner gives the root.
+    /// Whether the root comes from an external CA.
     pub is_given: bool,
-    /// Which ones of the federation end soon, as its server says in the session.
+    /// The server's warnings about expiring federation certificates.
     pub federation: watch::Receiver<Vec<String>>,
-    /// Of several replicas one writes Events, and has the session.
+    /// Only the leader records Events and has the session.
     pub leadership: Leadership,
-    /// How Events are written, where there are any.
+    /// The Event recorder; `None` outside Kubernetes.
     pub bell: Option<Bell>,
 }
 
-/// Looks until stopped.
+/// Checks the certificates until stopped.
 pub async fn keep_warning(watched: Watched, stop: CancellationToken) {
     let mut looks = interval_at(Instant::now() + LOOK, LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -77,7 +77,7 @@ impl Watched {
     }
 }
 
-/// What is to be said. Pure.
+/// The warnings for certificates that expire soon. Pure.
 fn ending(
     agent: Validity,
     serving: Validity,

@@ -1,4 +1,5 @@
-//! How the agent reaches the store: its identity, the federation's roots and the servers, all of which may change.
+//! The agent's client for the federation servers: its identity, the federation's roots and the server list, all of which may
+//! change.
 
 use crate::state_dir::Membership;
 use sealane_core::time::{Millis, Revision};
@@ -10,13 +11,13 @@ use sealane_trust::tls::{self, FederationPeers, Identity};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::transport::Channel;
 
-/// How a server of the store is dialled: through a forward proxy, where the environment names one.
+/// The options for dialing a server. They use a forward proxy if the environment names one.
 #[must_use]
 pub fn dialling() -> DialOptions {
     DialOptions { egress: Egress::of_environment(), ..DialOptions::default() }
 }
 
-/// The way to the store.
+/// The client for the federation servers.
 #[derive(Debug)]
 pub struct Store {
     identity: Identity,
@@ -32,7 +33,7 @@ struct CurrentMembership {
 }
 
 impl Store {
-    /// A way by what joining brought.
+    /// Creates a client from the stored credentials.
     #[must_use]
     pub fn new(membership: Membership, identity: Identity, roots: Bundle) -> Self {
         let peers = Arc::new(FederationPeers::servers(roots));
@@ -44,10 +45,10 @@ impl Store {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new channel to any server, beginning with one at random: a server that hangs is not chosen for ever.
+    /// A new channel to any server. It starts at a random one, so that a hung server is not chosen every time.
     ///
     /// # Errors
-    /// When the known servers' addresses are unusable.
+    /// Fails if the server addresses are unusable.
     pub fn channel(&self) -> Result<Channel, ChannelError> {
         let mut servers = self.membership().servers;
         if !servers.is_empty() {
@@ -59,33 +60,33 @@ impl Store {
         channel(&servers, tls, &dialling())
     }
 
-    /// The certificate by which the agent speaks to the store.
+    /// The agent's certificate for the servers.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// When that certificate expired, if it has.
+    /// When the agent's certificate expired, if it has.
     #[must_use]
     pub fn expired(&self) -> Option<Millis> {
         let svid = self.identity.current();
         svid.is_expired(clock::now()).then_some(svid.not_after)
     }
 
-    /// What joining and renewing brought, with the current servers.
+    /// The membership, with the current server list.
     #[must_use]
     pub fn membership(&self) -> Membership {
         self.lock().membership.clone()
     }
 
-    /// The federation's roots.
+    /// The federation's root certificates.
     #[must_use]
     pub fn roots(&self) -> Bundle {
         self.peers.bundle()
     }
 
-    /// Takes a server list from the view stream, unless it is outdated. Malformed addresses are dropped: one of them would
-    /// make [`Store::channel`] fail.
+    /// Applies a server list from the view stream, unless it is outdated. Malformed addresses are dropped, because one would
+    /// make [`FederationClient::channel`] fail.
     pub fn update_servers(&self, revision: Revision, addresses: &[String]) {
         let servers: Vec<String> = addresses.iter().filter(|address| is_address(address)).cloned().collect();
         let mut current = self.lock();
@@ -98,7 +99,8 @@ impl Store {
         (current.membership.servers, current.servers_revision) = (servers, revision);
     }
 
-    /// Takes what renewing brought. If its servers are still the `stored` ones, the current list stays: it may be newer.
+    /// Applies the result of a renewal. If its servers are still the `stored` ones, the current list stays, since it may be
+    /// newer.
     pub fn replace(&self, mut membership: Membership, stored: &[String], roots: Bundle) {
         let mut current = self.lock();
         if membership.servers == stored {

@@ -1,7 +1,7 @@
-//! Where what must not be lost or seen is kept: the key and certificate towards the store, and the cluster's own root.
+//! The key store for secrets that must persist: the agent's federation key and certificate, and the cluster's root.
 //!
-//! In the state directory; on Kubernetes in two Secrets of the agent's namespace, which all replicas share and only the
-//! agent reads: they are made once, by whoever is first, and never written over without having been read.
+//! It is the state directory, or on Kubernetes two Secrets in the agent's namespace. All replicas share them and only the
+//! agent reads them. The first replica creates them, and every update is a read-modify-write.
 
 mod secrets;
 
@@ -17,30 +17,30 @@ use sealane_trust::pem;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Replicas look every few seconds, and the API server may be away for a while.
+/// Replicas poll every few seconds, but the API server may be down for a while.
 const LAG: Duration = Duration::from_secs(600);
 
-/// What joining or renewing brought.
+/// The credentials from joining or renewing.
 #[derive(Clone)]
 pub struct Credentials {
-    /// Who this cluster is.
+    /// This cluster's membership.
     pub membership: Membership,
-    /// Its key and certificate towards the store, in PEM, together so that they change together.
+    /// The agent's federation key and certificate in one PEM, so that they change atomically.
     pub identity: Zeroizing<Vec<u8>>,
     /// The federation's roots, in PEM.
     pub roots: String,
 }
 
-/// What is new about the cluster's roots.
+/// The result of polling the stored roots.
 #[derive(Debug, Default)]
 pub struct Looked {
-    /// The roots, where another replica has changed them.
+    /// The roots, if another replica changed them.
     pub roots: Option<Roots>,
-    /// What somebody asks for, until it is done.
+    /// The pending rotation request.
     pub request: Option<Request>,
 }
 
-/// Something could not be kept or found.
+/// The key store could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
     /// The state directory can not be used.
@@ -49,13 +49,13 @@ pub enum VaultError {
     /// A file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A key is damaged or could not be made.
+    /// A key is corrupt or could not be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// A key file could not be read or written.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// The root can not be used.
+    /// The cluster's root certificate or key is unusable.
     #[error(transparent)]
     Ca(#[from] CaError),
     /// A Secret can not be used.
@@ -64,28 +64,28 @@ pub enum VaultError {
 }
 
 impl VaultError {
-    /// Whether trying again can help: the API server may be away, or a role be given later.
+    /// Whether a retry can succeed: the API server may come back, or a role may be granted later.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, VaultError::Secret(error) if error.is_transient())
     }
 }
 
-/// Where it is kept.
+/// Where keys and certificates are stored.
 #[derive(Debug, Clone)]
 pub enum Vault {
-    /// In the state directory.
+    /// Keys are stored in the state directory.
     Directory(StateDir),
-    /// In Secrets.
+    /// Keys are stored in Kubernetes Secrets.
     Secrets(Secrets),
 }
 
 impl Vault {
-    /// The key of a join that has not succeeded yet; made at the first call, so that a joiner that fell over half-way may
-    /// show the same one again.
+    /// The key of a pending join. It is generated and stored on the first call, so an agent that crashes midway retries with
+    /// the same key.
     ///
     /// # Errors
-    /// When it can not be read or kept.
+    /// Fails if the key cannot be read or stored.
     pub async fn joining_key(&self) -> Result<PrivateKey, VaultError> {
         match self {
             Vault::Directory(state) => {
@@ -101,10 +101,10 @@ impl Vault {
         }
     }
 
-    /// The same for a member that comes back by a join token.
+    /// The key of a pending readmission, stored like the joining key.
     ///
     /// # Errors
-    /// When it can not be read or kept.
+    /// Fails if the key cannot be read or stored.
     pub async fn returning_key(&self) -> Result<PrivateKey, VaultError> {
         match self {
             Vault::Directory(_) => self.joining_key().await,
@@ -112,10 +112,10 @@ impl Vault {
         }
     }
 
-    /// What joining brought; `None` before.
+    /// The stored credentials; `None` before the cluster joined.
     ///
     /// # Errors
-    /// When it is there and can not be read.
+    /// Fails if the credentials exist but cannot be read.
     pub async fn credentials(&self) -> Result<Option<Credentials>, VaultError> {
         match self {
             Vault::Directory(state) => {
@@ -129,11 +129,11 @@ impl Vault {
         }
     }
 
-    /// Keeps what joining or renewing over `before` brought. Returns what holds now: another replica's, where that one
-    /// was faster.
+    /// Stores new credentials in place of `before`. Returns the effective ones, which are another replica's if it wrote
+    /// first.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the credentials cannot be written.
     pub async fn keep(
         &self,
         before: Option<&Credentials>,
@@ -148,11 +148,11 @@ impl Vault {
         }
     }
 
-    /// The cluster's own root, made at the first call unless one is given. This agent's certificates last for
-    /// `life`.
+    /// The cluster's CA. The first call generates the root or adopts the external CA. This agent's certificates last
+    /// `svid_ttl`.
     ///
     /// # Errors
-    /// When it can not be read or kept, or is another cluster's.
+    /// Fails if the root cannot be read or stored, or belongs to another cluster.
     pub async fn ca(
         &self,
         domain: &TrustDomain,
@@ -160,19 +160,19 @@ impl Vault {
         life: Duration,
     ) -> Result<Ca, VaultError> {
         match self {
-            // There is one agent, which notes their life when it begins to follow the root.
+            // The only agent records the certificate lifetime later, in the rotation loop.
             Vault::Directory(state) => Ok(Ca::open(state, domain, given)?),
             Vault::Secrets(secrets) => secrets.ca(domain, given, life).await,
         }
     }
 
-    /// The same, as an agent that served proxies has left it.
+    /// The CA as stored by an agent that has served proxies.
     ///
     /// # Errors
-    /// When it is not there, can not be read, or is another cluster's.
+    /// Fails if the root is missing, unreadable, or belongs to another cluster.
     pub async fn kept_ca(&self, domain: &TrustDomain) -> Result<Ca, VaultError> {
         match self {
-            // The agent may be writing: what reads beside it changes nothing.
+            // The agent may be writing concurrently, so only read.
             Vault::Directory(state) => match state.roots()? {
                 Some(text) => Ok(Ca::new(Roots::from_json(&text)?, domain)?),
                 None => Ok(Ca::open(state, domain, None)?),
@@ -181,13 +181,13 @@ impl Vault {
         }
     }
 
-    /// Looks what is new beside these roots.
+    /// Polls for roots newer than `known`, and for a pending rotation request.
     ///
     /// # Errors
-    /// When it can not be read.
+    /// Fails if the key store cannot be read.
     pub async fn look(&self, known: &Roots) -> Result<Looked, VaultError> {
         let looked = match self {
-            // Nobody else writes the roots there.
+            // No other process writes the roots in the directory.
             Vault::Directory(state) => {
                 Looked { roots: None, request: read_json(&state.root_request_path())? }
             }
@@ -198,10 +198,10 @@ impl Vault {
         Ok(Looked { roots: looked.roots, request })
     }
 
-    /// Keeps a change of the roots. Says whether it counts: another replica may have been faster.
+    /// Stores changed roots. Returns false if another replica wrote first.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the roots cannot be written.
     pub async fn keep_roots(&self, next: &Roots) -> Result<bool, VaultError> {
         match self {
             Vault::Directory(state) => {
@@ -214,10 +214,10 @@ impl Vault {
         }
     }
 
-    /// Leaves a request for another root to the agent.
+    /// Stores a rotation request for the agent.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the request cannot be written.
     pub async fn request_root(&self, request: &Request) -> Result<(), VaultError> {
         match self {
             Vault::Directory(state) => Ok(write_json(&state.root_request_path(), request)?),
@@ -225,7 +225,7 @@ impl Vault {
         }
     }
 
-    /// How long it may take until every replica has noticed a change.
+    /// The maximum delay until every replica sees a change in the key store.
     #[must_use]
     pub fn lag(&self) -> Duration {
         match self {
@@ -239,7 +239,7 @@ fn keep_files(state: &StateDir, brought: &Credentials) -> Result<(), VaultError>
     file::write(&state.identity(), &brought.identity, Access::Private)?;
     file::write(&state.federation_roots(), brought.roots.as_bytes(), Access::Public)?;
     if state.membership()?.as_ref() != Some(&brought.membership) {
-        // Last: with this file the cluster has joined.
+        // Write this file last: it commits the join.
         state.set_membership(&brought.membership)?;
     }
     let joining = state.joining_key();

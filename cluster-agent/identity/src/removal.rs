@@ -1,34 +1,34 @@
-//! Whether the federation has removed this cluster. Both streams hear of it, each time they connect.
+//! Tracks whether the federation has removed this cluster. Both streams learn it each time they connect.
 
 use sealane_core::name::ClusterName;
 use tokio::sync::watch;
 
-/// Tells the rest of the agent whether this cluster was removed. The value says what to do about it; it is `None` while
-/// the cluster is a member.
+/// Publishes whether this cluster was removed. The value is advice for the operator, or `None` while the cluster is a
+/// member.
 #[derive(Debug, Clone)]
 pub struct Removal(watch::Sender<Option<String>>);
 
 impl Removal {
-    /// Begins with what a former run of the agent has stored.
+    /// Starts with the value that the previous run stored.
     #[must_use]
     pub fn new(kept: Option<String>) -> Self {
         Removal(watch::Sender::new(kept))
     }
 
-    /// Follows whether the cluster was removed.
+    /// Subscribes to the removal state.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
         self.0.subscribe()
     }
 
-    /// Whether it was.
+    /// Whether the cluster was removed.
     #[must_use]
     pub fn is_told(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    /// The store says that it removed this cluster. The agent logs that once. It keeps on connecting, because a store
-    /// that is restored from a backup may know the cluster again. It deletes imports only after a signed goodbye.
+    /// Records that the servers report this cluster as removed, and logs it once. The agent keeps reconnecting, because
+    /// servers restored from a backup may know the cluster again. It deletes imports only after a signed goodbye.
     pub fn told(&self, cluster: &ClusterName, said: &str) {
         let why = advice(cluster);
         if sealane_runtime::watch_ext::tell(&self.0, Some(why.clone())) {
@@ -36,7 +36,7 @@ impl Removal {
         }
     }
 
-    /// The store has opened a session, so this cluster is a member.
+    /// Clears the removal, because a server opened a session.
     pub fn over(&self) {
         if sealane_runtime::watch_ext::tell(&self.0, None) {
             tracing::info!("this cluster is a member of the federation again");
@@ -44,8 +44,8 @@ impl Removal {
     }
 }
 
-/// Whether a refusal, on either stream, says that this cluster is no longer a member. Servers of every released version use
-/// these words, and agents of every released version look for them.
+/// Whether a refusal on either stream means that this cluster is no longer a member. Do not change these phrases: every
+/// released server sends them, and every released agent matches them.
 pub fn is_removal(message: &str) -> bool {
     message.contains("was removed") || message.contains("is not a member")
 }

@@ -1,4 +1,4 @@
-//! Whether a goodbye is the federation's, and meant for this cluster as it is a member; and what it ends.
+//! Verifies and applies a goodbye: the federation's signed statement that this cluster was removed.
 
 use crate::federation_client::Store;
 use crate::state_dir::Membership;
@@ -15,34 +15,34 @@ use sealane_trust::{CertificateDer, clock};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// A goodbye that changes nothing.
+/// Why a goodbye is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GoodbyeError {
-    /// It can not be read.
+    /// It cannot be decoded.
     #[error("it cannot be read: {0}")]
     Malformed(String),
-    /// Nobody of the federation signed it.
+    /// Its signature does not verify against the federation's roots.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// Who signed it is no server.
+    /// The signer is not a server.
     #[error("{0} signed it, and that is not a federation server")]
     NoServer(String),
-    /// It is for somebody else: of another federation, or with another id, as one that had this name before.
+    /// It is for another federation or another cluster ID, such as an earlier member with this name.
     #[error("it is for cluster {cluster} with the id {id} of federation {federation}")]
     Other {
-        /// The name.
+        /// The cluster name in the goodbye.
         cluster: String,
-        /// The id.
+        /// The cluster ID in the goodbye.
         id: u64,
-        /// The federation.
+        /// The federation in the goodbye.
         federation: String,
     },
-    /// It is older than what the federation said since.
+    /// It is older than the current view.
     #[error("it is from revision {found}, and the agent has a view from {held}")]
     Old {
-        /// Its revision.
+        /// The goodbye's revision.
         found: Revision,
-        /// The view's.
+        /// The view's revision.
         held: Revision,
     },
 }
@@ -53,8 +53,8 @@ impl From<Invalid> for GoodbyeError {
     }
 }
 
-/// The store said goodbye: nothing of its view holds any more. Kept on disk as every view, so that a restart without the store
-/// does not bring it back.
+/// Clears the view if the goodbye is valid. The empty view is saved like any other, so that a restart without the servers
+/// does not bring the old one back.
 pub fn heed(said: &[u8], store: &Store, view: &watch::Sender<Arc<Held>>) {
     let held = view.borrow().clone();
     if said.is_empty() || held.is_over() {
@@ -78,7 +78,7 @@ pub fn heed(said: &[u8], store: &Store, view: &watch::Sender<Arc<Held>>) {
     }
 }
 
-/// The revision at which the federation said goodbye to this cluster.
+/// Verifies a goodbye for this cluster and returns its revision.
 pub(crate) fn verify(
     said: &[u8],
     membership: &Membership,

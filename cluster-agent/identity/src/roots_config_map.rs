@@ -1,7 +1,7 @@
-//! The ConfigMap `sealane-roots`: proxies that have no certificate yet recognize this cluster's agent by the roots in it.
+//! Reconciles the ConfigMap `sealane-roots`, with which proxies that have no certificate yet verify this cluster's agent.
 //!
-//! Law: it is written only while this replica holds the Lease. One of this name that others made stays as it is. All of them
-//! are found by their name, also those that a former run left in a namespace that needs none any more.
+//! Invariant: only the leader writes, and an unmanaged ConfigMap of this name is left alone. The ConfigMaps are listed by
+//! name, which also finds leftovers in namespaces that no longer need one.
 
 use crate::root_rotation::reconciler::Published;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -20,31 +20,31 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// What it is called in every namespace.
+/// The ConfigMap's name in every namespace.
 pub const NAME: &str = "sealane-roots";
-/// The key of the certificates.
+/// The ConfigMap key that holds the root certificates.
 pub const KEY: &str = "roots.pem";
-/// How often it is looked whether somebody changed or deleted one: a pod that starts meanwhile waits for it.
+/// How often to check for changed or deleted ConfigMaps. A pod that starts meanwhile waits for its own.
 const LOOK: Duration = Duration::from_secs(30);
-/// How soon it is tried again after something failed: pods may wait already.
+/// Short, because pods may already be waiting.
 const AGAIN: Duration = Duration::from_secs(5);
-/// The version of a ConfigMap that is to be made. An apply with it makes one where there is none, and is a conflict where there
-/// is one: the namespace was written before, so nothing in it has this version.
+/// A resource version that makes an apply create-only: it creates a missing object and conflicts with an existing one. No
+/// object has this version, because its namespace was written earlier.
 const UNMADE: &str = "1";
 
-/// What to do about one ConfigMap.
+/// The action for one ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// Write it, over this version.
+    /// Write it, conditional on this resource version.
     Write { namespace: String, over: String },
-    /// Delete this very one: its namespace needs none any more.
+    /// Delete the object with this UID: its namespace no longer needs it.
     Delete { namespace: String, uid: Option<String> },
-    /// Leave it, though it is in the way: others made it.
+    /// An unmanaged ConfigMap has the name. Report it and leave it alone.
     Leave { namespace: String },
 }
 
-/// Keeps a ConfigMap with the cluster's roots in each of these namespaces, and nowhere else, until stopped. While there are none
-/// they are not known yet, and nothing is done.
+/// Keeps a ConfigMap with the cluster's roots in exactly these namespaces, until stopped. An empty set means that they are
+/// not known yet, and nothing is done.
 pub async fn keep(
     client: Client,
     mut namespaces: watch::Receiver<BTreeSet<Namespace>>,
@@ -75,14 +75,14 @@ pub async fn keep(
     }
 }
 
-/// Brings all ConfigMaps up to date as far as possible, and says what stands in the way.
+/// Reconciles all ConfigMaps as far as possible, and returns the problems.
 async fn update(
     client: &Client,
     wanted: &BTreeSet<Namespace>,
     text: &str,
     (leadership, stop): (&Leadership, &CancellationToken),
 ) -> BTreeSet<String> {
-    // What the API server has at hand is enough: a write over another version is refused.
+    // A cached list is enough, because a write with a stale version is rejected.
     let named = ListParams::default().fields(&format!("metadata.name={NAME}")).match_any();
     let all: Api<ConfigMap> = Api::all(client.clone());
     let found = match ask_in_term(&format!("list the ConfigMaps {NAME}"), all.list(&named)).await {
@@ -91,7 +91,7 @@ async fn update(
     };
     let mut problems = BTreeSet::new();
     for step in plan(&found, wanted, text) {
-        // The Lease is given back once nobody writes.
+        // Stop promptly: the Lease is released only after all writers have ended.
         if stop.is_cancelled() || !leadership.may_write() {
             break;
         }
@@ -122,7 +122,7 @@ async fn take(client: &Client, step: Step, text: &str) -> Result<(), String> {
     }
 }
 
-/// What is to be done where these ConfigMaps are, all of this name. Pure.
+/// Plans the actions, given all existing ConfigMaps of this name. Pure.
 fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<Step> {
     let mut missing: BTreeSet<&str> = wanted.iter().map(Namespace::as_str).collect();
     let mut steps = Vec::new();
@@ -144,7 +144,7 @@ fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<St
     steps
 }
 
-/// One, as it is applied.
+/// The body of the server-side apply.
 fn body(text: &str, over: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -154,7 +154,7 @@ fn body(text: &str, over: &str) -> Value {
     })
 }
 
-/// Roots in PEM.
+/// Encodes root certificates as PEM.
 pub fn text(roots: &[Vec<u8>]) -> String {
     roots.iter().map(|root| pem::encode("CERTIFICATE", root)).collect()
 }

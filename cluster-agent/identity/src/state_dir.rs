@@ -1,6 +1,6 @@
-//! The agent's directory: what lies where, and who may hold it.
+//! The agent's state directory: its layout and its lock.
 //!
-//! The directory is 0700 and locked by the running agent. Every file in it is written whole or not at all.
+//! The directory has mode 0700 and is locked by the running agent. Every file in it is written atomically.
 
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::name::{ClusterName, NameError, TrustDomain};
@@ -13,49 +13,48 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The largest of the small files.
 const MAX_SMALL: u64 = 256 * 1024;
 
-/// The directory could not be used.
+/// An error accessing the state directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// A file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The directory could not be made or locked.
+    /// The directory could not be created or locked.
     #[error("cannot {what} {path}: {}", system(.source), path = .path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On what.
+        /// The path.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file of ours is not what we wrote.
+    /// A state file is corrupt.
     #[error("{path} is damaged ({reason}): {}", remedy(.path), path = .path.display())]
     Damaged {
-        /// The file.
+        /// The path of the damaged file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
 }
 
-/// What joining brought: who this cluster is, in which federation, and where its servers are.
+/// The result of joining: this cluster's identity, its federation, and the servers' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// The federation, pinned.
+    /// The id of the federation that this cluster is pinned to.
     pub federation: FederationId,
-    /// Its trust domain.
+    /// The federation's trust domain.
     pub federation_domain: TrustDomain,
     /// This cluster's id.
     pub cluster_id: ClusterId,
-    /// Its name.
+    /// This cluster's name.
     pub cluster: ClusterName,
-    /// Its trust domain.
+    /// This cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// The servers, as HOST:PORT.
+    /// The federation servers' addresses, as HOST:PORT.
     pub servers: Vec<String>,
 }
 
@@ -71,17 +70,17 @@ struct MembershipFile {
 }
 
 impl Membership {
-    /// As it is kept.
+    /// Serializes the stored form.
     #[must_use]
     pub fn to_json(&self) -> String {
-        // Strings and a number: nothing in it can not be written.
+        // Serializing strings and a number cannot fail.
         serde_json::to_string_pretty(&self.to_file()).unwrap_or_default()
     }
 
-    /// What was kept.
+    /// Parses the stored form.
     ///
     /// # Errors
-    /// With what is wrong with it.
+    /// Returns the parse error.
     pub fn from_json(text: &str) -> Result<Self, String> {
         let file: MembershipFile = serde_json::from_str(text).map_err(|e| e.to_string())?;
         Membership::from_file(file).map_err(|e| e.to_string())
@@ -111,16 +110,16 @@ impl Membership {
     }
 }
 
-/// What `workload-token` needs to know of the running agent.
+/// The information about the running agent that `workload-token` needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serving {
     /// Where proxies dial the agent, as HOST:PORT.
     pub agent: Vec<String>,
     /// The cluster's trust domain.
     pub trust_domain: String,
-    /// The cluster's root, in PEM; its key may be kept elsewhere than in the directory.
+    /// The cluster's root, in PEM. Its key may be stored outside the directory.
     pub root: String,
-    /// Where its Secrets are, of which tokens are kept in one; `None` where they are files of the directory.
+    /// How to reach the agent's Secrets, which also hold the tokens; `None` if it uses files in the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_server: Option<ApiServer>,
 }
@@ -128,29 +127,29 @@ pub struct Serving {
 /// How an agent reaches its API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiServer {
-    /// By this kubeconfig; `None` as a pod.
+    /// The kubeconfig file; `None` for in-cluster configuration.
     pub kubeconfig: Option<PathBuf>,
-    /// The context of it.
+    /// The kubeconfig context.
     pub context: Option<String>,
     /// The agent's namespace.
     pub namespace: String,
 }
 
-/// Where everything lies.
+/// The paths and files of the state directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateDir(PathBuf);
 
 impl StateDir {
-    /// A directory that exists already.
+    /// Refers to an existing state directory.
     #[must_use]
     pub fn at(path: &Path) -> Self {
         StateDir(path.to_owned())
     }
 
-    /// Makes the directory where it is missing.
+    /// Creates the directory if it is missing.
     ///
     /// # Errors
-    /// When it can not be made.
+    /// Fails if the directory cannot be created.
     pub fn create(path: &Path) -> Result<Self, StateError> {
         let state = StateDir(path.to_owned());
         for path in [state.0.clone(), state.tokens(), state.0.join("ca")] {
@@ -160,62 +159,62 @@ impl StateDir {
         Ok(state)
     }
 
-    /// Takes the directory for this process, for as long as the outcome lives.
+    /// Locks the directory for as long as the returned file is open.
     ///
     /// # Errors
-    /// When another agent holds it.
+    /// Fails if another agent holds the lock.
     pub fn lock(&self) -> Result<File, FileError> {
         file::lock(&self.0)
     }
 
-    /// Workload tokens, by the hash of their secret.
+    /// The directory of workload tokens, stored by the hash of their secret.
     #[must_use]
     pub fn tokens(&self) -> PathBuf {
         self.0.join("tokens")
     }
 
-    /// The certificate and key by which the agent speaks to the store, in one file so that they change together.
+    /// The agent's federation certificate and key, in one file so that they change atomically.
     #[must_use]
     pub fn identity(&self) -> PathBuf {
         self.0.join("agent.pem")
     }
 
-    /// The key of a join that has not succeeded yet.
+    /// The path of the private key of a pending join.
     #[must_use]
     pub fn joining_key(&self) -> PathBuf {
         self.0.join("joining.key")
     }
 
-    /// The federation's roots.
+    /// The path of the federation's root certificates.
     #[must_use]
     pub fn federation_roots(&self) -> PathBuf {
         self.0.join("federation.pem")
     }
 
-    /// The key of the cluster's own root.
+    /// The path of the cluster's root CA key.
     #[must_use]
     pub fn ca_key(&self) -> PathBuf {
         self.0.join("ca/root.key")
     }
 
-    /// The cluster's own root.
+    /// The path of the cluster's root certificate.
     #[must_use]
     pub fn ca_certificate(&self) -> PathBuf {
         self.0.join("ca/root.pem")
     }
 
-    /// All that is kept of the cluster's roots, with the key; `None` where there is only the one root of the two files above.
+    /// The stored root state, including the key; `None` if only `ca/root.key` and `ca/root.pem` exist.
     ///
     /// # Errors
-    /// When the file is there and can not be read.
+    /// Fails if the file exists but cannot be read.
     pub(crate) fn roots(&self) -> Result<Option<Zeroizing<Vec<u8>>>, FileError> {
         read_private_if_any(&self.roots_path())
     }
 
-    /// Keeps all of it. With this file a change of the roots counts.
+    /// Stores the root state. This write commits a change of the roots.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the file cannot be written.
     pub(crate) fn set_roots(&self, text: &[u8]) -> Result<(), FileError> {
         file::write(&self.roots_path(), text, Access::Private)
     }
@@ -224,11 +223,11 @@ impl StateDir {
         self.0.join("ca/roots.json")
     }
 
-    /// Keeps the root that signs in the two files that every version knows, where it is another one. The key is written before
-    /// the certificate: a certificate without its key would be a root that can sign nothing.
+    /// Mirrors the signing root into the two files that every version reads, if it changed. The key is written first,
+    /// because a certificate without its key could sign nothing.
     ///
     /// # Errors
-    /// When they can not be read or written.
+    /// Fails if the files cannot be read or written.
     pub(crate) fn mirror_root(&self, certificate: &str, key: &str) -> Result<(), FileError> {
         let (key_path, path) = (self.ca_key(), self.ca_certificate());
         if read_private_if_any(&key_path)?.is_none_or(|known| known.as_slice() != key.as_bytes()) {
@@ -245,28 +244,28 @@ impl StateDir {
         self.0.join("ca/request.json")
     }
 
-    /// Copies of the manifests that describe the cluster.
+    /// The backups of the cluster's manifests.
     #[must_use]
     pub fn manifests(&self) -> PathBuf {
         self.0.join("manifests")
     }
 
-    /// The last view.
+    /// The path of the cached view.
     #[must_use]
     pub fn view(&self) -> PathBuf {
         self.0.join("view")
     }
 
-    /// The addresses of imports.
+    /// The path of the imports' allocated addresses.
     #[must_use]
     pub fn addresses(&self) -> PathBuf {
         self.0.join("addresses.json")
     }
 
-    /// What joining brought; `None` before.
+    /// The stored membership; `None` before the cluster joined.
     ///
     /// # Errors
-    /// When the file is there and can not be read.
+    /// Fails if the file exists but cannot be read.
     pub fn membership(&self) -> Result<Option<Membership>, StateError> {
         let path = self.membership_path();
         let Some(file) = read_json::<MembershipFile>(&path)? else { return Ok(None) };
@@ -274,28 +273,28 @@ impl StateDir {
         parsed.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
     }
 
-    /// Keeps what joining or renewing brought.
+    /// Stores the membership after joining or renewing.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the file cannot be written.
     pub fn set_membership(&self, membership: &Membership) -> Result<(), StateError> {
         write_json(&self.membership_path(), &membership.to_file())
     }
 
-    /// Whether the store said that the cluster was removed: what to do about it.
+    /// The stored advice if the servers reported that the cluster was removed.
     ///
     /// # Errors
-    /// When the file is there and can not be read.
+    /// Fails if the file exists but cannot be read.
     pub fn removed(&self) -> Result<Option<String>, StateError> {
         let path = self.0.join("removed");
         let text = file::read_if_any(&path, MAX_SMALL)?;
         Ok(text.map(|text| String::from_utf8_lossy(&text).trim().to_owned()))
     }
 
-    /// Keeps, or forgets, that the cluster was removed.
+    /// Stores or clears the record that the cluster was removed.
     ///
     /// # Errors
-    /// When the file can not be written or removed.
+    /// Fails if the file cannot be written or removed.
     pub fn set_removed(&self, said: Option<&str>) -> Result<(), StateError> {
         let path = self.0.join("removed");
         match said {
@@ -317,10 +316,10 @@ impl StateDir {
         self.0.join("member.json")
     }
 
-    /// Where the running agent serves its proxies; `None` before it ran.
+    /// Reads the running agent's serving information; `None` if the agent has never run.
     ///
     /// # Errors
-    /// When the file is there and can not be read.
+    /// Fails if the file exists but cannot be read.
     pub fn serving(&self) -> Result<Option<Serving>, StateError> {
         read_json(&self.0.join("serving.json"))
     }
@@ -331,10 +330,10 @@ impl StateDir {
         self.0.join("processes.json")
     }
 
-    /// Keeps where the agent serves its proxies.
+    /// Stores where the agent serves its proxies.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the file cannot be written.
     pub fn set_serving(&self, serving: &Serving) -> Result<(), StateError> {
         write_json(&self.0.join("serving.json"), serving)
     }
@@ -347,7 +346,7 @@ fn read_private_if_any(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, FileEr
     }
 }
 
-/// What to do about a damaged file.
+/// The advice for recovering from a damaged state file.
 fn remedy(path: &Path) -> &'static str {
     match path.file_name().and_then(|name| name.to_str()) {
         Some("serving.json") => "start the agent again, which writes it anew",

@@ -1,7 +1,7 @@
-//! What a workload token is good for, and for whom: the agent's half of it, without its I/O.
+//! The agent's record of a workload token, and the rules for redeeming it. No I/O.
 //!
-//! Law: a token makes one key's holder one identity, for a while. Whoever shows it first with a key has consumed it; the same
-//! key may come again, because the reply may have been lost.
+//! Invariant: a token grants one identity to one key, until it expires. The first key that presents it consumes it. The same
+//! key may retry, because the reply may have been lost.
 
 use data_encoding::HEXLOWER;
 use sealane_core::identity::SpiffeId;
@@ -10,23 +10,23 @@ use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Who a token makes of its holder.
+/// The identity that a token grants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Claim {
-    /// A workload.
+    /// The token is for a workload's sidecar.
     Workload {
-        /// Its namespace.
+        /// The workload's namespace.
         namespace: String,
-        /// Its ServiceAccount.
+        /// The workload's ServiceAccount.
         service_account: String,
     },
-    /// A gateway.
+    /// The token is for a gateway.
     Gateway,
 }
 
 impl Claim {
-    /// A workload's.
+    /// The subject for a workload.
     #[must_use]
     pub fn workload(namespace: &Namespace, account: &ServiceAccount) -> Self {
         Claim::Workload { namespace: namespace.to_string(), service_account: account.to_string() }
@@ -43,17 +43,17 @@ impl Claim {
     }
 }
 
-/// A claim whose names were checked.
+/// A token subject with validated names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Checked {
-    /// A workload.
+    /// The token is for the workload with this namespace and ServiceAccount.
     Workload(Namespace, ServiceAccount),
-    /// A gateway.
+    /// The token is for a gateway.
     Gateway,
 }
 
 impl Checked {
-    /// The identity that the claim stands for.
+    /// The subject's SPIFFE ID.
     #[must_use]
     pub fn spiffe_id(&self, domain: &TrustDomain) -> SpiffeId {
         match self {
@@ -63,25 +63,25 @@ impl Checked {
     }
 }
 
-/// What became of an attempt.
+/// The outcome of redeeming a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Redeemed {
-    /// It is good for this.
+    /// The token grants this identity.
     Granted(Checked),
-    /// It is not; the reason is for its holder.
+    /// The token is rejected. The reason goes to the client.
     Refused(&'static str),
-    /// The agent can not tell; the reason is for its log.
+    /// An internal error. The reason goes to the log.
     Failed(String),
 }
 
 impl Redeemed {
-    /// There is no such token.
+    /// The refusal for an unknown workload token.
     pub(crate) const UNKNOWN: Redeemed = Redeemed::Refused(
         "the token is unknown: make one with `sealane agent workload-token` on an agent of this cluster",
     );
 }
 
-/// The agent's half of a token.
+/// The agent's stored record of a workload token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Grant {
     v: u32,
@@ -96,7 +96,7 @@ impl Grant {
         Grant { v: 1, claim, expires_ms: now.plus(ttl_ms).0, consumed_by: None }
     }
 
-    /// The name that it is kept under: nobody can make the secret of it.
+    /// The name under which a token is stored: a hash that does not reveal the secret.
     pub(crate) fn name(secret: &[u8]) -> String {
         HEXLOWER.encode(&sealane_trust::sha256(secret))
     }
@@ -113,7 +113,7 @@ impl Grant {
         self.expires_ms < now.0
     }
 
-    /// Takes it for a key. What comes second is what has to be kept before the answer is given, if it changed.
+    /// Redeems the token for a key. Also returns the updated record, if any, which must be stored before replying.
     pub(crate) fn take(&self, key: [u8; 32], now: Millis) -> Result<(Redeemed, Option<Grant>), String> {
         if self.expired(now) {
             return Ok((Redeemed::Refused("the token expired: make another one"), None));

@@ -1,8 +1,9 @@
-//! `Identity`: how a proxy gets its certificate, and keeps it.
+//! The `Identity` gRPC service, which issues and renews proxy certificates.
 //!
-//! Law: the token decides who the proxy is, then its current certificate does; what a request asks for is ignored. A certificate
-//! that has expired, because the agent was away, opens `Renew` and nothing else. One that was issued to a pod ends with the pod.
-//! A gateway alone may ask for more: for certificates under which it calls for workloads of its cluster.
+//! Invariant: a proxy's identity comes from its token, and later from its current certificate, never from the request. A
+//! certificate that expired while the agent was down is good only for `Renew`. A certificate bound to a pod is not renewed
+//! after the pod is gone. Only a gateway may request more: delegated certificates with which it calls on behalf of its
+//! cluster's workloads.
 
 mod bound_token;
 mod denial_events;
@@ -33,20 +34,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// The service.
+/// Issues and renews proxy certificates.
 #[derive(Debug, Clone)]
 pub struct IdentityService {
-    /// The cluster's authority.
+    /// The cluster's CA.
     pub ca: Arc<Ca>,
-    /// The tokens.
+    /// The workload tokens.
     pub grants: Arc<Grants>,
-    /// The pods that may come with a ServiceAccount token.
+    /// Attests pods by their ServiceAccount tokens.
     pub pods: Pods,
     /// The cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// How long certificates last.
+    /// The lifetime of issued certificates.
     pub ttl: Duration,
-    /// Where issues are counted.
+    /// Counts issued certificates.
     pub issued: Counter,
 }
 
@@ -76,7 +77,7 @@ impl Identity for IdentityService {
         let Some(RemoteAddr(remote)) = request.extensions().get::<RemoteAddr>().copied() else {
             return Err(Status::internal("the agent does not know where this request came from"));
         };
-        // An IPv4 address that a socket for both families shows.
+        // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
         let from = remote.ip().to_canonical();
         let wire::IssueToPodRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
@@ -133,7 +134,7 @@ impl Identity for IdentityService {
 }
 
 impl IdentityService {
-    /// The identity under which whoever asks calls for a workload.
+    /// The delegated identity with which `requester` calls on behalf of a workload.
     fn on_behalf(&self, asks: &SpiffeId, behalf: &wire::Workload) -> Result<SpiffeId, Status> {
         if *asks != SpiffeId::gateway(&self.trust_domain) {
             return Err(Status::permission_denied(format!(
@@ -148,7 +149,7 @@ impl IdentityService {
         Ok(self.pods.on_behalf(&workload)?)
     }
 
-    /// Issues a certificate; one for a pod states which.
+    /// Issues a certificate, bound to `pod` if there is one.
     fn reply(
         &self,
         csr: &Csr,

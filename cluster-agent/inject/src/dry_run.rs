@@ -19,10 +19,10 @@ use std::sync::Once;
 /// Marks the webhook's own dry runs, which it must admit unchanged. It has no effect on a pod that is really created.
 pub(super) const DRY_RUN: &str = "sealane.dev/dry-run";
 
-/// The API server gave no usable answer.
+/// An error that prevented a usable response from the API server.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
-    /// The request failed.
+    /// The request to the API server failed.
     #[error("a request to the API server failed: {}", why(.0))]
     Call(#[from] kube::Error),
     /// The namespace does not exist.
@@ -33,14 +33,15 @@ pub(super) enum ApiError {
     Malformed(String),
 }
 
-/// What a namespace says about the sidecars of its pods.
+/// A namespace's metadata and resource constraints.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct NamespaceState {
     pub(super) marks: Marks,
     pub(super) constraints: Constraints,
 }
 
-/// Reads the current state. A watch could lag behind a namespace that is applied together with its pods.
+/// Reads the namespace's current state from the API server. A watch could lag behind a namespace that is applied together
+/// with its pods.
 pub(super) async fn read_namespace(
     client: &Client,
     namespace: &Namespace,
@@ -80,7 +81,7 @@ async fn list(client: &Client, namespace: &Namespace, plural: &str) -> Result<Ve
     }
 }
 
-/// Why the pod would not run with these changes; `None` if it would.
+/// Dry-runs the patched pod and returns the reason why it would not run; `None` if it would.
 pub(super) async fn refusal(
     client: &Client,
     namespace: &Namespace,
@@ -120,24 +121,25 @@ fn request_body(pod: &Value) -> serde_json::Result<DynamicObject> {
     if metadata.name.is_none() {
         metadata.generate_name.get_or_insert_with(|| format!("{MANAGER}-"));
     }
-    // With OwnerReferencesPermissionEnforcement, this field needs the right to update the owner's finalizers.
+    // With OwnerReferencesPermissionEnforcement, this field needs permission to update the owner's finalizers.
     metadata.owner_references.iter_mut().flatten().for_each(|owner| owner.block_owner_deletion = None);
     metadata.annotations.get_or_insert_default().insert(DRY_RUN.to_owned(), "true".to_owned());
     Ok(body)
 }
 
-/// Whether admission or validation refused the pod. A rate limit or a missing right of the agent says nothing about it.
+/// Whether admission or validation refused the pod. A rate limit or a missing RBAC permission of the agent says nothing
+/// about the pod.
 fn is_refusal(code: u16, message: &str) -> bool {
     [400, 403, 422].contains(&code) && !message.contains("cannot create resource \"pods\"")
 }
 
-/// Each dry run generates another name, so messages are comparable only without it.
+/// Strips the pod name from a message. Each dry run generates a different name, so messages are comparable only without it.
 fn without_pod_name(message: &str) -> &str {
     let rest = ["pods \"", "Pod \""].iter().find_map(|prefix| message.strip_prefix(prefix));
     rest.and_then(|rest| rest.split_once(": ")).map_or(message, |(_, reason)| reason)
 }
 
-/// Why an admitted pod would never start.
+/// Returns the reason why an admitted pod would never start, if any.
 fn unsupported(sent: &Value, admitted: &Value) -> Option<String> {
     // An API server without sidecar containers drops `restartPolicy`, and the pod waits for the proxy to exit.
     let is_sidecar =

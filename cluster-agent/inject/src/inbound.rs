@@ -1,7 +1,8 @@
-//! How a sidecar can stand before the application's own ports, where a policy minds callers that do not encrypt. Pure.
+//! Plans inbound capture for pods whose policy restricts plaintext callers. Pure.
 //!
-//! The kubelet is such a caller too, and its address is also that of others. So its probes go to a port of the sidecar, which asks the
-//! application as each probe says. What else the kubelet sends can not be led there: then the ports stay as they are.
+//! The kubelet is a plaintext caller too, and other callers share its address. So its probes are rewritten to a sidecar
+//! port, and the sidecar runs them against the application. Other kubelet requests cannot be rewritten; such a pod gets no
+//! inbound capture.
 
 use super::{ADMIN, CAPTURE_INBOUND, INBOUND, PROBES};
 use http::{HeaderName, HeaderValue, Uri};
@@ -12,30 +13,30 @@ use std::num::NonZeroU16;
 /// A container's probes, by their names in its manifest and in the sidecar's arguments.
 const KINDS: [(&str, &str); 3] =
     [("livenessProbe", "liveness"), ("readinessProbe", "readiness"), ("startupProbe", "startup")];
-/// How the kubelet asks over the network. It runs commands in the container itself.
+/// The probe handlers that use the network. `exec` runs inside the container.
 const WAYS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
-/// When the kubelet tells a container something.
+/// The container lifecycle hooks.
 const HOOKS: [&str; 2] = ["postStart", "preStop"];
-/// What our containers are told of it.
+/// The flags of the injected containers for inbound capture.
 const TO_PORT: &str = "--inbound-to-port=";
 const LEFT_OUT: &str = "--exclude-inbound-port=";
 const CAPTURE: &str = "--capture-inbound=";
 const PROBE: &str = "--app-probe=";
-/// The most bytes of a probe: the kernel takes arguments of 128 KiB at most, and people write a few hundred.
+/// Size limit of a serialized probe. The kernel allows 128 KiB per argument; real probes have a few hundred bytes.
 const LONGEST: usize = 16 * 1024;
 
-/// A probe that goes to the sidecar.
+/// A probe that is rewritten to go through the sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Moved {
-    /// Where it is in the pod.
+    /// Its JSON pointer in the pod.
     path: String,
-    /// What it becomes.
+    /// The rewritten probe.
     probe: Value,
-    /// What the sidecar is told of it.
+    /// The sidecar argument that describes the original probe.
     argument: String,
 }
 
-/// What it takes to capture a pod's inbound connections.
+/// The changes needed to capture a pod's inbound connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Inbound {
     open: Vec<NonZeroU16>,
@@ -43,10 +44,10 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// Reads it from a pod of which these ports are not captured.
+    /// Plans capture for a pod. The ports in `open` are excluded.
     ///
     /// # Errors
-    /// With the reason why the pod would not work then.
+    /// Fails with the reason if capture would break the pod.
     pub(super) fn of(pod: &Value, open: &[NonZeroU16]) -> Result<Self, String> {
         let mut moved = Vec::new();
         for list in ["initContainers", "containers"] {
@@ -77,31 +78,31 @@ impl Inbound {
         Ok(Inbound { open: open.to_vec(), moved })
     }
 
-    /// The changes to the pod's own containers.
+    /// The JSON patch operations for the pod's own containers.
     pub(super) fn changes(&self) -> impl Iterator<Item = Value> {
         self.moved.iter().map(|moved| json!({"op": "add", "path": moved.path, "value": moved.probe}))
     }
 
-    /// What the container that writes the rules is told. What the sidecar serves to everybody is not captured.
+    /// The arguments for the rules container. The sidecar's own ports are excluded from capture.
     pub(super) fn of_rules(&self) -> impl Iterator<Item = String> {
         let ports = [INBOUND, ADMIN, PROBES].into_iter().chain(self.open.iter().map(|port| port.get()));
         let excluded = ports.map(|port| format!("{LEFT_OUT}{port}"));
         [format!("{TO_PORT}{CAPTURE_INBOUND}")].into_iter().chain(excluded)
     }
 
-    /// What the sidecar is told.
+    /// The arguments for the sidecar.
     pub(super) fn of_proxy(&self) -> impl Iterator<Item = String> {
         let listeners = [format!("{CAPTURE}[::]:{CAPTURE_INBOUND}"), format!("--probe-port={PROBES}")];
         listeners.into_iter().chain(self.moved.iter().map(|moved| moved.argument.clone()))
     }
 
-    /// Whether a probe is led to the sidecar of a container that starts before the init container at this place.
+    /// Whether a rewritten probe belongs to an init container before `index`.
     pub(super) fn has_before(&self, place: usize) -> bool {
         let mut starts = (0..place).map(|at| format!("/spec/initContainers/{at}/"));
         starts.any(|start| self.moved.iter().any(|moved| moved.path.starts_with(&start)))
     }
 
-    /// What a sidecar is told that was told this before. A probe that was changed since counts as it is now.
+    /// Merges these probes into a sidecar's existing arguments. A changed probe replaces its old argument.
     pub(super) fn added_to(&self, args: &[String]) -> Vec<String> {
         let is_new = |arg: &String| {
             probe_of(arg).is_some_and(|name| self.moved.iter().any(|m| probe_of(&m.argument) == Some(name)))
@@ -111,7 +112,7 @@ impl Inbound {
     }
 }
 
-/// The container and the kind of the probe that an argument is about.
+/// The container name and probe kind that a sidecar argument refers to.
 fn probe_of(argument: &str) -> Option<&str> {
     argument.strip_prefix(PROBE)?.split_once('=').map(|(name, _)| name)
 }
@@ -141,20 +142,20 @@ pub(super) fn restore_probes(pod: &Value, proxy: &Value) -> Vec<Value> {
     changes
 }
 
-/// The ports that are not captured, by what the container is told that writes the rules; `None` where no port is captured.
+/// The excluded ports in the rules container's arguments; `None` if inbound capture is off.
 pub(super) fn left_out(args: &[String]) -> Option<Vec<NonZeroU16>> {
     let ports = args.iter().filter_map(|arg| arg.strip_prefix(LEFT_OUT)?.parse::<NonZeroU16>().ok());
     args.iter().any(|arg| arg.starts_with(TO_PORT)).then(|| ports.collect())
 }
 
-/// What one of our containers is told where no port is captured any more. The sidecar goes on answering the probes that it has.
+/// Removes the inbound capture flags from an injected container's arguments. The sidecar keeps serving its probes.
 pub(super) fn opened(args: &[String]) -> Vec<String> {
     let is_of_capture =
         |arg: &String| [TO_PORT, LEFT_OUT, CAPTURE].into_iter().any(|start| arg.starts_with(start));
     args.iter().filter(|arg| !is_of_capture(arg)).cloned().collect()
 }
 
-/// Refuses a container with a port that the sidecar needs for this.
+/// Rejects a container that uses a port which the sidecar needs for inbound capture.
 fn has_room(container: &Value) -> Result<(), String> {
     let mut ports = container["ports"].as_array().into_iter().flatten();
     match ports.find(|port| [CAPTURE_INBOUND, PROBES].iter().any(|own| port["containerPort"] == *own)) {
@@ -165,7 +166,7 @@ fn has_room(container: &Value) -> Result<(), String> {
     }
 }
 
-/// How the kubelet asks, with the number of the port; `None` where it does not come to a port that is captured.
+/// The probe's network handler with a numeric port; `None` if it does not target a captured port.
 fn asked(
     probe: &Value,
     container: &Value,
@@ -188,7 +189,7 @@ fn asked(
     Ok(Some((way, asked)))
 }
 
-/// A port by its number, or by its name in the container.
+/// Resolves a port number, or a port name that the container declares.
 fn number(port: &Value, container: &Value) -> Option<NonZeroU16> {
     let by_name = || {
         let name = port.as_str()?;
@@ -198,7 +199,7 @@ fn number(port: &Value, container: &Value) -> Option<NonZeroU16> {
     NonZeroU16::new(u16::try_from(port.as_u64().or_else(by_name)?).ok()?)
 }
 
-/// The sidecar's argument for a probe. It does not start with one that it does not understand, so that is found here.
+/// The sidecar's argument for a probe. It is validated here, because an invalid one keeps the sidecar from starting.
 fn argument(name: &str, probe: &Value, way: &str, asked: Value) -> Result<String, &'static str> {
     if way == "httpGet" && !is_sendable(&asked) {
         return Err("has a path or a header that HTTP does not allow");
@@ -207,7 +208,7 @@ fn argument(name: &str, probe: &Value, way: &str, asked: Value) -> Result<String
     if !probe["timeoutSeconds"].is_null() {
         written["timeoutSeconds"] = probe["timeoutSeconds"].clone();
     }
-    // The kubelet puts variables into arguments, but for a doubled sign.
+    // Escape `$`: the kubelet expands variables in arguments.
     let written = written.to_string().replace('$', "$$");
     if written.len() > LONGEST {
         return Err("is longer than 16 KiB");
@@ -226,7 +227,7 @@ fn is_sendable(get: &Value) -> bool {
         })
 }
 
-/// The probe as the kubelet asks the sidecar, as often as before.
+/// The probe, rewritten to call the sidecar with the same timing.
 fn led(probe: &Value, name: &str) -> Value {
     let mut probe = probe.clone();
     if let Some(probe) = probe.as_object_mut() {

@@ -20,16 +20,16 @@ use tokio::time::{Instant, timeout};
 
 /// How long a review waits for its checks. The API server waits 3 s, and a loaded one needs the rest to read the answer.
 const REVIEW_TIMEOUT: Duration = Duration::from_millis(2_200);
-/// How long checks may go on after their review, to fill the cache.
+/// How long dry-run checks may continue after their admission review, to fill the cache.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Concurrent checks. Each has up to three requests in flight.
+/// The maximum number of concurrent dry-run checks. Each has up to three requests in flight.
 const MAX_CHECKS: usize = 64;
 /// How long a cached result may replace a late check.
 const CACHE_TTL: Duration = Duration::from_secs(3_600);
-/// Entries of each cache. The oldest is evicted first.
+/// The maximum number of entries in each check cache. The oldest is evicted first.
 const MAX_CACHE_ENTRIES: usize = 1_024;
 
-/// Why a review has no verdict.
+/// An error that leaves an admission review without a verdict.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReviewError {
     /// The pod's namespace has an invalid name.
@@ -38,10 +38,10 @@ pub(super) enum ReviewError {
     /// A request to the API server failed.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// Capture needs the Service ranges.
+    /// The Service ranges, which traffic capture needs, are not known yet.
     #[error("the addresses of the cluster's Services are not known yet")]
     Ranges,
-    /// The checks are late, or too many are waiting already.
+    /// The dry-run checks timed out, or too many are already queued.
     #[error("the API server did not answer a dry run in time")]
     Timeout,
     /// No variant of the pod passed, and `failurePolicy` forbids admitting it without a sidecar.
@@ -49,7 +49,7 @@ pub(super) enum ReviewError {
     PodRefused(String),
 }
 
-/// Pods that share a cached verdict: same namespace and ServiceAccount, and whether they ask for capture.
+/// The cache key for pods that share a verdict: namespace, ServiceAccount, and whether they request capture.
 type VerdictKey = (Namespace, String, bool);
 
 /// A bounded map whose entries expire.
@@ -71,14 +71,14 @@ impl<K: Ord + Clone, V: Clone> TtlCache<K, V> {
     }
 }
 
-/// The results of earlier checks.
+/// The cached results of earlier dry-run checks.
 struct CheckCache {
     namespaces: TtlCache<Namespace, NamespaceState>,
-    /// With the namespace's labels at that time, which select admission rules.
+    /// Cached verdicts, each with the namespace's labels at that time, because the labels select admission rules.
     verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, Verdict)>,
 }
 
-/// Decides admission reviews.
+/// Decides admission reviews: whether and how a pod gets a sidecar.
 pub(super) struct Injector {
     client: kube::Client,
     settings: Arc<Settings>,
@@ -103,7 +103,7 @@ impl Injector {
         Arc::new(Injector { client, settings, index, ranges, fails_open, checks, cache })
     }
 
-    /// The changes to a new pod.
+    /// Computes the patch for a new pod.
     pub(super) async fn decide(
         self: &Arc<Self>,
         namespace: &str,
@@ -212,7 +212,7 @@ fn verdict_key(review: &PodReview, wish: &Wish) -> VerdictKey {
     (review.namespace.clone(), account.to_owned(), review.captures(wish))
 }
 
-/// `None` if the sidecar needs the Service ranges, and they are not known yet.
+/// Builds the admission outcome; `None` if the sidecar needs the Service ranges and they are not known yet.
 fn outcome(review: &PodReview, wish: &Wish, verdict: &Verdict) -> Option<Outcome> {
     let needs_ranges = *verdict == Verdict::Requested && review.captures(wish);
     (!needs_ranges || !review.ranges.is_empty()).then(|| review.outcome(wish, verdict))

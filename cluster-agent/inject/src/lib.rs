@@ -1,12 +1,12 @@
-//! Sidecars that come by themselves: a webhook of the API server adds one to each pod that asks for it.
+//! Automatic sidecar injection: a mutating admission webhook adds a sidecar to each pod that requests one.
 //!
 //! `options` reads what a pod and its namespace ask for, `sizing` and `uid` fit the sidecar to them, `inbound` plans inbound capture, `plan`
 //! chooses the variant, and `patch` builds it. `reinvocation` handles reinvocation, and `strip` the sidecar of a saved pod. All these are pure.
 //! `injector` drives them with the API server's answers from `dry_run`. `server` is the HTTPS server, `webhook_config` publishes its certificate,
 //! and `namespaces` says which namespaces need the cluster's roots.
 //!
-//! Law: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted as it is, with the reason in an
-//! annotation. Only with the `failurePolicy` `Fail` is a pod refused, and only while the agent cannot decide.
+//! Invariant: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted unchanged, with the
+//! reason in an annotation. A pod is rejected only with the `failurePolicy` `Fail`, and only while the agent cannot decide.
 
 mod dry_run;
 mod inbound;
@@ -45,22 +45,22 @@ use tokio_util::sync::CancellationToken;
 
 /// The annotation with the fingerprint of the configuration that a sidecar was injected for.
 const INJECTED_BY: &str = "sealane.dev/injected-by";
-/// Where a sidecar listens: for other proxies, for what the kernel redirects, and for probes and metrics.
+/// The sidecar's ports: for other proxies, for redirected outbound traffic, and for probes and metrics.
 const INBOUND: u16 = 15_008;
 const CAPTURE: u16 = 15_001;
 const ADMIN: u16 = 15_020;
-/// From where a sidecar tests whether its pod's connections come to it.
+/// The source port from which a sidecar tests that its pod's connections are captured.
 const TEST: u16 = 15_003;
-/// And where a policy minds callers that do not encrypt: for those that the kernel redirects, and for the kubelet's probes of the
+/// The additional ports if a policy restricts plaintext: for redirected inbound traffic, and for the kubelet's probes of the
 /// application.
 const CAPTURE_INBOUND: u16 = 15_006;
 const PROBES: u16 = 15_021;
 
-/// How sidecars are added to pods.
+/// Sidecar injection options.
 #[derive(Debug, Clone, PartialEq, Eq, ClapArgs)]
 pub struct InjectArgs {
-    /// The address to listen on for the API server, which asks there for the sidecars of new pods (HTTPS). Only for --source
-    /// kubernetes [default: no sidecars are added].
+    /// The address of the sidecar injection webhook (HTTPS), which the API server calls for new pods. Only for --source
+    /// kubernetes [default: no injection].
     #[arg(
         long,
         value_name = "ADDR",
@@ -68,80 +68,80 @@ pub struct InjectArgs {
         value_parser = sealane_runtime::acceptor::address
     )]
     pub inject_listen: Option<SocketAddr>,
-    /// The image of the sidecars: that of this program.
+    /// The sidecar image. Use the image of this program.
     #[arg(long, value_name = "IMAGE", requires = "inject_listen")]
     pub sidecar_image: Option<String>,
-    /// When nodes pull the image: Always, IfNotPresent or Never [default: as Kubernetes does it for such an image].
+    /// The sidecar's image pull policy: Always, IfNotPresent or Never [default: Kubernetes' default for the image].
     #[arg(long, value_name = "POLICY", requires = "inject_listen")]
     pub sidecar_pull_policy: Option<String>,
-    /// What a sidecar is given, unless its pod says otherwise.
+    /// The sidecar's resource requests, unless its pod overrides them.
     #[arg(long, value_name = "AMOUNTS", default_value = "cpu=10m,memory=24Mi")]
     pub sidecar_requests: Amounts,
-    /// What a sidecar may take, unless its pod says otherwise.
+    /// The sidecar's resource limits, unless its pod overrides them.
     #[arg(long, value_name = "AMOUNTS", default_value = "memory=256Mi")]
     pub sidecar_limits: Amounts,
-    /// A range of addresses (CIDR) of the cluster's Services: sidecars carry the connections that go there. Repeat the option for
-    /// several ranges [default: the API server tells].
+    /// An address range (CIDR) of the cluster's Services; sidecars capture connections to it. Repeat the option for several
+    /// ranges [default: discovered from the API server].
     #[arg(long = "service-range", value_name = "CIDR", requires = "inject_listen")]
     pub service_ranges: Vec<Cidr>,
 }
 
-/// What every sidecar is made with.
+/// The settings common to all injected sidecars.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Settings {
     image: String,
     pull_policy: Option<String>,
-    /// HOST:PORT of the agents.
+    /// The agents' address, as HOST:PORT.
     agent: String,
-    /// Whom a pod's ServiceAccount token is for.
+    /// The audience of the pod's ServiceAccount token.
     audience: String,
     resources: Resources,
 }
 
-/// All that the webhook needs.
+/// The dependencies of the injection webhook.
 pub struct Webhook {
-    /// The way to the API server.
+    /// The Kubernetes client.
     pub client: kube::Client,
-    /// How people of the cluster are told.
+    /// The Event recorder.
     pub bell: Option<Bell>,
-    /// The objects of the cluster, with the policies that apply to pods from their start on.
+    /// The index, with the policies that apply to new pods.
     pub index: Arc<RwLock<Index>>,
-    /// Where the agents are.
+    /// The agents' namespace.
     pub namespace: Namespace,
-    /// Where proxies reach them, as HOST:PORT.
+    /// The address at which proxies reach the agents, as HOST:PORT.
     pub agent: String,
     /// The cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// The addresses of the cluster's Services; empty until they are known.
+    /// The cluster's Service CIDRs; empty until they are known.
     pub ranges: watch::Receiver<Vec<Cidr>>,
-    /// Who signs the webhook's certificate.
+    /// The CA that signs the webhook's certificate.
     pub ca: Arc<Ca>,
-    /// How long that is valid.
+    /// The lifetime of the webhook's certificate.
     pub life: Duration,
-    /// The roots by which the API server knows it.
+    /// The roots with which the API server verifies the webhook.
     pub roots: watch::Receiver<Published>,
-    /// Of several replicas one writes.
+    /// Only the leader writes.
     pub leadership: Leadership,
-    /// Where it tells why new pods do not get their sidecars yet. Until then the agent is not ready.
+    /// Publishes why injection does not work yet. The agent is not ready until it does.
     pub awaited: watch::Sender<Option<String>>,
 }
 
-/// The webhook could not be begun.
+/// The webhook could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum InjectError {
-    /// There is no certificate for it.
+    /// The webhook's certificate could not be issued.
     #[error("cannot make a certificate for the webhook that adds sidecars")]
     Certificate(#[from] CaError),
-    /// Its Service has no name that a certificate can have.
+    /// The name of the webhook's Service is not a valid DNS name.
     #[error("the webhook that adds sidecars has no name")]
     Name(#[from] NameError),
 }
 
 impl Webhook {
-    /// Serves until stopped. What is wrong with the certificate is found before.
+    /// Issues the certificate, then returns a future that serves until stopped.
     ///
     /// # Errors
-    /// When there is no certificate.
+    /// Fails if the certificate cannot be issued.
     pub fn begin(
         self,
         listener: TcpListener,
@@ -169,7 +169,7 @@ impl Webhook {
             self.ranges,
             fails_open.subscribe(),
         );
-        // Before anybody can find the agent ready.
+        // Set this before the first readiness check.
         self.awaited.send_replace(Some(webhook_config::UNTOLD.to_owned()));
         Ok(async move {
             tokio::join!(

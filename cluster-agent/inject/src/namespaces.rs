@@ -1,4 +1,5 @@
-//! Which namespaces need the cluster's roots: the agents' own, and those of pods with a sidecar or that will have one.
+//! Finds the namespaces that need the cluster's root certificates: the agents' own, and those with pods that have or will
+//! have a sidecar.
 
 use sealane_agent_model::index::Index;
 use sealane_agent_source::Reading;
@@ -12,10 +13,11 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked. A pod that comes before its namespace has the roots waits for them.
+/// A pod that is created before its namespace has the roots waits for them.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Tells them until stopped, and none before the cluster was read: what seems to need no roots would lose them.
+/// Publishes the namespaces until stopped. Publishes nothing before the initial sync, because a namespace that seems to need
+/// no roots would lose them.
 pub async fn follow(
     (index, reading): (Arc<RwLock<Index>>, watch::Receiver<Reading>),
     own: Namespace,
@@ -37,7 +39,7 @@ pub async fn follow(
     }
 }
 
-/// One that is being deleted takes nothing more.
+/// Skips terminating namespaces, which accept no new objects.
 fn needing(index: &Index, own: &Namespace) -> BTreeSet<Namespace> {
     let asking =
         index.namespaces.iter().filter(|(_, part)| part.labels.get(LABEL).is_some_and(|l| l == "enabled"));

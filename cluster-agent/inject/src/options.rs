@@ -1,4 +1,4 @@
-//! What a pod asks for, by its labels and annotations and those of its namespace. The pod's own word counts first.
+//! Reads a pod's injection options from its labels and annotations and those of its namespace. The pod's take precedence.
 
 use super::resources::{Amounts, Resources};
 use super::uid::ProxyUid;
@@ -19,7 +19,7 @@ const RANGES: &str = "sealane.dev/exclude-cidrs";
 const REQUESTS: &str = "sealane.dev/proxy-requests";
 const LIMITS: &str = "sealane.dev/proxy-limits";
 
-/// The most that one annotation may list: each is an argument of the sidecar or a rule of the kernel.
+/// Limit on the items of one annotation. Each becomes a sidecar argument or a kernel rule.
 const LONGEST: usize = 64;
 
 /// The labels and annotations of a namespace.
@@ -29,17 +29,17 @@ pub(super) struct Marks {
     pub(super) annotations: BTreeMap<String, String>,
 }
 
-/// How the pod's connections come to the sidecar.
+/// How the pod's connections reach the sidecar.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The kernel redirects them.
+    /// The kernel redirects the pod's connections to the sidecar.
     #[default]
     Redirect,
     /// The application connects to the sidecar's own ports.
     Explicit,
 }
 
-/// A port of the sidecar for one port of one import.
+/// A local sidecar port that forwards to one port of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outbound {
     service: ServiceKey,
@@ -53,13 +53,13 @@ impl Display for Outbound {
     }
 }
 
-/// The sidecar that a pod is to have.
+/// The sidecar options of one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Wish {
     pub(super) mode: Mode,
     pub(super) outbound: Vec<Outbound>,
     pub(super) excluded_ports: Vec<NonZeroU16>,
-    /// The application's ports that everybody reaches past the sidecar, whatever a policy says.
+    /// The application ports that bypass the sidecar, regardless of policies.
     pub(super) open_ports: Vec<NonZeroU16>,
     pub(super) excluded_ranges: Vec<Cidr>,
     pub(super) resources: Resources,
@@ -67,10 +67,10 @@ pub(super) struct Wish {
 }
 
 impl Wish {
-    /// Reads it; `None` where the pod asks for nothing, or has its sidecar.
+    /// Reads the options; `None` if the pod requests no sidecar or already has one.
     ///
     /// # Errors
-    /// With the reason why this pod can have none.
+    /// Fails with the reason if the pod cannot have a sidecar.
     pub(super) fn of(pod: &Value, namespace: &Marks, usual: &Resources) -> Result<Option<Self>, String> {
         let own = pod["metadata"]["labels"][LABEL].as_str();
         let asked = own.or(namespace.labels.get(LABEL).map(String::as_str)) == Some("enabled");
@@ -104,7 +104,7 @@ impl Wish {
     }
 }
 
-/// Refuses pods in which a sidecar does not work. They would wait for it for ever.
+/// Rejects pods in which a sidecar cannot work. They would wait for it forever.
 fn fits(pod: &Value) -> Result<(), String> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {
@@ -128,14 +128,14 @@ fn fits(pod: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether names of the cluster's Services can mean something to the pod. That of the agent is completed by a search domain.
+/// Whether the pod can resolve the cluster's Service names. The agent's name needs a search domain.
 fn knows_services(spec: &Value) -> bool {
     let searches = spec["dnsConfig"]["searches"].as_array();
     !matches!(spec["dnsPolicy"].as_str(), Some("Default" | "None"))
         || searches.is_some_and(|all| !all.is_empty())
 }
 
-/// Refuses pods whose containers have a port that the sidecar needs.
+/// Rejects pods whose containers use a port that the sidecar needs.
 fn has_room(pod: &Value, outbound: &[Outbound]) -> Result<(), String> {
     let spec = &pod["spec"];
     let containers = [&spec["containers"], &spec["initContainers"]].into_iter().filter_map(Value::as_array);
@@ -150,7 +150,7 @@ fn has_room(pod: &Value, outbound: &[Outbound]) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads an annotation that lists something.
+/// Parses a comma-separated annotation.
 fn list<T, E: Display>(
     name: &str,
     text: &str,
@@ -168,7 +168,7 @@ fn outbound(text: &str) -> Result<Outbound, String> {
         let (import, local) = text.split_once('=')?;
         let (service, port) = import.split_once(':')?;
         let service = ServiceKey::parse(service).ok()?;
-        // The sidecar has no right to lower ones.
+        // The sidecar cannot bind privileged ports.
         let local = local.parse::<u16>().ok().filter(|local| *local >= 1024)?;
         Some(Outbound { service, port: port.parse().ok()?, local })
     };

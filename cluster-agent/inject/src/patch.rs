@@ -1,7 +1,7 @@
-//! The change to a pod, as a JSON patch. Pure; made twice it changes nothing more.
+//! Builds the JSON patch for a pod. Pure and idempotent.
 //!
-//! The sidecar is an init container that goes on running: it is ready before the application starts, and ends after it. Before it, where
-//! the kernel is to redirect connections, one with CAP_NET_ADMIN writes the rules and ends.
+//! The sidecar is a restartable init container: it is ready before the application starts, and stops after it. With capture,
+//! an init container with CAP_NET_ADMIN runs first, writes the redirect rules and exits.
 
 use super::inbound::Inbound;
 use super::options::Wish;
@@ -13,35 +13,35 @@ use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
 use serde_json::{Map, Value, json};
 
-/// What the sidecar gets its identity with, and where it mounts that.
+/// The volume with the sidecar's token and roots, and its mount path.
 pub(super) const VOLUME: &str = "sealane-identity";
 const MOUNT: &str = "/var/run/sealane";
-/// Where it keeps its identity and its last configuration, so that it can restart while no agent answers.
+/// The volume for the sidecar's identity and last configuration, so that it can restart while no agent is reachable.
 pub(super) const STATE: &str = "sealane-state";
 const STATE_MOUNT: &str = "/var/lib/sealane";
-/// The most that may be there, of the memory that the sidecar may take. While a configuration is written, the former one is there too.
+/// It counts against the sidecar's memory limit. While a configuration is written, the previous one is stored too.
 const STATE_SIZE: &str = "64Mi";
 
-/// How long a pod waits for its sidecar, which waits for its agent, before the sidecar is started anew, in seconds.
+/// How long the startup probe lets the sidecar wait for its agent before the kubelet restarts it.
 const PATIENCE: u32 = 600;
-/// How long a ServiceAccount token is valid, in seconds; the kubelet renews it before.
+/// The lifetime of the ServiceAccount token. The kubelet renews it in time.
 const TOKEN: u32 = 3600;
 
-/// What the kernel redirects.
+/// Which traffic is redirected to the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Capture<'a> {
-    /// What goes to these ranges, and, where a policy asks for it, what comes to the application's own ports.
+    /// Outbound traffic to these ranges, and inbound traffic if a policy requires it.
     Redirect(&'a [Cidr], Option<&'a Inbound>),
-    /// Nothing.
+    /// No traffic is redirected.
     Explicit,
 }
 
-/// Whether a pod has its sidecar.
+/// Whether the sidecar is already injected into the pod.
 pub(super) fn is_done(pod: &Value) -> bool {
     init_container(pod, PROXY).is_some()
 }
 
-/// The init container with this name.
+/// Finds the pod's init container with this name.
 pub(super) fn init_container<'a>(pod: &'a Value, name: &str) -> Option<&'a Value> {
     pod["spec"]["initContainers"].as_array()?.iter().find(|container| container["name"] == name)
 }
@@ -60,7 +60,7 @@ pub(super) fn annotation_path(name: &str) -> String {
     format!("/metadata/annotations/{}", name.replace('~', "~0").replace('/', "~1"))
 }
 
-/// Adds the sidecar. `note` is what its owner should know.
+/// The patch that adds the sidecar. `note` is a warning for the pod's owner.
 pub(super) fn inject(
     pod: &Value,
     wish: &Wish,
@@ -78,7 +78,7 @@ pub(super) fn inject(
         marks.push((INJECTED_UID, uid.to_string()));
     }
     if is_inbound && !wish.open_ports.is_empty() {
-        // The namespace may have said it, and policies say of which pods it is so.
+        // Copy the ports to the pod: they may come from the namespace, and policy status lists such pods.
         let ports: Vec<String> = wish.open_ports.iter().map(ToString::to_string).collect();
         marks.push((OPEN_PORTS, ports.join(",")));
     }
@@ -87,7 +87,7 @@ pub(super) fn inject(
     if pod["spec"]["serviceAccountName"].is_null() {
         changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
     }
-    // First, while each container is where the pod has it.
+    // Rewrite the probes first, while the containers still have their original indices.
     if let Capture::Redirect(_, Some(inbound)) = capture {
         changes.extend(inbound.changes());
     }
@@ -96,12 +96,12 @@ pub(super) fn inject(
     changes
 }
 
-/// Says why a pod has none.
+/// The patch that records why a pod gets no sidecar.
 pub(super) fn refuse(pod: &Value, reason: &str) -> Vec<Value> {
     annotate(pod, &[(STATUS, one_line(format!("not injected: {reason}")))])
 }
 
-/// Has a pod say this.
+/// The patch that sets annotations.
 pub(super) fn annotate(pod: &Value, marks: &[(&str, String)]) -> Vec<Value> {
     let add = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
     if pod["metadata"]["annotations"].is_object() {
@@ -112,7 +112,7 @@ pub(super) fn annotate(pod: &Value, marks: &[(&str, String)]) -> Vec<Value> {
     vec![add("/metadata/annotations".to_owned(), Value::Object(all))]
 }
 
-/// Puts values before all others of a list in the pod's specification.
+/// The patch that prepends values to a list in the pod's spec.
 fn put(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
     let path = format!("/spec/{list}");
     if !pod["spec"][list].is_array() {
@@ -122,7 +122,7 @@ fn put(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
     values.into_iter().rev().map(|value| json!({"op": "add", "path": first, "value": value})).collect()
 }
 
-/// The containers, in the order in which they start.
+/// Builds the injected containers, in startup order.
 pub(super) fn containers(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Vec<Value> {
     let rules = match capture {
         Capture::Redirect(ranges, inbound) => Some(rules(wish, (ranges, inbound), settings)),
@@ -155,7 +155,8 @@ fn rules(wish: &Wish, (ranges, inbound): (&[Cidr], Option<&Inbound>), settings: 
     args.extend(wish.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
     args.extend(inbound.into_iter().flat_map(Inbound::of_rules));
     let mut container = container(RULES, &args, wish, settings);
-    // A capability is only root's, where the container's runtime gives no other user one. It is of the pod's own network.
+    // Run as root, because container runtimes grant added capabilities only to root. NET_ADMIN applies only to the pod's
+    // network namespace.
     container["securityContext"] = json!({
         "runAsUser": 0,
         "runAsGroup": 0,
@@ -174,13 +175,13 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
     args.push(format!("--agent={}", settings.agent));
     args.push(format!("--service-account-token-file={MOUNT}/token"));
     args.push(format!("--agent-root-file={MOUNT}/{}", roots_config_map::KEY));
-    // One of its own in the volume, which others must not read.
+    // A private subdirectory, which other users must not read.
     args.push(format!("--dir={STATE_MOUNT}/proxy"));
     args.push(format!("--inbound=[::]:{INBOUND}"));
     args.push(format!("--admin=[::]:{ADMIN}"));
     if let Capture::Redirect(_, inbound) = capture {
         args.push(format!("--capture=[::]:{CAPTURE}"));
-        // Every container has these variables, and the kubelet puts them in.
+        // Every container has these variables, and the kubelet expands them.
         args.push(format!("--test-capture={TEST}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"));
         args.extend(inbound.into_iter().flat_map(Inbound::of_proxy));
     }
@@ -196,7 +197,7 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
             {"name": "sealane", "containerPort": INBOUND, "protocol": "TCP"},
             {"name": "sealane-admin", "containerPort": ADMIN, "protocol": "TCP"},
         ],
-        // The application starts once its connections are served.
+        // The startup probe delays the application until the sidecar can serve its connections.
         "startupProbe": {"httpGet": asked("/readyz"), "periodSeconds": 1, "failureThreshold": PATIENCE},
         "livenessProbe": {"httpGet": asked("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6},
         "securityContext": {
@@ -221,8 +222,8 @@ fn proxy(wish: &Wish, capture: Capture<'_>, settings: &Settings) -> Value {
     container
 }
 
-/// What the sidecar gets its identity with and knows its agent by, and what it keeps. The latter is in memory, so no key comes to the
-/// node's disk, and ends with the pod.
+/// The volume with the token and the agent's roots, and the state volume. The state is in memory, so no key reaches the
+/// node's disk, and it ends with the pod.
 pub(super) fn volumes(settings: &Settings) -> [Value; 2] {
     let token = json!({"path": "token", "audience": settings.audience, "expirationSeconds": TOKEN});
     let file = json!({"key": roots_config_map::KEY, "path": roots_config_map::KEY});

@@ -24,23 +24,23 @@ pub(super) fn is_fargate(pod: &Value) -> bool {
         || pod["metadata"]["labels"]["eks.amazonaws.com/fargate-profile"].is_string()
 }
 
-/// Which sidecar the cluster admits. The texts are the API server's reasons against a better one.
+/// The sidecar variant that the cluster admits. Each text is the API server's reason for rejecting a better variant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The sidecar that the pod asks for.
+    /// Inject the sidecar that the pod requests.
     Requested,
-    /// A sidecar without capture.
+    /// Inject a sidecar without traffic capture.
     Explicit(String),
-    /// A sidecar without capture that runs with the pod's own UID.
+    /// Inject a sidecar without traffic capture that runs with the pod's own UID.
     PodUid(String),
-    /// No sidecar.
+    /// Admit the pod without a sidecar.
     NoSidecar(String),
-    /// Not even the pod without a sidecar.
+    /// The pod is rejected even without a sidecar.
     PodRefused(String),
 }
 
 impl Verdict {
-    /// The verdict after the requested sidecar was refused, from the refusals of the other variants.
+    /// Chooses the fallback after the requested sidecar was refused, based on the dry-run results of the other variants.
     pub(super) fn fallback(requested: String, [explicit, pod_uid, bare]: [Option<String>; 3]) -> Self {
         match (explicit, pod_uid, bare) {
             (None, _, _) => Verdict::Explicit(requested),
@@ -65,11 +65,11 @@ fn is_same_cause(one: &str, other: &str) -> bool {
     cause(one) == cause(other)
 }
 
-/// The answer to the API server.
+/// The patch and warning of an admission response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) changes: Vec<Value>,
-    /// Shown to the pod's creator.
+    /// A warning shown to the pod's creator.
     pub(super) warning: Option<String>,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct PodReview {
     pub(super) namespace: Namespace,
     /// The pod without a sidecar.
     pub(super) pod: Value,
-    /// Removes the sidecar that a saved pod brings along.
+    /// The patch that removes the sidecar of a saved pod.
     pub(super) removal: Vec<Value>,
     /// The cluster's Service ranges; empty while unknown.
     pub(super) ranges: Vec<Cidr>,
@@ -88,7 +88,7 @@ pub(super) struct PodReview {
     pub(super) settings: Arc<Settings>,
 }
 
-/// Identifies the configuration that a sidecar was made for.
+/// The fingerprint of the configuration that a sidecar was injected for.
 pub(super) fn fingerprint(settings: &Settings, namespace: &Namespace, ranges: &[Cidr]) -> String {
     let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
     let inputs = json!([settings.image, settings.agent, settings.audience, namespace.as_str(), ranges]);
@@ -103,13 +103,13 @@ pub(super) fn has_foreign_sidecar(pod: &Value, fingerprint: &str) -> bool {
 }
 
 impl PodReview {
-    /// Takes the pod's sidecar out, if it has one.
+    /// Removes the pod's sidecar, if it has one.
     pub(super) fn without_sidecar(self) -> Result<Self, String> {
         let removal = strip::sidecar(&self.pod);
         Ok(PodReview { pod: patch::apply(&self.pod, &removal)?, removal, ..self })
     }
 
-    /// The sidecar that fits the pod and its namespace, or the final answer if there is to be none.
+    /// The injection options for the pod and its namespace, or the final outcome if the pod gets no sidecar.
     pub(super) fn wish(&self, namespace: &NamespaceState) -> Result<Wish, Outcome> {
         let wish = Wish::of(&self.pod, &namespace.marks, &self.settings.resources);
         let wish = wish.map_err(|reason| self.refused(&reason))?.ok_or_else(Outcome::default)?;
@@ -122,7 +122,7 @@ impl PodReview {
         wish.mode == Mode::Redirect && !is_fargate(&self.pod)
     }
 
-    /// The answer for a verdict.
+    /// Builds the admission outcome for a verdict.
     pub(super) fn outcome(&self, wish: &Wish, verdict: &Verdict) -> Outcome {
         let Outcome { changes, warning } = self.patch(wish, verdict);
         Outcome { changes: [self.removal.clone(), changes].concat(), warning }
@@ -145,7 +145,8 @@ impl PodReview {
                 changes: patch::refuse(&self.pod, reason),
                 warning: Some(format!("the pod gets no sidecar: {reason}")),
             },
-            // The API server tells the creator itself. The status counts only if the pod is admitted after all.
+            // The API server reports the refusal to the creator itself. The status annotation matters only if the pod is
+            // admitted after all.
             Verdict::PodRefused(reason) => Outcome {
                 changes: patch::refuse(
                     &self.pod,

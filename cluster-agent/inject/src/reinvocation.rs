@@ -1,9 +1,10 @@
-//! A pod that has its sidecar, when the API server asks once more because another webhook changed it after that. Pure.
+//! Webhook reinvocation: updates an injected pod after another webhook changed it. Pure.
 //!
-//! Law: what is done stays. Where the sidecar stands before the application's ports, it also answers the new probes of the kubelet. If
-//! something new keeps it from that, the ports are as open as those of a pod that had it from its start on.
+//! Invariant: earlier changes stay. If the sidecar captures inbound traffic, it also takes over the new kubelet probes. If a
+//! new change prevents capture, the ports are left open, as if the pod had had that change from the start.
 //!
-//! A container that was put before the sidecar would wait for its own startup probe for ever: then the sidecar comes first again.
+//! A container inserted before the sidecar would wait forever for its startup probe, so the sidecar is moved to the front
+//! again.
 
 use super::inbound::{self, Inbound};
 use super::patch::annotate;
@@ -12,9 +13,9 @@ use sealane_core::labels::{PROXY, RULES, STATUS};
 use sealane_core::text::one_line;
 use serde_json::{Value, json};
 
-/// One of our containers.
+/// An injected init container.
 struct Ours {
-    /// Which one of the init containers it is.
+    /// Its index among the init containers.
     at: usize,
     args: Vec<String>,
 }
@@ -27,23 +28,23 @@ impl Ours {
         Some(Ours { at, args: args.collect::<Option<_>>()? })
     }
 
-    /// The change that gives it these arguments instead.
+    /// The patch operation that replaces its arguments.
     fn told(&self, args: &[String]) -> Value {
         json!({"op": "add", "path": format!("/spec/initContainers/{}/args", self.at), "value": args})
     }
 }
 
-/// Puts the container at this place before all others.
+/// The patch operation that moves this init container to the front.
 fn first(at: usize) -> Value {
     json!({"op": "move", "from": format!("/spec/initContainers/{at}"), "path": "/spec/initContainers/0"})
 }
 
-/// The changes that are still to be made, and what the pod's owner should know of them.
+/// The remaining patch operations, and a warning for the pod's owner.
 pub(super) fn complete(pod: &Value) -> (Vec<Value>, Option<String>) {
     let ours = Ours::of(pod, RULES).zip(Ours::of(pod, PROXY));
     let captured = ours.and_then(|(rules, proxy)| Some((inbound::left_out(&rules.args)?, rules, proxy)));
     let Some((open, rules, proxy)) = captured else { return (Vec::new(), None) };
-    // Probes that go to the sidecar already come to a port that is left out.
+    // Probes that were already rewritten target an excluded port.
     match Inbound::of(pod, &open) {
         Ok(inbound) => {
             let mut changes: Vec<Value> = inbound.changes().collect();
@@ -51,7 +52,7 @@ pub(super) fn complete(pod: &Value) -> (Vec<Value>, Option<String>) {
                 changes.push(proxy.told(&inbound.added_to(&proxy.args)));
             }
             if inbound.has_before(proxy.at) {
-                // The rules are written before the sidecar starts: its own move has shifted them.
+                // The rules container must run before the sidecar. Moving the sidecar may have shifted its index.
                 changes.extend([first(proxy.at), first(rules.at + usize::from(rules.at < proxy.at))]);
             }
             (changes, None)

@@ -1,15 +1,15 @@
-//! What a sidecar is given and may take, as `cpu=10m,memory=24Mi`.
+//! The sidecar's resource requests and limits, written as `cpu=10m,memory=24Mi`.
 //!
-//! Law: what comes out is taken by the API server, which would refuse the whole pod for one wrong amount.
+//! Invariant: every result is valid for the API server, which would reject the whole pod for one invalid quantity.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The resources that can be stated.
+/// The resource names that can be set for the sidecar.
 const KINDS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
-/// Amounts of resources.
+/// Resource quantities by resource name, such as `cpu=10m,memory=24Mi`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Amounts(BTreeMap<String, String>);
 
@@ -64,7 +64,7 @@ pub(super) fn quantity(text: &str) -> Option<u128> {
     let exponent = exponent + 3 - i32::try_from(fraction.len()).ok()?;
     let scale = 10u128.checked_pow(exponent.unsigned_abs())?;
     let amount = if exponent < 0 { digits.div_ceil(scale) } else { digits.checked_mul(scale)? };
-    // Kubernetes caps quantities here. It also leaves room for arithmetic.
+    // Kubernetes caps quantities at this value. The cap also leaves room for arithmetic.
     (amount <= u128::from(u64::MAX) * 1_000).then_some(amount)
 }
 
@@ -75,20 +75,20 @@ fn thousandths(amount: &str) -> Option<u128> {
     quantity(amount).filter(|_| (1..=12).contains(&whole.len()) && (1..=3).contains(&part.len()))
 }
 
-/// What a container is given, and what it may take.
+/// A container's resource requests and limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Resources {
-    /// What it is given.
+    /// The requests.
     pub requests: Amounts,
-    /// What it may take.
+    /// The limits.
     pub limits: Amounts,
 }
 
 impl Resources {
-    /// With what a pod says. Of a resource that it names, only that counts.
+    /// Applies a pod's overrides. Naming a resource replaces both its default request and its default limit.
     ///
     /// # Errors
-    /// When a container would be given more than it may take.
+    /// Fails if a request exceeds its limit.
     pub fn but(&self, requests: Amounts, limits: Amounts) -> Result<Self, String> {
         let mut changed = self.clone();
         for kind in requests.0.keys().chain(limits.0.keys()) {
@@ -106,7 +106,7 @@ impl Resources {
         Ok(changed)
     }
 
-    /// As a container states it.
+    /// The container's `resources` field.
     pub(super) fn json(&self) -> Value {
         json!({ "requests": self.requests.0, "limits": self.limits.0 })
     }

@@ -1,6 +1,7 @@
-//! Answers the API server (`AdmissionReview` of `admission.k8s.io/v1`), over TLS with a certificate of our own.
+//! The webhook's HTTPS server for `AdmissionReview` requests (`admission.k8s.io/v1`), with a certificate from the cluster's
+//! CA.
 //!
-//! Everybody in the cluster may ask: an answer tells only what a pod would become, and why a dry run refused it. So requests are
+//! Clients are not authenticated: a response reveals only the patch for a pod and why a dry run refused it. So requests are
 //! bounded in size, time and number.
 
 use super::injector::Injector;
@@ -25,18 +26,18 @@ use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The largest request: an API server takes objects of 3 MiB at most.
+/// An API server accepts objects of at most 3 MiB.
 const LARGEST: usize = 4 << 20;
-/// How long reading a request, or draining, may take: the API server waits for 3 s.
+/// The timeout for reading a webhook request, and for draining. The API server waits for 3 s.
 const ANSWER: Duration = Duration::from_millis(2_700);
-/// Connections: API servers are few, and each has a few.
+/// There are few API servers, each with a few connections.
 const CONNECTIONS: usize = 64;
-/// How often it is looked whether the certificate is due.
+/// How often to check whether the certificate needs renewal.
 const LOOK: Duration = Duration::from_secs(5);
-/// The most characters of a warning that the API server passes on.
+/// The maximum length, in characters, of a warning that the API server passes on.
 const WARNING: usize = 250;
 
-/// What the API server asks.
+/// The API server's request.
 #[derive(Debug, Deserialize)]
 struct Review {
     request: Asked,
@@ -84,7 +85,7 @@ async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Respons
     }
 }
 
-/// The answer as the API server reads it. Every pod is admitted.
+/// The `AdmissionReview` response. Every pod is admitted.
 fn review(uid: &str, outcome: &Outcome) -> Value {
     let mut response = json!({"uid": uid, "allowed": true});
     if !outcome.changes.is_empty() {
@@ -104,7 +105,7 @@ fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
     response
 }
 
-/// Serves until stopped.
+/// Serves the injection webhook until stopped.
 pub(super) async fn serve(
     listener: TcpListener,
     identity: Identity,
@@ -120,7 +121,7 @@ pub(super) async fn serve(
     };
     let acceptor = Acceptor {
         listener,
-        // An API server shows no certificate, unless it is configured to.
+        // By default an API server presents no client certificate.
         tls: tls::server_config(&identity, ClientAuth::None, &[tls::ALPN_HTTP1]),
         limits,
         revocations: Revocations::none(),
@@ -133,7 +134,7 @@ pub(super) async fn serve(
     serve_http(acceptor, service).await;
 }
 
-/// Renews the certificate at half of its life, and when the cluster has another root.
+/// Renews the certificate at half of its lifetime, and after a root rotation.
 pub(super) async fn renew(
     ca: Arc<Ca>,
     identity: Identity,

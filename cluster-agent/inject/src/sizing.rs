@@ -1,7 +1,8 @@
 //! Fits the sidecar's requests and limits to its pod and namespace. Pure.
 //!
-//! It mirrors the API server's rules for pod-level resources, QoS classes, LimitRanges and ResourceQuotas. The dry run verifies
-//! the result. The capture container gets the same amounts: it exits before the sidecar starts, so it adds nothing to the pod's total.
+//! The sizing mirrors the API server's rules for pod-level resources, QoS classes, LimitRanges and ResourceQuotas. The dry
+//! run verifies the result. The capture container gets the same amounts: it exits before the sidecar starts, so it adds
+//! nothing to the pod's total.
 //!
 //! All amounts are in thousandths of their unit.
 
@@ -10,16 +11,16 @@ use serde_json::Value;
 
 const MIB: u128 = 1_000 << 20;
 
-/// A resource that a sidecar can state.
+/// A kind of resource that a sidecar can request or limit.
 struct Kind {
     name: &'static str,
-    /// Whether it counts for the QoS class, can be set at pod level, and must be stated under a quota.
+    /// Whether the resource counts for the QoS class, can be set at pod level, and must be specified under a quota.
     is_compute: bool,
-    /// The limit to use if one is required and nothing gives a value.
+    /// The resource limit to use if one is required and none is configured.
     default_limit: u128,
-    /// Below this limit the sidecar does not start.
+    /// The lowest resource limit with which the sidecar can start.
     min_limit: u128,
-    /// Computed amounts are multiples of this.
+    /// The granularity of computed resource amounts.
     step: u128,
 }
 
@@ -58,7 +59,7 @@ impl Pair {
     }
 }
 
-/// What one resource of the sidecar must satisfy.
+/// The constraints on the sidecar's request and limit for one resource.
 #[derive(Debug, Default)]
 struct Bounds {
     min: u128,
@@ -66,7 +67,7 @@ struct Bounds {
     max_limit: Option<u128>,
     /// Each entry means: limit <= request * ratio / 1000 + slack.
     ratios: Vec<(u128, u128)>,
-    /// What a LimitRange would fill in. Stating it here keeps the request below the limit.
+    /// The defaults that a LimitRange would fill in. Setting them explicitly keeps the request below the limit.
     defaults: Pair,
     needs_request: bool,
     needs_limit: bool,
@@ -75,7 +76,7 @@ struct Bounds {
 /// The resources closest to `wanted` that keep the pod valid, and a Guaranteed pod Guaranteed.
 ///
 /// # Errors
-/// If the pod or its namespace leaves too little for a working sidecar.
+/// Fails if the pod or its namespace leaves too few resources for a working sidecar.
 pub(super) fn fit(wanted: &Resources, pod: &Value, constraints: &Constraints) -> Result<Resources, String> {
     let spec = &pod["spec"];
     let mut fitted = Resources::default();
@@ -208,7 +209,8 @@ fn lower(bound: &mut Option<u128>, to: Option<u128>) {
     *bound = bound.iter().copied().chain(to).min();
 }
 
-/// What is left of a budget. A pod that exceeds it by itself sets no bound: the API server refuses that pod anyway.
+/// The remainder of a resource budget. A pod that exceeds the budget by itself sets no bound: the API server refuses that
+/// pod anyway.
 fn room(budget: Option<u128>, used: Option<u128>) -> Option<u128> {
     budget?.checked_sub(used.unwrap_or(0))
 }
@@ -221,7 +223,8 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// The containers' peak: init containers run one by one, beside the sidecars that started before them.
+/// The peak resource use of the pod's containers. Init containers run one by one, beside the sidecars that started before
+/// them.
 fn container_total(spec: &Value, kind: &Kind) -> Pair {
     let total = |field: &str| {
         let of = |container: &Value| amount(&container["resources"][field][kind.name]);

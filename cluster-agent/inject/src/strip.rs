@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// The JSON patch that undoes an injection; empty for a pod without a sidecar.
 pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
     let Some(proxy) = patch::init_container(pod, PROXY) else { return Vec::new() };
-    // Probes first: their paths have the indexes of the containers.
+    // Restore the probes first: their JSON paths contain container indexes.
     let mut changes = inbound::restore_probes(pod, proxy);
     let remove = |path: String| json!({"op": "remove", "path": path});
     for (list, names) in [("initContainers", [RULES, PROXY]), ("volumes", [VOLUME, STATE])] {

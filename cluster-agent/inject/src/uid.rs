@@ -1,6 +1,6 @@
 //! Chooses the sidecar's UID. Pure.
 //!
-//! The capture rules exempt this UID, so no other container of the pod may have it.
+//! The capture rules exempt the sidecar's UID, so no other container of the pod may use it.
 
 use super::options::Marks;
 use sealane_core::labels::{PROXY_UID, USER};

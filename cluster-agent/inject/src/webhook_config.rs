@@ -1,8 +1,8 @@
-//! Keeps the API server able to ask: it knows the webhook by the cluster's roots, which change. And tells people when it does not ask.
+//! Keeps the webhook's `caBundle` in sync with the cluster's roots, and warns when the API server does not call the webhook.
 //!
-//! An agent that starts is not ready before the API server can verify it, so that who waits for the agent gets sidecars.
+//! A starting agent is not ready until the API server can verify it, so pods created after the agent is ready get sidecars.
 //!
-//! Law: written only while the Lease is held, and nothing but `caBundle`, in the one configuration of our name.
+//! Invariant: only the leader writes, and only `caBundle` in Sealane's own webhook configuration.
 
 use super::dry_run;
 use data_encoding::BASE64;
@@ -20,44 +20,44 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The webhook's configuration, as the chart names it.
+/// The name of the chart's MutatingWebhookConfiguration.
 const CONFIGURATION: &str = "sealane-injection";
-/// The Service by which the API server reaches the webhook.
+/// The name of the Service through which the API server reaches the webhook.
 pub(super) const SERVICE: &str = "sealane-webhook";
 
-/// How often it is looked whether the configuration is right: an upgrade of the chart may have made it anew.
+/// How often the configuration is checked. A chart upgrade may have recreated it.
 const LOOK: Duration = Duration::from_secs(10);
-/// The same while the agent is not ready for that alone.
+/// The check interval while this blocks readiness.
 const SOON: Duration = Duration::from_secs(1);
-/// How long an agent is not ready because of what another has to write: longer than a dead holder keeps the Lease.
+/// How long readiness waits for another party's write. It is longer than a dead leader keeps the Lease.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How often it is tried whether the API server reaches the webhook.
+/// How often to test that the API server reaches the webhook.
 const REACH: Duration = Duration::from_secs(600);
 
-/// Why an agent is not ready that has just started.
+/// The not-ready reason of an agent that has just started.
 pub(super) const UNTOLD: &str =
     "the API server does not know the certificate of the webhook that adds sidecars yet";
 
-/// The API server may not know the webhook.
+/// The `caBundle` could not be confirmed or written.
 #[derive(Debug, thiserror::Error)]
 enum HookError {
-    /// It did not answer.
+    /// The API server did not answer in time.
     #[error("the API server did not answer within {WRITE:?}")]
     Silent,
-    /// It refused.
+    /// The API server rejected the request.
     #[error("{}", why(.0))]
     Call(kube::Error),
-    /// There is nothing to write to.
+    /// The webhook configuration does not exist.
     #[error(
         "there is no MutatingWebhookConfiguration {CONFIGURATION}: the chart makes it with injection.enabled=true"
     )]
     Absent,
-    /// It is for another replica to write.
+    /// The `caBundle` is stale, and only the leader may write it.
     #[error("the replica that holds the Lease has not written the certificate yet")]
     Anothers,
 }
 
-/// Looks until stopped. Every replica publishes in `fails_open` whether the `failurePolicy` is `Ignore`.
+/// Reconciles the `caBundle` until stopped. Every replica publishes in `fails_open` whether the `failurePolicy` is `Ignore`.
 pub(super) async fn keep(
     client: Client,
     bell: Option<Bell>,
@@ -67,7 +67,7 @@ pub(super) async fn keep(
     stop: CancellationToken,
 ) {
     let begun = Instant::now();
-    // Once an API server has been told, it takes a moment until it asks.
+    // Delay the first reachability check: the API server needs a moment to use a new `caBundle`.
     let (mut told, mut due) = (None, begun + LOOK * 2);
     let (mut pause, mut leads) = (Duration::ZERO, false);
     loop {
@@ -105,14 +105,14 @@ pub(super) async fn keep(
     }
 }
 
-/// Why an agent that has waited so long is not ready yet. What it is not for this agent to write does not keep it for ever.
+/// The not-ready reason after `waited`. A write that is not this agent's job does not block readiness forever.
 fn unready(result: &Result<(), HookError>, leads: bool, waited: Duration) -> Option<String> {
     let error = result.as_ref().err()?;
     let is_anothers = !leads || matches!(error, HookError::Absent);
     (!is_anothers || waited < PATIENCE).then(|| format!("{UNTOLD}: {error}"))
 }
 
-/// Writes the roots into the configuration where they are missing, if this replica may.
+/// Writes the roots into the configuration if they differ and this replica is the leader.
 async fn set(
     client: &Client,
     bundle: &str,
@@ -145,7 +145,7 @@ async fn set(
     written.map_err(|_| HookError::Silent)?.map_err(HookError::Call).map(drop)
 }
 
-/// What to tell people if the API server does not ask us about a pod that it pretends to make.
+/// Creates a pod as a dry run. Returns a warning if the API server did not call the webhook.
 async fn unreached(client: &Client) -> Option<String> {
     let pod = json!({
         "apiVersion": "v1",
@@ -158,12 +158,12 @@ async fn unreached(client: &Client) -> Option<String> {
         }], "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}}},
     });
     let pod: DynamicObject = serde_json::from_value(pod).ok()?;
-    // Every cluster has this namespace.
+    // Use the namespace `default`, which every cluster has.
     let made = timeout(WRITE, dry_run::create(client, "default", &pod)).await.ok()?;
     judge(made.map_err(|error| why(&error)))
 }
 
-/// Only a pod that was made, or that the webhook itself kept from it, tells something.
+/// Only an admitted pod, or a failed webhook call, is conclusive.
 fn judge(made: Result<DynamicObject, String>) -> Option<String> {
     let why = match made {
         Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS) => return None,
@@ -188,7 +188,7 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::{Arc, Mutex};
 
-    /// An API server with the configuration as the chart makes it, which keeps what is applied.
+    /// A mock API server that has the chart's webhook configuration and stores patches.
     fn api_server() -> (Client, Arc<Mutex<Option<Value>>>) {
         let kept: Arc<Mutex<Option<Value>>> = Arc::default();
         let state = kept.clone();

@@ -1,7 +1,7 @@
-//! The way to the cluster's API server.
+//! The Kubernetes API client.
 //!
-//! Every request has an end: connecting, writing and waiting for an answer are bounded here, for whoever uses the client.
-//! A watch is a request whose answer lasts [`WATCH`]; with it, an API server that went silent is noticed.
+//! Every request has connect, write and read timeouts, set here for all users of the client. A watch lasts
+//! [`WATCH_TIMEOUT`], so an unresponsive API server is detected.
 
 use super::error_text::{self, why};
 use super::kubeconfig;
@@ -23,68 +23,66 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tower::ServiceBuilder;
 
-/// How long the API server may take to accept a connection.
 const CONNECT: Duration = Duration::from_secs(5);
-/// How long TLS may take after that.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// How long one request, but for watches, may take: for whoever bounds a call.
+/// The timeout that callers apply to one request other than a watch.
 pub const REQUEST: Duration = Duration::from_secs(10);
-/// How long one watch lasts; the next one goes on where it ended.
+/// How long one watch lasts. The next one resumes where it ended.
 pub const WATCH: Duration = Duration::from_secs(50);
-/// How long a connection may be silent while an answer is due: a watch has its bookmark at its end at the latest.
+/// How long a connection may be silent while a response is due. A watch sends a bookmark by its end at the latest.
 const SILENCE: Duration = WATCH.saturating_add(REQUEST);
 
-/// How the agent stands in a Kubernetes cluster.
+/// The agent's settings for a Kubernetes cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kubernetes {
-    /// The file that says how the API server is reached; `None` for a pod of the cluster.
+    /// The kubeconfig file; `None` for in-cluster configuration.
     pub kubeconfig: Option<PathBuf>,
-    /// The file's context, where it is not the current one.
+    /// The kubeconfig context; `None` for the current one.
     pub context: Option<String>,
     /// The namespace of the agent's own Lease and Secrets, and of the AccessPolicies that apply to the whole cluster.
     pub namespace: Namespace,
-    /// What this replica calls itself.
+    /// The name of this replica.
     pub replica: String,
 }
 
-/// There is no way to the API server.
+/// No API client could be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The kubeconfig can not be used.
     #[error("--kubeconfig {path}: {}", error_text::kubeconfig(.source), path = .path.display())]
     Kubeconfig {
-        /// The file.
+        /// The path of the kubeconfig file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: KubeconfigError,
     },
     /// The kubeconfig's proxy can not be used.
     #[error("--kubeconfig {path}: {source}", path = .path.display())]
     Proxy {
-        /// The file.
+        /// The path of the kubeconfig file.
         path: PathBuf,
-        /// What is wrong with the address.
+        /// Why the proxy address is invalid.
         source: ProxyError,
     },
-    /// No kubeconfig was given, and this is no pod, or one without access.
+    /// No kubeconfig was given, and in-cluster configuration is unavailable.
     #[error("{}", error_text::in_cluster(.0))]
     InCluster(#[from] InClusterError),
-    /// The configuration makes no client.
+    /// The client could not be built from the configuration.
     #[error("cannot make a client of the API server: {}", why(.0))]
     Client(#[from] kube::Error),
 }
 
-/// Whether a write came too late: the object was changed, made or deleted meanwhile.
+/// Whether a write conflicted: the object was changed, created or deleted meanwhile.
 pub fn is_overtaken(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409 || status.is_not_found())
 }
 
-/// A client by a kubeconfig, else by what every pod is given. It dials nothing yet.
+/// Creates a client from a kubeconfig, or else from the in-cluster configuration. It does not connect yet.
 ///
-/// A forward proxy stands between where kubectl would use one: the kubeconfig's `proxy-url`, else that of the environment.
+/// It uses a forward proxy where kubectl would: the kubeconfig's `proxy-url`, else the environment's.
 ///
 /// # Errors
-/// When the kubeconfig, or the pod's token and root, can not be read.
+/// Fails if the kubeconfig, or the pod's token and root certificate, cannot be read.
 pub async fn client(args: &Kubernetes) -> Result<Client, ClientError> {
     let (mut config, egress) = match &args.kubeconfig {
         Some(path) => {
@@ -103,14 +101,14 @@ pub async fn client(args: &Kubernetes) -> Result<Client, ClientError> {
     config.connect_timeout = Some(CONNECT);
     config.write_timeout = Some(REQUEST);
     config.read_timeout = Some(SILENCE);
-    // Time that a connection spent idle is not time that an answer took.
+    // Do not count a connection's idle time towards the read timeout.
     config.reset_reader_on_write = true;
-    // The client takes its cryptography from the process. Somebody may have given it already; there is only one kind.
+    // kube uses the process-wide crypto provider. It may be installed already, and there is only one kind.
     let _ = rustls::crypto::CryptoProvider::clone(&tls::provider()).install_default();
     Ok(by(&config, egress)?)
 }
 
-/// The proxy that a kubeconfig names for the cluster of a context.
+/// The proxy URL that a kubeconfig sets for a context's cluster.
 fn proxy_of<'a>(file: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> {
     let context = context.or(file.current_context.as_deref())?;
     let context = file.contexts.iter().find(|named| named.name == context)?.context.as_ref()?;
@@ -118,9 +116,9 @@ fn proxy_of<'a>(file: &'a Kubeconfig, context: Option<&str>) -> Option<&'a str> 
     cluster.proxy_url.as_deref().filter(|address| !address.is_empty())
 }
 
-/// The library's own client, but with connections of ours, with tokens as kubectl reads them from files, with errors that name the
-/// server and the proxy, and without its retries: each loop tries again by itself and in its own time, since a write that waited
-/// in here might begin too late.
+/// Builds kube's client with Sealane's connector, kubectl-style token files, and errors that name the server and the proxy.
+/// It has no retries: each loop retries on its own schedule, because a write delayed here could start after the Lease
+/// expired.
 pub(super) fn by(config: &Config, egress: Egress) -> kube::Result<Client> {
     let connector = config.rustls_https_connector_with_connector(Connector::new(egress, CONNECT))?;
     let mut connector = TimeoutConnector::new(connector);
@@ -145,29 +143,29 @@ pub(super) fn by(config: &Config, egress: Egress) -> kube::Result<Client> {
     Ok(Client::new(service, config.default_namespace.clone()))
 }
 
-/// Which cluster this is could not be found out.
+/// The cluster's UID could not be determined.
 #[derive(Debug, thiserror::Error)]
 pub enum UidError {
     /// The API server refused, or could not be reached.
     #[error("cannot list the namespace kube-system (the agent's role needs list): {}", why(.0))]
     Call(#[from] kube::Error),
-    /// The API server did not answer.
+    /// The API server did not answer in time.
     #[error("the API server did not answer within {REQUEST:?} when asked for the namespace kube-system")]
     Silent,
-    /// There is none yet: the API server makes it when it begins.
+    /// kube-system does not exist yet. The API server creates it at startup.
     #[error("there is no namespace kube-system yet")]
     Absent,
-    /// It is no UID.
+    /// The UID is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
 }
 
-/// Which cluster this is: the UID of its namespace kube-system, which lives as long as the cluster does.
+/// The cluster's UID: that of its namespace kube-system, which lives as long as the cluster.
 ///
 /// # Errors
-/// When the API server does not tell now.
+/// Fails if the API server does not return it.
 pub async fn cluster_uid(client: &Client) -> Result<ClusterUid, UidError> {
-    // By a list, which the agent may do of all namespaces anyway.
+    // Use a list, which the agent's role already allows.
     let only = ListParams::default().fields("metadata.name=kube-system").limit(1);
     let namespaces: Api<K8sNamespace> = Api::all(client.clone());
     let found = timeout(REQUEST, namespaces.list_metadata(&only)).await.map_err(|_| UidError::Silent)??;
@@ -203,7 +201,7 @@ mod tests {
         assert!(matches!(client(&args(&path, Some("west"))).await, Err(ClientError::Kubeconfig { .. })));
     }
 
-    /// Answers each CONNECT with a refusal, and tells what was asked.
+    /// A proxy that refuses each CONNECT and reports the request.
     async fn refusing_proxy() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiver<String>) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! Why a request to the API server failed, in words that name the server.
+//! Error messages for failed API server requests. They name the server.
 
 use hyper_util::client::legacy;
 use kube::config::{InClusterError, KubeconfigError};
@@ -7,22 +7,22 @@ use kube::{Config, Error};
 use sealane_runtime::error_text::{causes, system};
 use tower::BoxError;
 
-/// No answer came from an API server.
+/// An API server could not be reached.
 #[derive(Debug, thiserror::Error)]
 #[error("{server}: {}", causes(&**source))]
 struct Unanswered {
-    /// Its URL.
+    /// The server's URL.
     server: String,
     source: BoxError,
 }
 
-/// Names the server that gave no answer: a kubeconfig has many, and the library names none.
+/// Adds the server's URL to transport errors. A kubeconfig has many servers, and kube's errors name none.
 pub(super) fn unanswered(config: &Config) -> impl Fn(legacy::Error) -> BoxError + Clone + use<> {
     let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
     move |error| Unanswered { server: server.clone(), source: error.into() }.into()
 }
 
-/// What the API server answered, or why it did not.
+/// Describes an API error or a transport error.
 #[must_use]
 pub fn why(error: &Error) -> String {
     let Error::Api(status) = error else { return causes(error) };
@@ -35,7 +35,7 @@ pub fn why(error: &Error) -> String {
     }
 }
 
-/// Why a kind of objects can not be watched.
+/// Describes a watch error.
 pub fn why_unwatched(error: &watcher::Error) -> String {
     match error {
         watcher::Error::InitialListFailed(error)
@@ -46,7 +46,7 @@ pub fn why_unwatched(error: &watcher::Error) -> String {
     }
 }
 
-/// Why a kubeconfig can not be used.
+/// Describes why a kubeconfig is unusable.
 pub(super) fn kubeconfig(error: &KubeconfigError) -> String {
     use KubeconfigError as K;
     match error {
@@ -64,7 +64,7 @@ pub(super) fn kubeconfig(error: &KubeconfigError) -> String {
     }
 }
 
-/// Why a pod has no way to its API server, or that this is no pod.
+/// Describes why in-cluster configuration is unavailable.
 pub(super) fn in_cluster(error: &InClusterError) -> String {
     match error {
         InClusterError::ReadEnvironmentVariable(_) => {
@@ -108,7 +108,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_does_not_answer_is_named() {
-        // Nobody listens on a port that was just given back.
+        // Nothing listens on a port that was just released.
         let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let _ = rustls::crypto::CryptoProvider::clone(&sealane_trust::tls::provider()).install_default();
         let config = Config::new(format!("http://{gone}").parse().unwrap());

@@ -1,4 +1,4 @@
-//! Events (`events.k8s.io/v1`) as the agent writes them.
+//! Records Kubernetes Events (`events.k8s.io/v1`).
 
 use super::REQUEST;
 use jiff::Timestamp;
@@ -12,29 +12,29 @@ use sealane_core::name::PodKey;
 use sealane_core::text::one_line;
 use tokio::time::timeout;
 
-/// The longest message, by the API.
+/// The API's limit.
 const LONGEST: usize = 1_000;
 
-/// What an Event says.
+/// The content of an Event.
 pub struct Said<'a> {
-    /// The object that it is about, with namespace and name.
+    /// The object that the Event is about, with namespace and name.
     pub regarding: ObjectReference,
-    /// Whether somebody should look after it.
+    /// Whether the type is `Warning` instead of `Normal`.
     pub is_warning: bool,
-    /// The reason, in one word.
+    /// The Event's reason, in one word.
     pub reason: &'a str,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
-    /// Who says it.
+    /// The reporting replica.
     pub replica: &'a str,
 }
 
-/// The name of an object as far as there is room for it in that of an Event, which has 253 characters at most.
+/// Truncates an object's name so that the Event's name stays within 253 characters.
 fn stem(name: &str) -> &str {
     name[..name.floor_char_boundary(230)].trim_end_matches(['.', '-'])
 }
 
-/// The Event.
+/// Builds the Event.
 pub fn event(said: Said<'_>, now: Timestamp) -> Event {
     let mut message = one_line(said.message);
     message.truncate(message.floor_char_boundary(LONGEST));
@@ -57,7 +57,7 @@ pub fn event(said: Said<'_>, now: Timestamp) -> Event {
     }
 }
 
-/// A pod, as an Event names it. Without its UID, `kubectl describe pod` does not show the Event.
+/// Builds an Event's object reference to a pod. Without the UID, `kubectl describe pod` does not show the Event.
 pub fn about_pod(pod: &PodKey, uid: Option<String>) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),
@@ -81,7 +81,7 @@ pub async fn tell(client: &Client, said: Said<'_>) -> kube::Result<Event> {
     events.create(&params, &event).await
 }
 
-/// Tells people of a cluster what is about the agent itself, by Events of its pod.
+/// Records Events about the agent itself, on its pod.
 #[derive(Clone)]
 pub struct Bell {
     client: Client,
@@ -89,13 +89,13 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// That of an agent in this pod.
+    /// Creates a recorder for the agent in this pod.
     #[must_use]
     pub fn new(client: Client, pod: PodKey) -> Self {
         Bell { client, pod }
     }
 
-    /// Writes a warning. One that can not be written is lost: the log says the same.
+    /// Records a warning. If that fails the Event is dropped; the log has the same message.
     pub async fn warn(&self, reason: &str, message: &str) {
         let (regarding, message) = (about_pod(&self.pod, None), message.to_owned());
         let said = Said { regarding, is_warning: true, reason, message, replica: &self.pod.name };

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 /// A kubeconfig with absolute paths, whose certificates and keys are plain UTF-8.
 #[derive(Debug)]
 pub struct Decoded {
-    /// Its content.
+    /// The parsed kubeconfig.
     pub config: Kubeconfig,
     /// Whether kubectl and Helm can use the original file.
     pub is_readable_by_kubectl: bool,
@@ -21,7 +21,7 @@ pub struct Decoded {
 /// Reads a kubeconfig. It may be a pipe.
 ///
 /// # Errors
-/// When it can not be read, or is no kubeconfig.
+/// Fails if the file cannot be read or is not a kubeconfig.
 pub fn read(path: &Path) -> Result<Decoded, KubeconfigError> {
     let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
     let bytes = Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
@@ -42,13 +42,14 @@ pub fn read(path: &Path) -> Result<Decoded, KubeconfigError> {
     Ok(Decoded { config, is_readable_by_kubectl })
 }
 
-/// Returns whether a certificate had to be converted.
+/// Resolves a kubeconfig cluster's paths and converts its certificate to UTF-8. Returns whether a conversion was needed.
 fn normalize_cluster(cluster: &mut Cluster, directory: &Path) -> bool {
     resolve(&mut cluster.certificate_authority, directory);
     convert_pem(&mut cluster.certificate_authority_data, &mut cluster.certificate_authority)
 }
 
-/// Returns whether a certificate or key had to be converted.
+/// Resolves a kubeconfig user's paths and converts its certificate and key to UTF-8. Returns whether a conversion was
+/// needed.
 fn normalize_user(user: &mut AuthInfo, directory: &Path) -> bool {
     for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
         resolve(path, directory);
@@ -59,7 +60,7 @@ fn normalize_user(user: &mut AuthInfo, directory: &Path) -> bool {
     {
         resolve(&mut exec.command, directory);
     }
-    // The library reveals a secret field only to serde.
+    // The kube crate exposes a secret field only through serde.
     let key = serde_json::to_value(&*user).ok();
     let mut key = key.and_then(|user| Some(user.get("client-key-data")?.as_str()?.to_owned()));
     let key_converted = convert_pem(&mut key, &mut user.client_key);
@@ -69,15 +70,15 @@ fn normalize_user(user: &mut AuthInfo, directory: &Path) -> bool {
     convert_pem(&mut user.client_certificate_data, &mut user.client_certificate) || key_converted
 }
 
-/// Paths in a kubeconfig are relative to its directory.
+/// Resolves a path in a kubeconfig relative to the kubeconfig's directory.
 fn resolve(path: &mut Option<String>, directory: &Path) {
     if let Some(path) = path.as_mut().filter(|path| !path.is_empty()) {
         *path = directory.join(&*path).to_string_lossy().into_owned();
     }
 }
 
-/// Embeds a PEM text as UTF-8 if it is in another encoding, and returns whether it did. What can not be read stays: the client
-/// reports it, if its context needs it.
+/// Embeds a PEM text as UTF-8 if it is in another encoding, and returns whether it did. An unreadable one is left alone: the
+/// client reports it if the context needs it.
 fn convert_pem(data: &mut Option<String>, path: &mut Option<String>) -> bool {
     let bytes = match (&*data, &*path) {
         (Some(data), _) => BASE64.decode(data.as_bytes()).ok(),

@@ -1,15 +1,15 @@
-//! Who of the replicas writes: one at a time holds the cluster's Lease (`coordination.k8s.io`).
+//! Leader election: only the replica that holds the cluster's Lease (`coordination.k8s.io`) writes.
 //!
-//! Law: a write that began while [`Leadership::may_write`] said yes, and ends within [`WRITE`] as every write must, is
-//! over before another replica may begin one. The holder's right ends by its own monotonic clock, one write before the
-//! Lease does; another replica takes the Lease only after it saw it unchanged for its whole duration by a clock of its own.
-//! A holder that was stopped for a while (SIGSTOP) finds its right over when it goes on. From a process that is known to be
-//! dead ([`Name`]) the Lease is taken at once: requests that the API server may still be at when its connection ends, and those
-//! of a holder that was stopped between its look at the time and its write, are bound to the versions that they change, or
-//! make only what is not there.
+//! Invariant: a write that starts while [`Leadership::may_write`] is true, and ends within [`LEADER_WRITE_TIMEOUT`] as every
+//! write must, is over before another replica may start one. The leader stops starting writes one write timeout before the
+//! Lease expires, by its own monotonic clock. Another replica takes the Lease only after seeing it unchanged for its whole
+//! duration, by its own clock. A leader that was paused (SIGSTOP) finds its permission expired when it resumes. The Lease of
+//! a process known to be dead ([`HolderIdentity`]) is taken immediately. That is safe because every write is conditional on
+//! a resource version or only creates a missing object. This covers requests that the API server is still processing, and a
+//! leader that was paused between its time check and its write.
 //!
-//! While no other holder is seen the *term* lasts, also when the right to write does not: an API server that is away for
-//! everybody does not end the catalog session.
+//! The *term* lasts until another holder is seen, even after the permission to write expired. So an API server outage does
+//! not end the catalog session.
 
 mod runner;
 
@@ -22,15 +22,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long a Lease holds without being renewed.
+/// How long a Lease is valid without renewal.
 pub const DURATION: Duration = Duration::from_secs(10);
-/// How long one write may take: a request under the Lease that takes longer must be given up.
+/// The timeout of every request made under the Lease.
 pub const WRITE: Duration = Duration::from_secs(4);
-/// How often it is renewed, or looked at.
+/// How often the Lease is renewed or polled.
 pub const RENEW: Duration = Duration::from_secs(2);
 
-/// Asks for something under the Lease, and waits no longer than one write may take; else says why there is no answer. `None`
-/// where the object was changed, made or deleted meanwhile.
+/// Runs a request under the Lease with the write timeout. Returns `None` on a conflict, and a message on other errors.
 ///
 /// # Errors
 /// When the request fails or times out.
@@ -46,50 +45,50 @@ pub async fn ask_in_term<T>(
     }
 }
 
-/// A process, and those before it.
+/// The identity of this process and of its dead predecessors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
-    /// What it calls itself: no other may have this name, not even one before it in the same pod.
+    /// This process's name. It is unique, even among processes of the same pod.
     pub own: String,
-    /// Processes that are gone.
+    /// The names of processes that are known to be dead.
     pub former: Vec<String>,
 }
 
-/// What a replica may do now.
+/// A replica's role in the leader election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Another replica writes, or nobody does.
+    /// Another replica is the leader, or none is.
     Follower,
-    /// This one does.
+    /// This replica is the leader.
     Leader {
-        /// Counts the times that the Lease was taken; higher ones are later.
+        /// Increases each time the Lease is acquired.
         term: u32,
-        /// When the right to begin a write ends, unless it is renewed; `None` for ever.
+        /// The deadline for starting a write, unless the Lease is renewed; `None` for no deadline.
         until: Option<Instant>,
-        /// Who all replicas are together to the store: those that share one Lease. `None` without replicas.
+        /// The ID that all replicas of one Lease share towards the servers; `None` without replicas.
         agent: Option<InstanceId>,
     },
 }
 
-/// A replica's standing, to be checked before each write.
+/// A handle to the replica's role. Check it before each write.
 #[derive(Debug, Clone)]
 pub struct Leadership(watch::Receiver<Standing>);
 
 impl Leadership {
-    /// Follows a standing.
+    /// Tracks the role in this channel.
     #[must_use]
     pub fn new(standing: watch::Receiver<Standing>) -> Self {
         Leadership(standing)
     }
 
-    /// That of an agent without replicas, in its one and only term.
+    /// The leadership of an agent without replicas: a single, endless term.
     #[must_use]
     pub fn alone() -> Self {
-        // A receiver keeps the last value when the sender is gone.
+        // A watch receiver keeps the last value after the sender is dropped.
         Leadership(watch::Sender::new(Standing::Leader { term: 0, until: None, agent: None }).subscribe())
     }
 
-    /// Whether a write may begin now.
+    /// Whether this replica is the leader and may start a write now.
     #[must_use]
     pub fn may_write(&self) -> bool {
         match *self.0.borrow() {
@@ -98,7 +97,7 @@ impl Leadership {
         }
     }
 
-    /// The term, while no other holder is seen.
+    /// The current term, until another holder is seen.
     #[must_use]
     pub fn term(&self) -> Option<u32> {
         match *self.0.borrow() {
@@ -107,7 +106,7 @@ impl Leadership {
         }
     }
 
-    /// Who all replicas are together, while there is a term.
+    /// The ID that all replicas share, during a term.
     #[must_use]
     pub fn agent(&self) -> Option<InstanceId> {
         match *self.0.borrow() {
@@ -116,7 +115,7 @@ impl Leadership {
         }
     }
 
-    /// Waits until a write may begin. Never returns when that can not come any more.
+    /// Waits until a write may start. Never returns if the election has stopped.
     pub async fn writable(&mut self) {
         while !self.may_write() {
             if self.0.changed().await.is_err() {
@@ -125,7 +124,7 @@ impl Leadership {
         }
     }
 
-    /// Waits for a term. Never returns when none can come any more.
+    /// Waits for a term. Never returns if the election has stopped.
     pub async fn begun(&mut self) -> u32 {
         loop {
             self.0.borrow_and_update();
@@ -138,12 +137,12 @@ impl Leadership {
         }
     }
 
-    /// Waits until this term is over. Never returns when it can not end any more.
+    /// Waits until this term ends. Never returns if the election has stopped.
     pub async fn over(&mut self, term: u32) {
         self.other_than(Some(term)).await;
     }
 
-    /// Waits until a term begins or ends. Never returns when that can not come any more.
+    /// Waits until the term differs from `term`. Never returns if the election has stopped.
     pub async fn other_than(&mut self, term: Option<u32>) {
         loop {
             self.0.borrow_and_update();
@@ -157,35 +156,35 @@ impl Leadership {
     }
 }
 
-/// The Lease as the API server has it.
+/// The Lease as stored in the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Which Lease it is: one that was deleted and made again is another one.
+    /// The Lease's UID. A recreated Lease has a new one.
     pub uid: String,
-    /// Who holds it; `None` when it was given back.
+    /// The holder; `None` after a release.
     pub holder: Option<String>,
-    /// How long it holds without being renewed, as its holder wrote.
+    /// The Lease's duration, as its holder wrote it.
     pub duration: Duration,
-    /// How often it went from one holder to the next.
+    /// The number of leader changes.
     pub transitions: u32,
-    /// When its holder took it, by that one's clock: for people, nothing is decided by it.
+    /// When the holder acquired it, by the holder's clock. For display only.
     pub acquired: Option<Timestamp>,
-    /// Changes with every write; an update of another version is refused.
+    /// The resource version. An update with a stale one is rejected.
     pub version: String,
 }
 
-/// What to do next.
+/// The election's next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Read the Lease.
     Look,
-    /// Write the Lease, as held in this term, over this version (`None`: create it).
+    /// Write the Lease as its holder in this term.
     Write {
-        /// The term that the write begins or goes on with.
+        /// The term that the write starts or renews.
         term: u32,
-        /// What is written over.
+        /// The resource version to replace; `None` to create the Lease.
         over: Option<String>,
-        /// When the term began; `None` when it begins with this write.
+        /// The start of the leader's term; `None` if the term starts with this write.
         acquired: Option<Timestamp>,
     },
 }
@@ -197,7 +196,7 @@ enum Seen {
     Record { record: Record, since: Instant },
 }
 
-/// One replica's part in the election, without its I/O.
+/// The state machine of one replica's leader election. No I/O.
 #[derive(Debug, Clone)]
 pub struct Election {
     me: Name,
@@ -205,24 +204,24 @@ pub struct Election {
     held: Option<Term>,
 }
 
-/// A term of ours.
+/// A term that this replica holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Term {
     number: u32,
-    /// The Lease that it is of.
+    /// The UID of the Lease.
     lease: String,
-    /// When the request began that renewed it last.
+    /// When the last successful renewal was sent.
     renewed: Instant,
 }
 
 impl Election {
-    /// A replica that knows nothing yet.
+    /// Creates the state before the first read.
     #[must_use]
     pub fn new(me: Name) -> Self {
         Election { me, seen: Seen::Nothing, held: None }
     }
 
-    /// What this replica may do, by what it knows.
+    /// This replica's current role.
     #[must_use]
     pub fn standing(&self) -> Standing {
         match &self.held {
@@ -235,7 +234,7 @@ impl Election {
         }
     }
 
-    /// Who holds the Lease, as far as is known.
+    /// The last known holder of the Lease.
     #[must_use]
     pub fn holder(&self) -> Option<&str> {
         match &self.seen {
@@ -244,7 +243,7 @@ impl Election {
         }
     }
 
-    /// How often the Lease went from one holder to the next, as far as is known.
+    /// The last known number of leader changes.
     #[must_use]
     pub fn transitions(&self) -> Option<u32> {
         match &self.seen {
@@ -253,7 +252,7 @@ impl Election {
         }
     }
 
-    /// The Lease's version, as far as is known.
+    /// The last known resource version of the Lease.
     #[must_use]
     pub fn version(&self) -> Option<&str> {
         match &self.seen {
@@ -262,13 +261,13 @@ impl Election {
         }
     }
 
-    /// Whether the Lease must be read before anything else.
+    /// Whether the Lease's state is unknown, so that it must be read first.
     #[must_use]
     pub fn is_blind(&self) -> bool {
         self.seen == Seen::Nothing
     }
 
-    /// What to do now.
+    /// The next request.
     #[must_use]
     pub fn step(&self, now: Instant) -> Step {
         let (record, since) = match &self.seen {
@@ -282,7 +281,7 @@ impl Election {
                 over: Some(record.version.clone()),
                 acquired: record.acquired,
             },
-            // Written by a request of this process whose answer was lost: no other has its name.
+            // This process wrote it, but the response was lost. No other process has this name.
             Some(holder) if *holder == self.me.own => self.begin(Some(record)),
             Some(holder) if self.me.former.contains(holder) => self.begin(Some(record)),
             Some(_) if now.duration_since(since) < record.duration => Step::Look,
@@ -290,24 +289,24 @@ impl Election {
         }
     }
 
-    /// Begins a term: one higher than any that is known, so that a Lease that somebody deleted does not bring a term back. That
-    /// of the first holder is 0, as everybody counts transitions.
+    /// Starts a term one higher than any known, so that a deleted Lease cannot repeat a term. The first term is 0, as
+    /// `leaseTransitions` is counted.
     fn begin(&self, over: Option<&Record>) -> Step {
         let known = over.map(|record| record.transitions).max(self.held.as_ref().map(|held| held.number));
         let term = known.map_or(0, |known| known.saturating_add(1));
         Step::Write { term, over: over.map(|record| record.version.clone()), acquired: None }
     }
 
-    /// Whether a Lease says that our term lasts.
+    /// Whether `record` confirms this replica's current term.
     fn holds(&self, record: &Record) -> bool {
         record.holder.as_deref() == Some(self.me.own.as_str())
             && self.held.as_ref().is_some_and(|h| h.number == record.transitions && h.lease == record.uid)
     }
 
-    /// The Lease was read; `now` is when the answer was there.
+    /// Records a read. `now` is when the response arrived.
     pub fn saw(&mut self, now: Instant, found: Option<Record>) {
         let Some(record) = found else {
-            // Deleted: who held it writes it anew at once, the others when it would have ended.
+            // The Lease was deleted. Its holder recreates it immediately; others wait until it would have expired.
             let anothers = matches!(&self.seen, Seen::Record { record, .. } if record.holder.is_some());
             if self.held.is_some() || !anothers {
                 self.seen = Seen::Absent;
@@ -324,13 +323,13 @@ impl Election {
         self.seen = Seen::Record { record, since };
     }
 
-    /// A write succeeded that began then.
+    /// Records a successful write that was sent at `began`.
     pub fn wrote(&mut self, began: Instant, record: Record) {
         self.held = Some(Term { number: record.transitions, lease: record.uid.clone(), renewed: began });
         self.seen = Seen::Record { record, since: began };
     }
 
-    /// A write was refused because somebody else wrote meanwhile.
+    /// Records a write conflict.
     pub fn refused(&mut self) {
         self.seen = Seen::Nothing;
     }

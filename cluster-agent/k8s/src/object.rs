@@ -1,8 +1,7 @@
-//! An object of any kind, as the API server tells it.
+//! A dynamically typed Kubernetes object.
 //!
-//! Whoever may write an object may say in its `managedFields` that it was written at any time, also at one that no clock here
-//! can show (the last day of the year 9999). A list with such an object must be read all the same: what nobody asks for is not
-//! looked at.
+//! Any writer can put any time into an object's `managedFields`, even one that cannot be parsed here (the last day of the
+//! year 9999). A list with such an object must still be readable, so these unused times are dropped before parsing.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
@@ -13,12 +12,12 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-/// An object of a kind that is told at run time.
+/// An object whose kind is known only at run time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Object {
-    /// Its metadata, without the times of its `managedFields`.
+    /// The object's metadata, without the timestamps of its `managedFields`.
     pub metadata: ObjectMeta,
-    /// Everything else, but for `apiVersion` and `kind`.
+    /// All other fields of the object, except `apiVersion` and `kind`.
     pub data: Value,
 }
 

@@ -1,40 +1,40 @@
-//! Whether an object of the API server is ours. Law: two things must say so, our label and our entry in its `managedFields`;
-//! others may write the one or the other.
+//! Decides whether the agent manages a Kubernetes object. Invariant: both the agent's label and its entry in `managedFields`
+//! are required, because others may write either one.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use sealane_core::labels::MANAGER;
 
-/// Whether an entry is of our server-side applies.
+/// Whether an entry comes from the agent's server-side apply.
 #[must_use]
 pub fn is_applied(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() == Some(MANAGER) && entry.operation.as_deref() == Some("Apply")
 }
 
-/// Whether an entry is about a status alone.
+/// Whether an entry is for the status subresource.
 #[must_use]
 pub fn is_of_status(entry: &ManagedFieldsEntry) -> bool {
     entry.subresource.as_deref() == Some("status")
 }
 
-/// Whether we applied anything of an object, be it its status alone.
+/// Whether the agent applied any part of an object, even only its status.
 #[must_use]
 pub fn has_our_entry(meta: &ObjectMeta) -> bool {
     meta.managed_fields.iter().flatten().any(is_applied)
 }
 
-/// Whether we applied an object itself.
+/// Whether the agent applied the object itself, not just its status.
 #[must_use]
 pub fn is_made(meta: &ObjectMeta) -> bool {
     meta.managed_fields.iter().flatten().any(|entry| is_applied(entry) && !is_of_status(entry))
 }
 
-/// Whether an object bears a label of this value.
+/// Whether an object has a label with this value.
 #[must_use]
 pub fn bears(meta: &ObjectMeta, label: &str, value: &str) -> bool {
     meta.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|found| found == value)
 }
 
-/// Whether an object is ours: we applied it, and it has our label.
+/// Whether the agent manages an object: it applied it, and the object has its label.
 #[must_use]
 pub fn is_ours(meta: &ObjectMeta, label: &str) -> bool {
     bears(meta, label, MANAGER) && is_made(meta)

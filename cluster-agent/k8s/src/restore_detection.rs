@@ -1,47 +1,45 @@
-//! Whether an API server goes on from where it was.
+//! Detects that an API server may have been restored from a backup.
 //!
-//! Whoever restores etcd from a backup takes the API server back to an earlier revision. A watch that goes on from a later one is
-//! told nothing until the server has caught up, and never what happened up to there. So everything that was listed must be
-//! listed again. The loop of the Lease asks the API server every two seconds anyway, so it is the one that notices, by one of
-//! two signs:
+//! Restoring etcd takes the API server back to an earlier revision. A watch that resumes from a later revision receives
+//! nothing until the server catches up, and never sees the changes before that. So everything must be relisted. The Lease
+//! loop calls the API server every two seconds anyway, so it detects this, by one of two signs:
 //!
-//! - The Lease has a lower `resourceVersion` than before. Versions only grow, and the Lease is read from etcd and from no
-//!   server's cache.
-//! - Nothing was heard of the API server for a while. Versions may have grown past the known ones when it is back, and another
-//!   replica may have written the Lease. Listing again costs little then: a server that was started anew ends most watches,
-//!   because it remembers nothing of what was before.
+//! - The Lease has a lower `resourceVersion` than before. Versions only grow, and the Lease is read from etcd, not from a
+//!   cache.
+//! - The API server did not answer for a while. By then versions may have grown past the known ones, and another replica may
+//!   have written the Lease. A relist costs little then, because a restarted server ends most watches anyway.
 
 use std::cmp::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A backup is not restored in less time: the API server and etcd are stopped, and both start again.
+/// A restore takes at least this long: the API server and etcd both stop and start again.
 const AWAY: Duration = Duration::from_secs(10);
 
-/// Counts how often everything had to be listed again. Whoever follows a kind holds a receiver.
+/// Counts the required relists. Each watcher holds a receiver.
 pub type Restored = watch::Sender<u64>;
 
-/// What is known of an API server's past.
+/// Tracks an API server's responses to detect a restore.
 #[derive(Debug, Default)]
 pub struct History {
     /// The Lease's last version.
     version: Option<String>,
-    /// When the API server answered last.
+    /// When the API server last answered.
     heard: Option<Instant>,
 }
 
-/// Why everything must be listed again.
+/// Why everything must be relisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Break {
-    /// The API server is at an earlier revision.
+    /// The API server reports an earlier revision than before.
     Earlier,
-    /// It was away for long enough to come back as another one.
+    /// The API server was down long enough to have been restored.
     Away,
 }
 
 impl History {
-    /// Takes in an answer of the API server, and the Lease's version if it told one.
+    /// Records a response, with the Lease's version if it had one. Returns the reason if a relist is needed.
     pub fn heard(&mut self, now: Instant, version: Option<&str>) -> Option<Break> {
         let before = self.heard.replace(now);
         let earlier = match (version, &self.version) {
@@ -60,8 +58,7 @@ impl History {
     }
 }
 
-/// Whether a version is lower than another. Versions are whole numbers without leading zeros, of any length; of what is none,
-/// nothing is known.
+/// Compares resource versions as decimal numbers of any length without leading zeros. False if either is not a number.
 fn is_lower(one: &str, other: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let order = one.len().cmp(&other.len()).then_with(|| one.cmp(other));
@@ -95,11 +92,11 @@ mod tests {
         let answers = [
             (0, Some("100"), None),
             (2, Some("104"), None),
-            // Refused because another one wrote: it was there.
+            // A write conflict still shows that the server is up.
             (4, None, None),
             (6, Some("61"), Some(Break::Earlier)),
             (8, Some("63"), None),
-            // Away, and further than before when it is back.
+            // An outage, after which the version is higher than before.
             (18, Some("190"), Some(Break::Away)),
             (27, None, None),
             (36, Some("191"), None),

@@ -1,5 +1,5 @@
-//! The token that a kubeconfig or a pod has in a file. The library would send the file as it is, and fail where it ends in a
-//! newline, as most files do.
+//! Reads the bearer token of a kubeconfig or a pod from its file. kube would send the file verbatim, and fail on the usual
+//! trailing newline.
 
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request};
@@ -11,21 +11,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a token is used before its file is read again: who renews tokens does so long before the old one ends.
+/// How long a token is cached before its file is reread. Tokens are rotated long before they expire.
 const KEPT: Duration = Duration::from_secs(50);
-/// The largest file that is read: tokens have a few kilobytes.
+/// Real tokens have a few kilobytes.
 const MAX_TOKEN: u64 = 1024 * 1024;
 
-/// A token in a file. Clones share it.
+/// A bearer token read from a file. Clones share the token.
 #[derive(Debug, Clone)]
 pub(super) struct TokenFile {
     path: PathBuf,
-    /// As it was read last, and when that was.
+    /// The cached header and when it was read.
     last: Arc<Mutex<(HeaderValue, Instant)>>,
 }
 
 impl TokenFile {
-    /// The file, where nothing else says who the client is: the library's order.
+    /// The user's token file, unless another credential takes precedence in kube's order.
     pub(super) fn of(user: &AuthInfo) -> kube::Result<Option<Self>> {
         let has_password = user.username.is_some() && user.password.is_some();
         let is_other = user.auth_provider.is_some() || has_password || user.token.is_some();
@@ -34,7 +34,7 @@ impl TokenFile {
         Ok(Some(TokenFile { path: path.into(), last: Arc::new(Mutex::new((header, Instant::now()))) }))
     }
 
-    /// Puts the token into a request.
+    /// Sets the request's `Authorization` header to the bearer token.
     pub(super) fn authorize(&self, mut request: Request<Body>) -> Request<Body> {
         request.headers_mut().insert(AUTHORIZATION, self.header());
         request
@@ -44,7 +44,7 @@ impl TokenFile {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let (header, since) = &mut *last;
         if since.elapsed() >= KEPT {
-            // Some take the file away once it was read: the token stays good.
+            // Keep the cached token if the file was removed after it was read.
             if let Ok(now) = read(&self.path) {
                 *header = now;
             }
@@ -55,7 +55,7 @@ impl TokenFile {
 }
 
 fn read(path: &Path) -> Result<HeaderValue, AuthError> {
-    // Whoever opens a pipe may wait for ever.
+    // Read only regular files: opening a pipe could block forever.
     let token = file::read_text(path, MAX_TOKEN).map_err(|error| match error {
         FileError::Io { source, .. } => source,
         refused => io::Error::other(refused),

@@ -1,4 +1,4 @@
-//! Asks the API server whose a ServiceAccount token is.
+//! Authenticates ServiceAccount tokens with the API server's TokenReview.
 
 use super::why;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// How long an answer may take, with the wait for a slot: the proxy that showed the token waits for 10 s.
+/// Includes the wait for a slot. The proxy that sent the token waits 10 s.
 const ANSWER: Duration = Duration::from_secs(5);
-/// How many tokens are asked about at once: a few, of all the pods of a cluster that starts.
+/// Protects the API server when all pods of a cluster start at once.
 const AT_ONCE: usize = 16;
 
-/// The way to ask.
+/// A TokenReview client with a concurrency limit.
 #[derive(Debug, Clone)]
 pub struct Reviews {
     api: Api<TokenReview>,
@@ -22,13 +22,13 @@ pub struct Reviews {
 }
 
 impl Reviews {
-    /// At an API server.
+    /// Creates the client.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Reviews { api: Api::all(client), slots: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// What the API server says of a token that is to be for an audience; else why it says nothing.
+    /// Reviews a token for an audience. Returns the status, or why the request failed.
     ///
     /// # Errors
     /// When the API server does not review the token.
@@ -36,7 +36,7 @@ impl Reviews {
         let spec = TokenReviewSpec { audiences: Some(vec![audience.to_owned()]), token: token.to_owned() };
         let review = TokenReview { spec, ..TokenReview::default() };
         let asked = async {
-            // Nobody closes it.
+            // The semaphore is never closed.
             let _slot = self.slots.acquire().await;
             self.api.create(&PostParams::default(), &review).await
         };

@@ -1,7 +1,7 @@
-//! What the cluster exports, as the store should have it: the index joined into domain values.
+//! Builds the cluster's catalog: the index joined into the domain values that are published to the servers.
 //!
-//! Pure. A shard is made anew only when something that it is made of changed, and it is a new value only when it
-//! differs, so that comparing two catalogs is comparing pointers.
+//! Pure. A shard is rebuilt only when one of its inputs changed, and replaced only if it differs, so two catalogs can be
+//! compared by pointer.
 
 mod endpoints;
 mod labels;
@@ -27,39 +27,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Who this cluster is and what its configuration says of all its exports.
+/// This cluster's identity and the settings that apply to all its exports.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Own {
-    /// Its name.
+    /// The cluster's name.
     pub cluster: ClusterName,
-    /// Its trust domain.
+    /// The cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// The default network of its endpoints.
+    /// The default network of this cluster's endpoints.
     pub network: NetworkName,
-    /// The locality of endpoints that have none of their own.
+    /// The default locality for endpoints without a region or zone.
     pub locality: Locality,
-    /// Where its gateways are dialled and probed.
+    /// The addresses at which its gateways are dialed and probed.
     pub gateways: Vec<GatewayAddress>,
-    /// Where its gateways may connect to, beside its pods.
+    /// The ranges to which its gateways may connect, besides its pods.
     pub allowed: Vec<Cidr>,
-    /// Whether it is a Kubernetes cluster, whose machines serve many.
+    /// Whether it is a Kubernetes cluster, where nodes are shared between workloads.
     pub on_kubernetes: bool,
-    /// Where its callers go first, where the owner of a service did not choose.
+    /// The default traffic policy, for services that set none.
     pub traffic: Traffic,
-    /// Which namespaces it imports into.
+    /// Selects the namespaces that this cluster imports into.
     pub selector: Selector,
-    /// Its roots.
+    /// The cluster's root certificates.
     pub bundle: Bundle,
 }
 
 impl Own {
-    /// Whether gateways may connect to an address that is no pod's. A loopback address is the gateway's own machine.
+    /// Whether gateways may connect to an address that belongs to no pod. Loopback is never allowed, because it is the
+    /// gateway's own host.
     #[must_use]
     pub fn allows(&self, address: IpAddr) -> bool {
         !address.to_canonical().is_loopback() && self.allowed.iter().any(|range| range.contains(address))
     }
 
-    /// The same with these roots.
+    /// A copy with these roots.
     #[must_use]
     pub fn with_roots(self: &Arc<Self>, bundle: &Bundle) -> Arc<Self> {
         if self.bundle == *bundle {
@@ -68,7 +69,7 @@ impl Own {
         Arc::new(Own { bundle: bundle.clone(), ..Own::clone(self) })
     }
 
-    /// The same with gateways at these addresses.
+    /// A copy with these gateway addresses.
     #[must_use]
     pub fn with_gateways(self: &Arc<Self>, gateways: &[GatewayAddress]) -> Arc<Self> {
         if self.gateways == gateways {
@@ -77,7 +78,7 @@ impl Own {
         Arc::new(Own { gateways: gateways.to_vec(), ..Own::clone(self) })
     }
 
-    /// The gateways as the store knows them. A gateway has no locality or weight of its own yet.
+    /// The gateway records to publish. A gateway has no locality or weight of its own yet.
     #[must_use]
     pub fn gateway_records(&self, living: &Living) -> Vec<Gateway> {
         let gateway = |address: &GatewayAddress| {
@@ -86,7 +87,7 @@ impl Own {
                 address: address.clone(),
                 network: self.network.clone(),
                 locality: self.locality.clone(),
-                // See `Gateway::is_draining`.
+                // A draining gateway has weight 0; see `Gateway::is_draining`.
                 weight: u32::from(state != GatewayState::Draining),
                 ready: state == GatewayState::Ready,
             }
@@ -95,28 +96,28 @@ impl Own {
     }
 }
 
-/// One exported service: the export and its endpoints with what stands behind them.
+/// One exported service: the export and its backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shard {
-    /// The export.
+    /// The exported service's definition.
     pub export: Export,
-    /// The endpoints, none while the export is invalid.
+    /// The service's endpoints; empty while the export is invalid.
     pub backends: BTreeMap<EndpointId, Backend>,
-    /// What was left out or guessed, as sentences for the export's author.
+    /// Notes for the export's author about what was omitted or assumed.
     pub notes: Vec<String>,
-    /// The generation of the ServiceExport, where it states one.
+    /// The generation of the ServiceExport, if it has one.
     pub generation: Option<i64>,
-    /// Whether callers keep no sessions with it. It is for this cluster's proxies alone to know.
+    /// Whether the owner disabled proxy sessions for the service. Only this cluster's proxies learn it.
     pub without_sessions: bool,
 }
 
 impl Shard {
-    /// The endpoints as the store takes them.
+    /// The endpoints to publish.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.backends.values().map(|b| &b.endpoint)
     }
 
-    /// For `/status`, with why the store refused it.
+    /// The `/status` entry, with the servers' rejection if any.
     #[must_use]
     pub fn report(&self, refused: Option<&Refusal>) -> ExportReport {
         let refused = refused.map(|refusal| refusal.message.clone());
@@ -127,31 +128,31 @@ impl Shard {
 /// One export as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ExportReport {
-    /// How many endpoints it has.
+    /// The number of endpoints.
     pub endpoints: usize,
-    /// Why the store refused it.
+    /// Why the servers rejected the export.
     pub refused: Option<String>,
-    /// What was left out or guessed.
+    /// Notes about what was omitted or assumed.
     pub notes: Vec<String>,
 }
 
-/// What the cluster exports. A clone is cheap.
+/// The exports of this cluster. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Catalog {
     /// The exported services.
     pub shards: Shared<ServiceKey, Shard>,
-    /// What is wrong with them, for those who ask about a service elsewhere.
+    /// Configuration errors per service, reported to the servers for diagnostics.
     pub mistakes: Arc<BTreeMap<ServiceKey, String>>,
-    /// The namespaces that exist here and are selected.
+    /// The namespaces of this cluster that match the interest selector.
     pub interest: Arc<BTreeSet<Namespace>>,
-    /// The zones that its nodes are in, each with its region.
+    /// The zones of the cluster's nodes, each with its region.
     pub zones: Arc<BTreeSet<Locality>>,
-    /// The cluster's AccessPolicies. Which apply to an endpoint is said there.
+    /// The cluster's AccessPolicies. Each backend lists those that apply to it.
     pub policies: Arc<BTreeMap<PolicyKey, Policy>>,
 }
 
 impl Catalog {
-    /// Follows a change of the index. Says whether anything is different now.
+    /// Applies a change of the index. Returns whether the catalog changed.
     pub fn update(&mut self, index: &Index, own: &Own, touched: &Touched) -> bool {
         let mut changed = false;
         for key in &touched.services {
@@ -191,16 +192,16 @@ impl Catalog {
     }
 }
 
-/// What is told of an export, as sentences for its author.
+/// Messages about an export for its author.
 #[derive(Debug, Default)]
 struct Told {
-    /// What is wrong: also told where somebody asks about the service elsewhere.
+    /// Errors. They are also reported to the servers for diagnostics.
     mistakes: Vec<String>,
-    /// What may be so on purpose, or only until the next object comes.
+    /// Conditions that may be intended or transient.
     notes: Vec<String>,
 }
 
-/// The export of a service, and what is wrong with its objects.
+/// Builds a service's shard. Also returns the errors in its objects.
 fn shard(index: &Index, own: &Own, key: &ServiceKey, export: &ServiceExport) -> (Shard, String) {
     let mut told = Told { mistakes: export.notes.clone(), notes: Vec::new() };
     told.mistakes.extend(index.mistakes.get(key).cloned());
@@ -236,7 +237,7 @@ fn shard(index: &Index, own: &Own, key: &ServiceKey, export: &ServiceExport) -> 
     (Shard { export: made, backends, notes, generation, without_sessions }, said)
 }
 
-/// Tells that there are more than the store takes: it would refuse all of them.
+/// Reports a count above the servers' limit, for which they would reject the whole export.
 fn surplus(what: &str, count: usize, most: u32, told: &mut Told) {
     if count > most as usize {
         told.mistakes
@@ -244,7 +245,7 @@ fn surplus(what: &str, count: usize, most: u32, told: &mut Told) {
     }
 }
 
-/// The families of a service that states none: those of its slices.
+/// The IP families of a service's slices, for a service that states none.
 fn families(index: &Index, key: &ServiceKey) -> Vec<IpFamily> {
     let found: BTreeSet<IpFamily> = index.slices_of(key).map(|(_, slice)| slice.family).collect();
     found.into_iter().collect()

@@ -1,6 +1,6 @@
-//! What should be in the cluster because of the federation: ServiceImports, EndpointSlices and the conditions of
-//! ServiceExports. Pure: the view and the catalog go in, parts of objects come out, and the sinks shape them further
-//! (one writes files, the other asks the API server for addresses and chooses tiers for kube-proxy).
+//! The desired state of the cluster: ServiceImports, EndpointSlices and the conditions of ServiceExports. Pure: it maps the
+//! view and the catalog to object fragments. The file sink writes them; the Kubernetes sink also allocates addresses and
+//! selects tiers for kube-proxy.
 
 mod condition;
 mod exports;
@@ -26,20 +26,20 @@ use sealane_core::view::{ViewItem, ViewKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What the objects are made of.
+/// The inputs of the desired objects.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    /// What proxies run by: the imports with their addresses and avoided lanes, and the catalog.
+    /// The shared proxy configuration: the imports with their addresses and avoided lanes, and the catalog.
     pub common: Arc<Common>,
-    /// The view, of which the standing of exports is shown.
+    /// The view, which holds the status of exports.
     pub exports: OrdMap<ViewKey, ViewItem>,
-    /// Exports that the store refused.
+    /// Exports that the servers rejected.
     pub refused: Arc<BTreeMap<ServiceKey, Refusal>>,
-    /// The editions of exports that the view is about.
+    /// The export versions that the view reflects.
     pub confirmed: Editions,
 }
 
-/// What objects are about: those of one subject are made together.
+/// The unit of reconciliation. The objects of one key are built together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// An import: its ServiceImport and EndpointSlices.
@@ -49,7 +49,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The service.
+    /// The service to reconcile.
     #[must_use]
     pub fn service(&self) -> &ServiceKey {
         match self {
@@ -59,30 +59,30 @@ impl Subject {
 }
 
 impl Sources {
-    /// An import that should be here. A namespace that does not exist here is not ours to make.
+    /// The import, if it should exist here. The agent never creates a missing namespace.
     #[must_use]
     pub fn import(&self, service: &ServiceKey) -> Option<&Arc<Outbound>> {
         let here = self.common.catalog.interest.contains(&service.namespace);
         self.common.outbound.get(service).filter(|_| here)
     }
 
-    /// Whether what the view says of an export is about this edition of it. One that states no generation has no others.
+    /// Whether the view's status of an export reflects this version of it. Always true for an export without a generation.
     #[must_use]
     pub fn confirms(&self, service: &ServiceKey, shard: &Shard) -> bool {
         shard.generation.is_none() || self.confirmed.get(service) == Some(&Edition::of(shard))
     }
 
-    /// What may differ from what was made of former sources.
+    /// The keys whose objects may differ from those built from `before`.
     #[must_use]
     pub fn changed_since(&self, before: &Sources) -> BTreeSet<Subject> {
         let imports = shared_map::changed(&before.common.outbound, &self.common.outbound);
         let mut changed: BTreeSet<Subject> = imports.cloned().map(Subject::Import).collect();
         if before.common.catalog.interest != self.common.catalog.interest {
-            // A namespace that came or went may hold any of them.
+            // An added or removed namespace may affect any import.
             changed.extend(self.common.outbound.keys().cloned().map(Subject::Import));
         }
         if before.common.catalog.zones != self.common.catalog.zones {
-            // Where clients may stay near is told by these.
+            // Topology hints depend on the zones.
             let by_zone =
                 |o: &Outbound| o.traffic == Traffic::Zone || o.import.traffic_distribution.is_some();
             let near = self.common.outbound.iter().filter(|(_, o)| by_zone(o));
@@ -93,7 +93,7 @@ impl Sources {
         let peers = shared_map::changed(&before.common.peers, &self.common.peers);
         let turned: BTreeSet<&ClusterName> = peers.filter(turned).collect();
         if !turned.is_empty() {
-            // Whether clients get to its endpoints may turn with it.
+            // Whether a cluster has gateways affects whether clients can reach its endpoints.
             let theirs = self
                 .common
                 .outbound

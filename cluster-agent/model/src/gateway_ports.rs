@@ -1,8 +1,9 @@
-//! Doors: the ports at which this cluster's gateways take calls of pods without a proxy, each for one port of one import. Pure.
+//! Allocates gateway ports, on which this cluster's gateways accept calls from pods without a proxy. Each stands for one
+//! port of one import. Pure.
 //!
-//! Law: the EndpointSlices are the record. A door belongs to whom a slice gives it, and for a while to whom it was given
-//! before: a gateway or kube-proxy that is behind must not lead a call to another service. Only the holder of the Lease gives
-//! doors out; every replica reads who has which.
+//! Invariant: the EndpointSlices are the source of truth. A port belongs to the key that a slice assigns it to, and is
+//! quarantined after release, so that a lagging gateway or kube-proxy cannot route a call to another service. Only the
+//! leader allocates ports; every replica reads the assignments.
 
 use sealane_core::name::{EndpointId, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,31 +13,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The doors that there are. Linux gives the ports behind them to outgoing connections.
+/// The range of gateway ports. It ends below Linux's ephemeral ports.
 pub const DOORS: RangeInclusive<u16> = 20_000..=32_767;
-/// How long a door that was given up is nobody else's: longer than a watch that is behind, a kube-proxy that writes its rules
-/// seldom, and a client that resolved a headless name take to notice.
+/// How long a released port is not reassigned. It exceeds the lag of a watch, of kube-proxy's rule sync, and of a client
+/// that resolved a headless name.
 pub const REST: Duration = Duration::from_secs(120);
 
-/// What a door leads to.
+/// The destination of a gateway port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DoorKey {
-    /// The import.
+    /// The imported service that the gateway port forwards to.
     pub service: ServiceKey,
-    /// The one endpoint that connections go to, of a headless import; else they go to any.
+    /// For a headless import, the target endpoint; `None` for any endpoint.
     pub endpoint: Option<EndpointId>,
     /// The port of the import.
     pub port: u16,
 }
 
-/// The doors, as the cluster's EndpointSlices record them.
+/// The gateway ports, as the cluster's EndpointSlices record them.
 pub type Doors = BTreeMap<DoorKey, u16>;
 
-/// The ready gateways of this cluster, with the doors at which each was seen to listen.
+/// The ready gateways of this cluster, each with the gateway ports that were probed open.
 pub type Listening = BTreeMap<IpAddr, BTreeSet<u16>>;
 
 impl DoorKey {
-    /// Where the search for its door begins: what was lost with all slices mostly comes back as it was.
+    /// Where the search for a free port starts. It is a hash, so most ports come back unchanged if all slices are lost.
     fn start(&self) -> u16 {
         let endpoint = self.endpoint.as_ref().map_or("", EndpointId::as_str);
         let hash = sealane_trust::sha256(format!("{}/{endpoint}/{}", self.service, self.port).as_bytes());
@@ -44,48 +45,47 @@ impl DoorKey {
     }
 }
 
-/// How many doors there are.
 fn count() -> u16 {
     DOORS.end() - DOORS.start() + 1
 }
 
-/// The door that a key gets: the first free one from where its search begins. `None` where every door is taken.
+/// The first free port from the key's search offset; `None` if all are taken.
 #[must_use]
 pub fn allot(key: &DoorKey, is_free: impl Fn(u16) -> bool) -> Option<u16> {
     let start = key.start();
     (0..count()).map(|step| DOORS.start() + (start + step) % count()).find(|door| is_free(*door))
 }
 
-/// A door that was given up.
+/// A released port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rest {
     key: DoorKey,
-    /// Until when it is nobody else's, once the time was told.
+    /// The end of the quarantine; set by the next `expire_quarantine`.
     until: Option<Instant>,
 }
 
-/// Who has which door.
+/// Tracks and allocates gateway ports.
 #[derive(Debug, Clone, Default)]
 pub struct Register {
-    /// What slices record.
+    /// The assignments that slices record.
     recorded: Doors,
-    /// Who has a door by that: several where a slice was tampered with, or written by a replica that was behind.
+    /// The keys that claim each port. There are several if a slice was tampered with or written by a stale replica.
     claims: BTreeMap<u16, BTreeSet<DoorKey>>,
-    /// What slices record, without the claims that lost.
+    /// The recorded assignments, without the losing claims.
     settled: Arc<Doors>,
-    /// What was given out and is in no slice yet: that of the few services that are worked on, or wait after a failure.
+    /// Allocations that no slice records yet, for services that are being reconciled or await a retry.
     given: Doors,
     resting: BTreeMap<u16, Rest>,
 }
 
 impl Register {
-    /// The doors that slices record, each of one key.
+    /// The recorded gateway ports, each with exactly one key.
     #[must_use]
     pub fn doors(&self) -> &Arc<Doors> {
         &self.settled
     }
 
-    /// Whether an endpoint of a headless import has a door.
+    /// Whether an endpoint of a headless import has a gateway port.
     #[must_use]
     pub fn knows(&self, service: &ServiceKey, endpoint: &EndpointId) -> bool {
         let first = DoorKey { service: service.clone(), endpoint: Some(endpoint.clone()), port: 0 };
@@ -94,12 +94,12 @@ impl Register {
         next(&self.recorded) || next(&self.given)
     }
 
-    /// The keys that have a door, by what slices record.
+    /// The keys that claim a port in the slices.
     pub fn owners(&self, door: u16) -> impl Iterator<Item = &DoorKey> {
         self.claims.get(&door).into_iter().flatten()
     }
 
-    /// Takes in the doors that the slices of a service record now.
+    /// Records the gateway ports that a service's slices now hold.
     pub fn record(&mut self, service: &ServiceKey, doors: &Doors) {
         let first = DoorKey { service: service.clone(), endpoint: None, port: 0 };
         let known = self.recorded.range(first..).take_while(|(key, _)| key.service == *service);
@@ -134,7 +134,7 @@ impl Register {
         touched.into_iter().for_each(|door| self.settle(door));
     }
 
-    /// Of several claims to a door the first one holds, in every replica.
+    /// Resolves conflicting claims to a port. The smallest key wins, so all replicas agree.
     fn settle(&mut self, door: u16) {
         let settled = Arc::make_mut(&mut self.settled);
         for (number, key) in self.claims.get(&door).into_iter().flatten().enumerate() {
@@ -146,15 +146,16 @@ impl Register {
         }
     }
 
-    /// How many endpoints have doors of their own.
+    /// The number of endpoints with their own gateway ports.
     fn addressed(&self) -> usize {
         let keys = self.recorded.keys().chain(self.given.keys());
         let endpoints = keys.filter_map(|key| Some((&key.service, key.endpoint.as_ref()?)));
         endpoints.collect::<BTreeSet<_>>().len()
     }
 
-    /// Gives a service the doors that it needs, those that it has first. What is missing in the answer has none: every door is
-    /// taken, or so many endpoints of headless imports as `most` says have some. Each of them also takes a Service address.
+    /// Allocates the wanted ports of a service, keeping existing ones. A key is missing from the result if the range is
+    /// exhausted, or if `max_endpoints` headless endpoints already have ports. Each such endpoint also uses a Service
+    /// address.
     pub fn grant(&mut self, service: &ServiceKey, wanted: &BTreeSet<DoorKey>, most: usize) -> Doors {
         self.given.retain(|key, _| key.service != *service || wanted.contains(key));
         let mut addressed =
@@ -180,13 +181,13 @@ impl Register {
         granted
     }
 
-    /// The door that a key gave up lately.
+    /// The quarantined port that the key released recently.
     fn former(&self, key: &DoorKey) -> Option<u16> {
         let mut resting = self.resting.iter();
         resting.find(|(door, rest)| rest.key == *key && self.is_free(**door, key)).map(|(door, _)| *door)
     }
 
-    /// Whether a key may have a door. What a slice records counts before what was given out.
+    /// Whether `key` may use the port. Recorded assignments take precedence over pending allocations.
     fn is_free(&self, door: u16, key: &DoorKey) -> bool {
         if let Some(first) = self.claims.get(&door).and_then(BTreeSet::first) {
             return first == key;
@@ -195,7 +196,7 @@ impl Register {
         !is_given && self.resting.get(&door).is_none_or(|rest| rest.key == *key)
     }
 
-    /// Time goes by: doors that have rested are free.
+    /// Frees the ports whose quarantine has ended.
     pub fn pass(&mut self, now: Instant) {
         self.resting.retain(|_, rest| *rest.until.get_or_insert(now + REST) > now);
     }
@@ -217,7 +218,7 @@ mod tests {
         register.grant(&key.service, &[key.clone()].into(), 0).get(key).copied()
     }
 
-    /// The slices of a key's service record this door for it, or nothing.
+    /// Records this port, or none, for the key's service.
     fn record(register: &mut Register, key: &DoorKey, door: Option<u16>) {
         let doors = door.map(|door| (key.clone(), door)).into_iter().collect();
         register.record(&key.service, &doors);

@@ -1,7 +1,7 @@
-//! The cluster as the agent knows it: each Kubernetes object reduced to the parts of it that can change.
+//! The agent's in-memory index of the cluster: each Kubernetes object reduced to the fields that matter.
 //!
-//! An object that did not change in those parts changes nothing here, and [`Index::apply`] then names no service, so
-//! that nobody is woken. Conversions of objects into parts refuse with the field and the reason.
+//! An update that changes none of those fields is a no-op: [`ClusterIndex::apply`] reports no affected service, and nothing
+//! wakes up. A failed conversion names the field and the reason.
 
 mod endpoint_slice;
 mod endpoints;
@@ -49,13 +49,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// A field of an object that was refused.
+/// An invalid field of an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct FieldError {
     /// The field, as a path from the object's root.
     pub field: String,
-    /// Why it was refused.
+    /// Why the field is invalid.
     pub reason: String,
 }
 
@@ -66,11 +66,11 @@ impl FieldError {
     }
 }
 
-/// What of an object was left out, so that the rest of it counts.
+/// The invalid fields that were dropped so that the rest of the object applies.
 pub type Flaws = Vec<FieldError>;
 
-/// The items of a list that are good; the others are told. Where none is, the object is refused: what was known of it says more
-/// than nothing.
+/// Converts the valid items of a list and records errors for the others. If none is valid, rejects the object, because its
+/// last valid version is better than an empty one.
 pub(crate) fn good_ones<T, R>(
     given: impl IntoIterator<Item = T>,
     flaws: &mut Flaws,
@@ -91,50 +91,50 @@ pub(crate) fn good_ones<T, R>(
     Ok(good)
 }
 
-/// One object, reduced.
+/// One object, reduced to the fields that matter.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Part {
-    /// A Service.
+    /// An indexed Service with its key.
     Service(ServiceKey, ServiceFacts),
-    /// An EndpointSlice.
+    /// An indexed EndpointSlice with its key.
     Slice(SliceKey, Slice),
-    /// An Endpoints object, where no API server makes EndpointSlices of it.
+    /// An Endpoints object, for sources where no API server mirrors it to EndpointSlices.
     Endpoints(ServiceKey, EndpointsPart),
-    /// A Pod.
+    /// An indexed Pod with its key.
     Pod(PodKey, Pod),
-    /// A ServiceExport.
+    /// An indexed ServiceExport with its key.
     Export(ServiceKey, ServiceExport),
-    /// A Namespace.
+    /// An indexed Namespace with its name.
     Namespace(Namespace, NamespacePart),
-    /// A Node.
+    /// An indexed Node with its name.
     Node(String, Node),
-    /// An AccessPolicy.
+    /// An indexed AccessPolicy with its key.
     Policy(PolicyKey, Policy),
 }
 
-/// Which object.
+/// The kind and key of an indexed object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartKey {
-    /// A Service.
+    /// The key of a Service.
     Service(ServiceKey),
-    /// An EndpointSlice.
+    /// The key of an EndpointSlice.
     Slice(SliceKey),
-    /// An Endpoints object.
+    /// The key of an Endpoints object.
     Endpoints(ServiceKey),
-    /// A Pod.
+    /// The key of a Pod.
     Pod(PodKey),
-    /// A ServiceExport.
+    /// The key of a ServiceExport.
     Export(ServiceKey),
-    /// A Namespace.
+    /// The name of a Namespace.
     Namespace(Namespace),
-    /// A Node.
+    /// The name of a Node.
     Node(String),
-    /// An AccessPolicy.
+    /// The key of an AccessPolicy.
     Policy(PolicyKey),
 }
 
 impl PartKey {
-    /// The service, where it is a Service or a ServiceExport.
+    /// The service key, if the object is a Service, a ServiceExport or an Endpoints object.
     #[must_use]
     pub fn service(&self) -> Option<&ServiceKey> {
         match self {
@@ -164,7 +164,7 @@ impl fmt::Display for PartKey {
 }
 
 impl Part {
-    /// Which object this is.
+    /// The object's key.
     #[must_use]
     pub fn key(&self) -> PartKey {
         match self {
@@ -179,7 +179,7 @@ impl Part {
         }
     }
 
-    /// The service that it belongs to, where it is of one.
+    /// The service that the object belongs to, if any.
     #[must_use]
     pub fn service(&self) -> Option<ServiceKey> {
         match self {
@@ -189,36 +189,36 @@ impl Part {
     }
 }
 
-/// One change of the cluster.
+/// One change to the cluster index.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// The object is so now.
+    /// The object was created or updated.
     Put(Part),
-    /// The object is gone.
+    /// The object was deleted.
     Remove(PartKey),
 }
 
-/// What a change can affect.
+/// The services and object kinds that an index change may affect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Touched {
     /// Services whose export, endpoints or backing pods may differ now.
     pub services: BTreeSet<ServiceKey>,
     /// Whether the set of namespaces, or their labels, changed.
     pub namespaces: bool,
-    /// Whether the set of nodes, or where they are, changed.
+    /// Whether the set of nodes, or their locality, changed.
     pub nodes: bool,
     /// Whether a policy changed, or the labels by which policies select a pod.
     pub policies: bool,
 }
 
 impl Touched {
-    /// Whether nothing is affected.
+    /// Whether the change affects nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.services.is_empty() && !self.namespaces && !self.nodes && !self.policies
     }
 
-    /// Adds what another change affected.
+    /// Merges the keys affected by another change into this set.
     pub fn merge(&mut self, other: Touched) {
         self.services.extend(other.services);
         self.namespaces |= other.namespaces;
@@ -227,43 +227,43 @@ impl Touched {
     }
 }
 
-/// Every known object, by kind and key.
+/// The index of all known cluster objects, by kind and key.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Index {
-    /// Services.
+    /// The cluster's Services, by key.
     pub services: BTreeMap<ServiceKey, ServiceFacts>,
-    /// ServiceExports.
+    /// The cluster's ServiceExports, by key.
     pub exports: BTreeMap<ServiceKey, ServiceExport>,
-    /// EndpointSlices.
+    /// The cluster's EndpointSlices, by key.
     pub slices: BTreeMap<SliceKey, Slice>,
-    /// Pods.
+    /// The cluster's Pods, by key.
     pub pods: BTreeMap<PodKey, Pod>,
-    /// Nodes.
+    /// The cluster's Nodes, by name.
     pub nodes: BTreeMap<String, Node>,
-    /// Namespaces.
+    /// The cluster's Namespaces, by name.
     pub namespaces: BTreeMap<Namespace, NamespacePart>,
-    /// AccessPolicies.
+    /// The cluster's AccessPolicies, by key.
     pub policies: BTreeMap<PolicyKey, Policy>,
     system: System,
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
-    /// Several only as long as it is not known that the others have ended.
+    /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
     pods_at: BTreeMap<IpAddr, BTreeSet<PodKey>>,
-    /// Whom the addresses of pods belong to.
+    /// The workload of each pod address.
     pub owners: Owners,
-    /// What is wrong with the objects of services, as sentences for their owners.
+    /// Error messages about each service's objects, for its owner.
     pub mistakes: BTreeMap<ServiceKey, String>,
     backing: Backing,
     outage: Outage,
 }
 
 impl Index {
-    /// That of an agent in a namespace, whose policies apply to the whole cluster.
+    /// Creates the index of an agent in `namespace`. Policies in that namespace apply to the whole cluster.
     #[must_use]
     pub fn of_agent_in(namespace: Namespace) -> Self {
         Index { system: System(namespace), ..Index::default() }
     }
 
-    /// Takes a change in, and says what it can affect; nothing when it changed nothing.
+    /// Applies a change and returns what it can affect; empty for a no-op.
     pub fn apply(&mut self, change: Change) -> Touched {
         match change {
             Change::Put(part) => self.put(part),
@@ -271,7 +271,7 @@ impl Index {
         }
     }
 
-    /// Takes in what is wrong with the objects of services now, all of it.
+    /// Replaces all service errors.
     pub fn set_mistakes(&mut self, mistakes: BTreeMap<ServiceKey, String>) -> Touched {
         let before = std::mem::replace(&mut self.mistakes, mistakes);
         let differs = |service: &&ServiceKey| before.get(*service) != self.mistakes.get(*service);
@@ -344,7 +344,7 @@ impl Index {
         touched
     }
 
-    /// Takes a slice out of the index by service; its service is affected.
+    /// Removes a slice from the by-service index. Returns its service as affected.
     fn forget_slice(&mut self, key: &SliceKey) -> Touched {
         let mut touched = Touched::default();
         if let Some(old) = self.slices.get(key) {
@@ -400,7 +400,7 @@ impl Index {
         Touched { services, ..Touched::default() }
     }
 
-    /// The nodes, and the services that have an endpoint on this one, by the endpoint's word or its pod's.
+    /// Marks the nodes as changed, and the services with an endpoint on this node according to the endpoint or its pod.
     fn on_node(&self, node: &str) -> Touched {
         let pod_is_here = |namespace: &Namespace, endpoint: &SliceEndpoint| {
             self.pod_of(namespace, endpoint).is_some_and(|(_, pod)| pod.node.as_deref() == Some(node))
@@ -414,7 +414,7 @@ impl Index {
         Touched { services, nodes: true, ..Touched::default() }
     }
 
-    /// The slices of a service; those of an Endpoints object only where it has no other.
+    /// The slices of a service. Those mirrored from an Endpoints object count only if there are no others.
     pub fn slices_of<'a>(&'a self, service: &ServiceKey) -> impl Iterator<Item = (&'a SliceKey, &'a Slice)> {
         let keys = self.slices_of.get(service);
         let only_endpoints = keys.is_some_and(|keys| keys.iter().all(SliceKey::is_of_endpoints));
@@ -422,7 +422,7 @@ impl Index {
         keys.filter_map(|key| self.slices.get_key_value(key))
     }
 
-    /// The pod of a namespace with this UID.
+    /// Finds a pod by namespace and UID.
     #[must_use]
     pub fn pod_with(&self, namespace: &Namespace, uid: &PodUid) -> Option<(&PodKey, &Pod)> {
         let first = PodKey { namespace: namespace.clone(), name: String::new() };
@@ -430,8 +430,8 @@ impl Index {
         pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str()))
     }
 
-    /// The pod behind an endpoint: the one that it names, or else the one that runs at its address. Pods that have ended are not
-    /// known here.
+    /// The pod behind an endpoint: the one it references, or else the one at its address. Terminated pods are not in the
+    /// index.
     #[must_use]
     pub fn pod_of(&self, namespace: &Namespace, endpoint: &SliceEndpoint) -> Option<(&PodKey, &Pod)> {
         if let Some(PodRef { key, uid }) = &endpoint.pod {
@@ -442,11 +442,12 @@ impl Index {
         self.pod_at(namespace, endpoint.address)
     }
 
-    /// The pod that has an address, for a service in a namespace.
+    /// Finds the pod with this IP address, for a service in `namespace`.
     #[must_use]
     pub fn pod_at(&self, namespace: &Namespace, address: IpAddr) -> Option<(&PodKey, &Pod)> {
         let known = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
-        // Several have it until it is known that the others have ended. The one that is ready took it over, or else the last one.
+        // Several pods may share the address until the old ones are seen to end. Prefer a ready one, then one in
+        // `namespace`, then the newest.
         known.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))
     }
 }
@@ -463,18 +464,18 @@ fn keyed(changed: bool, key: ServiceKey) -> Touched {
     Touched { services: changed.then_some(key).into_iter().collect(), ..Touched::default() }
 }
 
-/// A text that says something. Templates write empty ones where a value is not set, and `kubectl apply` takes them for none.
+/// Treats an empty string as unset, as `kubectl apply` does. Templates write empty strings for unset values.
 pub fn filled(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-/// The namespace of a namespaced object; `default` where it says none, as the API server does.
+/// An object's namespace; `default` if unset, as in the API server.
 pub(crate) fn namespace_of(meta: &ObjectMeta) -> Result<Namespace, FieldError> {
     Namespace::parse(filled(meta.namespace.as_deref()).unwrap_or("default"))
         .map_err(|e| FieldError::new("metadata.namespace", e))
 }
 
-/// The name of an object, which must not be missing.
+/// Returns an object's name, or an error if it is missing.
 pub(crate) fn name_of(meta: &ObjectMeta) -> Result<&str, FieldError> {
     match meta.name.as_deref() {
         Some(name) if !name.is_empty() => Ok(name),
@@ -482,12 +483,12 @@ pub(crate) fn name_of(meta: &ObjectMeta) -> Result<&str, FieldError> {
     }
 }
 
-/// A time of Kubernetes; the beginning of all where there is none.
+/// Converts a Kubernetes timestamp; 0 if unset.
 pub(crate) fn millis(time: Option<Time>) -> Millis {
     Millis(time.and_then(|t| u64::try_from(t.0.as_millisecond()).ok()).unwrap_or(0))
 }
 
-/// A port number of Kubernetes, which is signed there.
+/// Validates a Kubernetes port number, which is a signed integer.
 pub(crate) fn port_number(field: impl Fn() -> String, number: i32) -> Result<u16, FieldError> {
     match u16::try_from(number) {
         Ok(port) if port != 0 => Ok(port),

@@ -1,8 +1,8 @@
-//! The addresses that this cluster gives to its imports.
+//! Allocates virtual IP addresses to this cluster's imports.
 //!
-//! Law: an address is stable over restarts, and never another import's while its own lives. It is on disk before
-//! anybody is told. An import that went away keeps its address until the range has no other left, so that one which
-//! comes back is where it was.
+//! Invariant: an address is stable across restarts and is never reassigned while its import exists. It is saved to disk
+//! before it is published. A deleted import keeps its address until the range is exhausted, so an import that returns gets
+//! the same address.
 
 use sealane_core::name::ServiceKey;
 use sealane_proto::service_errors::NOT_READY;
@@ -15,10 +15,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// The largest file that is read.
+/// Size limit of the address file.
 const MAX_FILE: u64 = 16 * 1024 * 1024;
 
-/// A range of addresses, as CIDR.
+/// An IP address range in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range {
     base: IpAddr,
@@ -30,14 +30,14 @@ impl Range {
         if self.base.is_ipv4() { 32 } else { 128 }
     }
 
-    /// How many addresses imports may have: all but the first and the last.
+    /// The number of allocatable addresses: all except the first and the last.
     #[must_use]
     pub fn size(self) -> u64 {
         let host = u32::from(self.bits() - self.prefix).min(63);
         (1u64 << host) - 2
     }
 
-    /// An address by its number from 0.
+    /// The address at a zero-based index.
     fn address(self, number: u64) -> IpAddr {
         let offset = number + 1;
         match self.base {
@@ -46,7 +46,7 @@ impl Range {
         }
     }
 
-    /// Whether imports may have an address.
+    /// Whether `address` is allocatable from this range.
     #[must_use]
     pub fn contains(self, address: IpAddr) -> bool {
         let offset = match (self.base, address) {
@@ -92,18 +92,18 @@ impl fmt::Display for Range {
     }
 }
 
-/// The addresses could not be read.
+/// An error loading the stored import addresses.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    /// The file could not be read.
+    /// The address file could not be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file is damaged. Guessing would give imports other addresses under running clients.
+    /// The file is corrupt. Guessing its content would change the addresses that running clients use.
     #[error("{path} is damaged ({reason}): restore it from a backup, or delete it, and every import gets a new address", path = .path.display())]
     Damaged {
-        /// The file.
+        /// The path of the damaged address file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
 }
@@ -114,7 +114,7 @@ struct Kept {
     address: IpAddr,
 }
 
-/// Who has which address.
+/// The persistent mapping between imports and addresses.
 #[derive(Debug, Clone)]
 pub struct Addresses {
     range: Range,
@@ -122,17 +122,17 @@ pub struct Addresses {
     given: BTreeMap<ServiceKey, IpAddr>,
     taken: BTreeMap<IpAddr, ServiceKey>,
     live: BTreeSet<ServiceKey>,
-    /// The living that have no address: none was left, or none could be put on disk.
+    /// Live imports without an address: the range is exhausted, or saving failed.
     waiting: BTreeSet<ServiceKey>,
-    /// Why the last new addresses could not be put on disk.
+    /// Why the last allocation could not be saved.
     unsaved: Option<String>,
 }
 
 impl Addresses {
-    /// Reads who had which address; those outside the range, when it was changed, are forgotten.
+    /// Loads the saved allocations. Drops any that are outside the range, which may have changed.
     ///
     /// # Errors
-    /// When the file is there and can not be read.
+    /// Fails if the file exists but cannot be read.
     pub fn open(path: &Path, range: Range) -> Result<Self, AddressError> {
         let mut addresses = Addresses {
             range,
@@ -156,11 +156,11 @@ impl Addresses {
         Ok(addresses)
     }
 
-    /// Takes note of imports that came (true) or went (false), and gives each that came its address. New imports wait while
-    /// the range has no address left, or none can be put on disk; all others have theirs meanwhile. Gives those that were
-    /// given one.
+    /// Records added (true) and removed (false) imports, and allocates addresses to the added ones. New imports wait while
+    /// the range is exhausted or saving fails; existing imports keep their addresses. Returns the imports that got an
+    /// address.
     pub fn follow<'a>(&mut self, changed: impl Iterator<Item = (&'a ServiceKey, bool)>) -> Vec<ServiceKey> {
-        // What found no room on the disk may find it now, though no import changes.
+        // Retry a failed save even if no import changed.
         let mut is_due = self.unsaved.is_some();
         for (service, lives) in changed {
             if lives == self.live.contains(service) {
@@ -180,7 +180,7 @@ impl Addresses {
         if is_due { self.serve() } else { Vec::new() }
     }
 
-    /// Gives those who wait an address, as far as there are any. Where they can not be put on disk, nobody gets one.
+    /// Allocates addresses to waiting imports while any are free. Allocates none if saving fails.
     fn serve(&mut self) -> Vec<ServiceKey> {
         let mut next = Addresses { unsaved: None, ..self.clone() };
         let mut given = Vec::new();
@@ -212,13 +212,13 @@ impl Addresses {
         given
     }
 
-    /// Whether addresses could not be put on disk, and are to be tried again.
+    /// Whether saving failed and must be retried.
     #[must_use]
     pub fn is_unsaved(&self) -> bool {
         self.unsaved.is_some()
     }
 
-    /// The imports that have no address, and why, for the store.
+    /// The imports without an address, and the reason, to report to the servers.
     #[must_use]
     pub fn troubles(&self) -> BTreeMap<ServiceKey, String> {
         let why = match &self.unsaved {
@@ -241,8 +241,8 @@ impl Addresses {
         self.given.insert(service, address);
     }
 
-    /// The first free address from a start that depends on the name (so that what is seldom lost is seldom moved),
-    /// else one of an import that is gone.
+    /// The first free address from an offset hashed from the name, so that addresses rarely move if the file is lost. Falls
+    /// back to the address of a deleted import.
     fn free(&self, service: &ServiceKey) -> Option<IpAddr> {
         let size = self.range.size();
         if (self.taken.len() as u64) < size {
@@ -265,7 +265,7 @@ impl Addresses {
         let failed = |why: String| format!("cannot write {}: {why}", self.path.display());
         let text = serde_json::to_vec_pretty(&kept).map_err(|error| failed(error.to_string()))?;
         file::write(&self.path, &text, Access::Public).map_err(|error| match &error {
-            // It names its temporary file, which is another one each time.
+            // Omit the temporary file's name, which differs on each attempt.
             FileError::Io { source, .. } => failed(system(source)),
             _ => failed(error.to_string()),
         })
@@ -280,7 +280,7 @@ mod tests {
         names.iter().map(|n| ServiceKey::parse(n).unwrap()).collect()
     }
 
-    /// As if these, and no others, were imported now. Says how many were given an address.
+    /// Sets the live imports to exactly `names`. Returns how many got a new address.
     fn live(addresses: &mut Addresses, names: &[&str]) -> usize {
         let (before, now) = (addresses.live.clone(), keys(names));
         let changed = before.union(&now).map(|key| (key, now.contains(key)));

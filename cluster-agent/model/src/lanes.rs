@@ -1,10 +1,9 @@
-//! Lanes: whether the way to another cluster is open, from what the gateways' probes say.
+//! Lane health: whether another cluster is reachable, according to the probes.
 //!
-//! Pure. Results are gathered in rounds: a round is over when every gateway reported, or after a second; the agent's own word
-//! is a round of itself. One success makes a round good (one gateway that gets through is a way). Three bad rounds close a
-//! lane, two good ones open it; a lane of which nothing was known takes its first success. A lane that nobody reports on for
-//! three rounds is forgotten: the last word of a gateway that died would stand as evidence for ever. All of it is counted by a
-//! clock that nobody sets.
+//! Pure. Results are grouped in rounds. A round ends when every gateway has reported, or after a second; a report of the
+//! agent itself is a whole round. One success makes a round good. Three bad rounds mark a lane down and two good ones mark
+//! it up; an unknown lane is up after its first success. A lane without reports for three rounds is forgotten, so that a
+//! dead gateway's last report does not count forever. All timing uses the monotonic clock.
 
 mod report;
 
@@ -16,52 +15,52 @@ use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Bad rounds that close a lane.
+/// Consecutive bad rounds that mark a lane down.
 const TO_DOWN: u32 = 3;
-/// Good rounds that open it again.
+/// Consecutive good rounds that mark a lane up again.
 const TO_UP: u32 = 2;
-/// How long a round waits for gateways that do not report.
+/// How long a lane probe round waits for gateways that have not reported.
 pub const ROUND: Duration = Duration::from_secs(1);
-/// After how long without a report a lane is forgotten: three rounds at their longest, a probe's interval and time-out.
+/// How long a verdict lasts without a report: three rounds at their longest, each a probe's interval plus its timeout.
 pub const FORGET: Duration = ROUND.saturating_mul(3 * 2);
 
-/// When something happens.
+/// A point in time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
-    /// By a steady clock, from whatever beginning: what decisions are made by.
+    /// The monotonic time, used for decisions.
     pub steady: Duration,
-    /// By the wall clock, for people to read.
+    /// The wall-clock time, used for display.
     pub wall: Millis,
 }
 
-/// One gateway that reports, for as long as it is connected.
+/// Identifies a reporting gateway for the life of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reporter(pub u64);
 
 impl Reporter {
-    /// The agent itself, beside the gateways, whose numbers begin at 1. It speaks of clusters on which no gateway reports.
+    /// The agent itself; gateway IDs start at 1. It reports on clusters that no gateway probes.
     pub const AGENT: Reporter = Reporter(0);
 }
 
-/// What a probe brought.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     /// The cluster that was probed.
     pub cluster: ClusterName,
-    /// The round-trip time in microseconds, or why it failed.
+    /// The round-trip time in microseconds, or the probe's error.
     pub result: Result<u32, String>,
 }
 
-/// One lane as it stands.
+/// The state of one lane.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lane {
-    /// Whether it is open; `None` before enough is known.
+    /// Whether the lane is up; `None` until enough is known.
     pub verdict: Option<LaneVerdict>,
     /// The smoothed round-trip time in microseconds.
     pub rtt_us: Option<u32>,
-    /// When the verdict last changed.
+    /// The time when the lane's verdict last changed.
     pub since: Millis,
-    /// Why the last failed probe failed.
+    /// The error of the last failed probe.
     pub error: Option<String>,
     good: u32,
     bad: u32,
@@ -76,21 +75,21 @@ struct Round {
     good: bool,
 }
 
-/// A verdict that changed.
+/// A change of a lane's verdict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transition {
-    /// The cluster at the other end.
+    /// The lane's target cluster.
     pub cluster: ClusterName,
-    /// The new verdict; `None` when nobody reports any more.
+    /// The new verdict; `None` if reports have stopped.
     pub verdict: Option<LaneVerdict>,
-    /// The round-trip time.
+    /// The lane's round-trip time in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// The verdicts alone, with the round-trip time at the last transition.
+/// The lane verdicts by target cluster, each with the round-trip time at its last transition.
 pub type Verdicts = BTreeMap<ClusterName, (LaneVerdict, Option<u32>)>;
 
-/// Every lane of this cluster.
+/// Tracks the health of every lane from this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Lanes {
     lanes: BTreeMap<ClusterName, Lane>,
@@ -98,22 +97,22 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    /// A gateway connected.
+    /// Registers a connected gateway as a source of probe results.
     pub fn join(&mut self, reporter: Reporter) {
         self.reporters.insert(reporter);
     }
 
-    /// A gateway left. Its last word stands until others speak, or nobody does for [`FORGET`].
+    /// A gateway disconnected. Its last result counts until others report, or for [`VERDICT_TTL`].
     pub fn leave(&mut self, reporter: Reporter) {
         self.reporters.remove(&reporter);
     }
 
-    /// Takes a result in.
+    /// Records a probe result.
     pub fn report(&mut self, reporter: Reporter, probe: Probe, now: Moment) -> Vec<Transition> {
         let first = || Lane { since: now.wall, ..Lane::default() };
         let lane = self.lanes.entry(probe.cluster.clone()).or_insert_with(first);
         let mut out = Vec::new();
-        // A gateway that speaks twice begins a new round.
+        // A second report from the same gateway starts a new round.
         if lane.round.reporters.contains(&reporter) {
             out.extend(lane.close(&probe.cluster, now));
         }
@@ -135,7 +134,7 @@ impl Lanes {
         out
     }
 
-    /// Closes the rounds whose time is over, and forgets the lanes that nobody reports on.
+    /// Closes timed-out rounds, and forgets lanes without recent reports.
     pub fn tick(&mut self, now: Moment) -> Vec<Transition> {
         let beat = |(cluster, lane): (&ClusterName, &mut Lane)| {
             if !lane.round.reporters.is_empty() && now.steady >= lane.round.began + ROUND {
@@ -147,12 +146,12 @@ impl Lanes {
         self.lanes.iter_mut().filter_map(beat).collect()
     }
 
-    /// Forgets clusters that are no peers any more.
+    /// Drops clusters that are no longer peers.
     pub fn retain(&mut self, peers: &BTreeSet<ClusterName>) {
         self.lanes.retain(|cluster, _| peers.contains(cluster));
     }
 
-    /// Every lane, for status.
+    /// The health of every lane, for `/status`.
     #[must_use]
     pub fn all(&self) -> &BTreeMap<ClusterName, Lane> {
         &self.lanes
@@ -192,19 +191,19 @@ impl Lane {
     }
 }
 
-/// An eighth of the new value, as TCP does.
+/// An exponentially weighted moving average with weight 1/8, as in TCP.
 fn smooth(old: u32, new: u32) -> u32 {
     u32::try_from((u64::from(old) * 7 + u64::from(new)) / 8).unwrap_or(u32::MAX)
 }
 
-/// What a gateway's connection means to the lanes.
+/// An event from a gateway's stream for the lane tracker.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LaneEvent {
-    /// It is there.
+    /// The gateway connected.
     Join(Reporter),
-    /// It is gone.
+    /// The gateway disconnected.
     Leave(Reporter),
-    /// It probed.
+    /// The gateway reported probe results.
     Report(Reporter, Vec<Probe>),
 }
 
@@ -224,7 +223,7 @@ mod tests {
         u64::try_from(FORGET.as_millis()).unwrap()
     }
 
-    /// Plays results of reporters (`+` good, `-` bad, in gateway 1 and `P`, `M` the same in gateway 2) at 1 s each.
+    /// Replays one result per second: `+` good and `-` bad from gateway 1, `P` and `M` the same from gateway 2.
     fn play(gateways: u64, script: &str) -> String {
         let mut lanes = Lanes::default();
         (1..=gateways).for_each(|g| lanes.join(Reporter(g)));

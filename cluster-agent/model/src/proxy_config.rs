@@ -1,4 +1,4 @@
-//! What the cluster's proxies run by: derived from the view, the catalog and the lanes, and sent as deltas.
+//! The proxy configuration: derived from the view, the catalog and the lanes, and sent as deltas.
 //!
 //! Pure. [`Common`] is what all proxies share; a proxy's own part is in [`per_proxy`].
 
@@ -34,34 +34,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// An import as a proxy dials it.
+/// The outbound proxy configuration of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outbound {
-    /// The import, with lanes that this cluster sees down already avoided.
+    /// The import, with candidates behind locally down lanes marked as avoided.
     pub import: Arc<Import>,
-    /// Its own addresses.
+    /// The import's virtual addresses.
     pub addresses: Vec<IpAddr>,
-    /// The families of which it may yet be given one, while it has none.
+    /// The IP families for which an address is still pending, while it has none.
     pub awaited: Vec<IpFamily>,
-    /// Where callers go first.
+    /// The traffic policy.
     pub traffic: Traffic,
-    /// The addresses that endpoints of a headless import in other networks have here.
+    /// The local addresses of a headless import's endpoints in other networks.
     pub instances: BTreeMap<EndpointId, IpAddr>,
 }
 
 /// The addresses of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Given {
-    /// As it has them now.
+    /// The current addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether these are all: where there are none, that none will come.
+    /// Whether the list is final. If it is empty and final, no address will be assigned.
     pub settled: bool,
-    /// Those of the endpoints of a headless import in other networks, while a gateway leads there.
+    /// The addresses of a headless import's endpoints in other networks, while a gateway routes to them.
     pub instances: BTreeMap<EndpointId, IpAddr>,
 }
 
 impl Given {
-    /// These, and where there are none they are yet to come.
+    /// Wraps `addresses`; an empty list counts as pending.
     #[must_use]
     pub fn so_far(addresses: Vec<IpAddr>) -> Self {
         let settled = !addresses.is_empty();
@@ -70,7 +70,7 @@ impl Given {
 }
 
 impl Outbound {
-    /// An import with what it was given. `traffic` is where callers go first if its owner did not choose.
+    /// Combines an import with its addresses. `traffic` is the default traffic policy.
     #[must_use]
     pub fn of(import: Arc<Import>, given: Given, traffic: Traffic) -> Self {
         let awaited = match (given.settled, import.ip_families.as_slice()) {
@@ -87,100 +87,100 @@ impl Outbound {
 /// A service of this cluster that proxies admit connections for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inbound {
-    /// The service.
+    /// The namespace and name of the local service.
     pub service: ServiceKey,
-    /// Its ports with the places that serve them.
+    /// The service's ports and their backends.
     pub ports: Vec<InboundPort>,
-    /// The clusters whose workloads may come in, this one included.
+    /// The clusters whose workloads may connect, including this one.
     pub importers: BTreeSet<ClusterName>,
-    /// Whether callers keep no sessions with it, because its owner said so.
+    /// Whether the service's owner disabled proxy sessions.
     pub without_sessions: bool,
 }
 
-/// One port of such a service.
+/// One port of an inbound service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InboundPort {
     /// The Service port.
     pub port: u16,
-    /// Its name.
+    /// The port's name.
     pub name: PortName,
-    /// Who serves it.
+    /// The backends of the port.
     pub targets: Vec<InboundTarget>,
 }
 
-/// A place that serves a port.
+/// A backend of a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InboundTarget {
-    /// The endpoint.
+    /// The id of the local endpoint.
     pub endpoint: EndpointId,
-    /// Its address.
+    /// The endpoint's IP address.
     pub address: IpAddr,
     /// The application's port.
     pub app_port: u16,
-    /// The port of its inbound proxy.
+    /// The port of the endpoint's inbound proxy.
     pub inbound_port: Option<u16>,
-    /// Whether it takes new connections.
+    /// Whether the endpoint accepts new connections.
     pub ready: bool,
-    /// The identity of its workload.
+    /// The SPIFFE ID of the endpoint's workload.
     pub spiffe_id: Option<sealane_core::identity::SpiffeId>,
-    /// The policies that keep callers from it.
+    /// The access policies that apply.
     pub access: Vec<Arc<Access>>,
 }
 
 /// A cluster that proxies verify or probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustedPeer {
-    /// Its name.
+    /// The peer cluster's name.
     pub name: ClusterName,
-    /// Its trust domain.
+    /// The peer cluster's trust domain.
     pub trust_domain: TrustDomain,
-    /// Its roots.
+    /// The cluster's root certificates.
     pub bundle: Option<Bundle>,
-    /// Whether this cluster imports from it.
+    /// Whether this cluster imports from the peer.
     pub exports_to_us: bool,
-    /// Whether it imports from this cluster.
+    /// Whether the peer imports from this cluster.
     pub imports_from_us: bool,
-    /// Where it is probed.
+    /// The addresses to probe.
     pub probes: Vec<GatewayAddress>,
-    /// Whether it is this cluster itself.
+    /// Whether the peer is this cluster itself.
     pub own: bool,
 }
 
-/// What all proxies of the cluster share. A clone is cheap.
+/// The configuration shared by all proxies of the cluster. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Common {
-    /// The revision of the view that it was made from.
+    /// The revision of the view that this was built from.
     pub revision: Revision,
-    /// The revision at which that view last changed.
+    /// The revision at which the cluster's view last changed.
     pub changed: Revision,
-    /// Every import.
+    /// The outbound configuration of every import.
     pub outbound: Shared<ServiceKey, Outbound>,
-    /// Every export with every endpoint: a gateway's.
+    /// Every export with all its endpoints, as gateways need them.
     pub inbound: Shared<ServiceKey, Inbound>,
     /// Every cluster to verify or probe, this one included.
     pub peers: Shared<ClusterName, TrustedPeer>,
-    /// The imports to which gateways carry the calls of pods without a proxy.
+    /// The imports that pods without a proxy call through gateways.
     pub entrances: Entrances,
-    /// What it was made from, to make the next one by what changed.
+    /// The catalog that this was built from, kept for incremental updates.
     pub catalog: Arc<Catalog>,
     items: OrdMap<ViewKey, ViewItem>,
     verdicts: Arc<Verdicts>,
 }
 
-/// What [`Common`] is made of.
+/// The inputs of [`SharedProxyConfig`].
 #[derive(Debug)]
 pub struct Inputs<'a> {
-    /// This cluster.
+    /// The local cluster's settings.
     pub own: &'a Own,
-    /// The view.
+    /// The cluster's current view.
     pub held: &'a Held,
-    /// The catalog.
+    /// The cluster's current catalog.
     pub catalog: &'a Arc<Catalog>,
-    /// The lanes.
+    /// The verdicts on this cluster's lanes.
     pub verdicts: &'a Arc<Verdicts>,
 }
 
-/// What may differ in the next [`Common`].
+/// The keys that may differ in the next [`SharedProxyConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
     outbound: BTreeSet<ServiceKey>,
@@ -189,7 +189,7 @@ pub struct Changed {
 }
 
 impl Changed {
-    /// What the inputs may have changed since a former one.
+    /// Computes the keys that may have changed since `before`.
     #[must_use]
     pub fn since(before: &Common, inputs: &Inputs<'_>) -> Changed {
         let Inputs { own, held, catalog, verdicts } = inputs;
@@ -202,26 +202,26 @@ impl Changed {
                 ViewKey::Import(service) => drop(changed.outbound.insert(service.clone())),
                 ViewKey::Export(service) => {
                     changed.inbound.insert(service.clone());
-                    // The own endpoints are among those of the import.
+                    // The import includes this cluster's own endpoints.
                     changed.outbound.insert(service.clone());
                 }
                 ViewKey::Peer(cluster) => drop(changed.peers.insert(cluster.clone())),
             }
         }
         if before.verdicts != **verdicts {
-            // A lane turns seldom, and any import may have a candidate behind it.
+            // Lane verdicts rarely change, and any import may have a candidate on that lane.
             changed.outbound.extend(held.imports().map(|i| i.service.clone()));
         }
         changed
     }
 
-    /// The imports among it, and whether each is one that has an address of its own: there, and not headless.
+    /// The changed imports, and whether each needs an address: it exists and is not headless.
     pub fn addressed<'a>(&'a self, held: &'a Held) -> impl Iterator<Item = (&'a ServiceKey, bool)> {
         let headed = |i: &Arc<Import>| i.service_type != ServiceType::Headless;
         self.outbound.iter().map(move |service| (service, held.import(service).is_some_and(headed)))
     }
 
-    /// Adds imports whose addresses are others now.
+    /// Adds imports whose addresses changed.
     pub fn readdressed(&mut self, services: Vec<ServiceKey>) {
         self.outbound.extend(services);
     }
@@ -234,12 +234,12 @@ impl Common {
         self.peers.get(cluster).is_some_and(|peer| !peer.probes.is_empty())
     }
 
-    /// Follows the doors of this cluster's gateways. Says whether anything differs.
+    /// Applies this cluster's gateway ports. Returns whether anything changed.
     pub fn open(&mut self, own: &Own, doors: &Arc<Doors>) -> bool {
         self.entrances.follow(&own.cluster, &self.outbound, doors)
     }
 
-    /// Makes the next one; `None` when nothing differs. What does not differ is shared with the former one.
+    /// Builds the next configuration; `None` if nothing changed. Unchanged parts are shared with this one.
     #[must_use]
     pub fn next(
         &self,
@@ -282,8 +282,8 @@ impl Common {
     }
 }
 
-/// The import as this cluster's own probes see it: the candidates of a lane that is down are a last resort, at once
-/// and whether the store hears of it or not. What the store computes from the same lanes is the same.
+/// Applies this cluster's probe results: candidates on a down lane become a last resort immediately, even if the servers are
+/// unreachable. The servers compute the same result from the same lanes.
 #[must_use]
 pub fn avoid(import: &Arc<Import>, verdicts: &Verdicts) -> Arc<Import> {
     let tier =
@@ -303,9 +303,9 @@ pub fn avoid(import: &Arc<Import>, verdicts: &Verdicts) -> Arc<Import> {
     Arc::new(import)
 }
 
-/// The import with this cluster's own endpoints as it knows them itself: they are right while the store is away, too.
-/// What the cluster has no word of (its source is not read yet) stays as the store has it. `strict` is the word of the store on
-/// the export.
+/// Replaces the import's local endpoints with those of the catalog, so that they stay correct while the servers are
+/// unreachable. If the catalog lacks the service (before the initial sync), the servers' version stays. `strict` is the
+/// servers' flag for the export.
 #[must_use]
 pub fn at_home(import: &Arc<Import>, own: &Own, shard: Option<&Arc<Shard>>, strict: bool) -> Arc<Import> {
     let Some((shard, spec)) = shard.and_then(|shard| Some((shard, shard.export.spec.as_ref().ok()?))) else {
@@ -325,8 +325,7 @@ pub fn at_home(import: &Arc<Import>, own: &Own, shard: Option<&Arc<Shard>>, stri
     Arc::new(Import { candidates, ..Import::clone(import) })
 }
 
-/// The import without what an API server refuses, with which the whole Service would be lost. Agents of the first version export it
-/// where files say so.
+/// Removes values for which an API server would reject the whole Service. First-version agents export them from manifests.
 fn without_flaws(mut import: Arc<Import>) -> Arc<Import> {
     let is_bad = |protocol: &String| !is_protocol(protocol);
     if import.ports.iter().any(|port| port.app_protocol.as_ref().is_some_and(is_bad)) {
@@ -340,7 +339,7 @@ fn without_flaws(mut import: Arc<Import>) -> Arc<Import> {
     import
 }
 
-/// Whether proxies keep away from the stray endpoints of an export. They do until the store has said that it is an old one.
+/// Whether proxies must avoid an export's stray endpoints. True unless the servers mark the export as legacy.
 fn is_strict(items: &OrdMap<ViewKey, ViewItem>, service: &ServiceKey) -> bool {
     match items.get(&ViewKey::Export(service.clone())) {
         Some(ViewItem::Export(status)) => status.strict,
@@ -348,7 +347,7 @@ fn is_strict(items: &OrdMap<ViewKey, ViewItem>, service: &ServiceKey) -> bool {
     }
 }
 
-/// Who may come in: who the store says imports the service, and this cluster itself.
+/// The clusters that may call a service: its importers according to the servers, and this cluster.
 fn importers(own: &Own, held: &Held, service: &ServiceKey) -> BTreeSet<ClusterName> {
     let mut importers = held.export(service).map(|e| e.importers.clone()).unwrap_or_default();
     importers.insert(own.cluster.clone());

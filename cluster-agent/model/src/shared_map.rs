@@ -1,14 +1,13 @@
-//! Maps that share structure: a clone costs nothing, and what two of them differ in is found in the time that the
-//! differences take, not the maps.
+//! Persistent maps with structural sharing. A clone is cheap, and a diff takes time proportional to the differences.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use std::sync::Arc;
 
-/// A map of shared values. Two values that are one in memory are known to be equal without a look at them.
+/// A map of shared values. Values with the same pointer are equal without a comparison.
 pub type Shared<K, V> = OrdMap<K, Arc<V>>;
 
-/// Gives the key its value, or none; one that does not differ stays the value that it was. Says whether it differs.
+/// Sets or removes a key. An equal value keeps its existing pointer. Returns whether the map changed.
 pub fn set<K: Ord + Clone, V: PartialEq>(map: &mut Shared<K, V>, key: &K, value: Option<V>) -> bool {
     match (map.get(key), value) {
         (None, None) => false,

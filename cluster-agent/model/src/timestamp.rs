@@ -1,8 +1,8 @@
-//! Points in time, as people read them.
+//! Formats timestamps.
 
 use sealane_core::time::Millis;
 
-/// The time in UTC, in the format of RFC 3339.
+/// Formats a timestamp as RFC 3339 in UTC.
 #[must_use]
 pub fn rfc3339(at: Millis) -> String {
     let ms = i64::try_from(at.0).unwrap_or(i64::MAX);

@@ -1,11 +1,10 @@
-//! Names in a sentence for people: some of them, and how many more there are.
+//! Formats a list as its first names and a count of the rest.
 
 use std::fmt::{self, Display, Formatter};
 
-/// How many are named.
 const NAMED: usize = 5;
 
-/// The first of any number of names. It holds no more than it says.
+/// The first names of a list of any length. It stores only the names it prints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Few {
     named: Vec<String>,
@@ -13,7 +12,7 @@ pub struct Few {
 }
 
 impl Few {
-    /// Takes in one more.
+    /// Adds a name.
     pub fn add(&mut self, name: impl Display) {
         if self.named.len() < NAMED {
             self.named.push(name.to_string());
@@ -22,7 +21,7 @@ impl Few {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the list is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.named.is_empty()

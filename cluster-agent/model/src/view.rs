@@ -1,8 +1,8 @@
-//! The view that the agent holds: received as deltas, applied whole, kept on disk.
+//! The agent's cached view: received as deltas, applied atomically, and saved to disk.
 //!
-//! Law: a revision never goes backwards and the federation never changes under us; whoever sends otherwise is
-//! refused and the last view stands. A deletion takes effect by a delta, or at the `synced` of a resync; until then
-//! everything stays. The trust bundle of a peer never goes back to an older one, also after the servers were restored.
+//! Invariant: the revision never goes backwards and the federation never changes. A message that violates this is rejected,
+//! and the last view stays. A deletion takes effect with its delta, or at the `synced` of a resync; until then nothing is
+//! removed. A peer's trust bundle never rolls back, even after the servers were restored.
 
 mod journal;
 mod snapshot;
@@ -24,45 +24,45 @@ use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most items that one view may have.
+/// The maximum number of items in one view.
 const MAX_ITEMS: usize = 1_000_000;
-/// The most bytes of digests that a server is told: it takes no message above 4 MiB. Of a larger view everything is sent anew.
+/// Keeps the digests below the servers' 4 MiB message limit. A larger view is resent in full.
 const MAX_HELD: usize = 3 * 1024 * 1024;
-/// A bundle's sequence number is the time when it was made. One that is further ahead than this came from a wrong clock, and
-/// the servers let a lower one replace it.
+/// The maximum clock skew of a bundle's sequence number, which is its creation time. A number further in the future came
+/// from a wrong clock, and the servers let a lower one replace it.
 const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 
-/// Where a view came from.
+/// The origin of the cached view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Origin {
-    /// There is none yet.
+    /// There is no view yet.
     Nothing,
-    /// From disk: the store has not been heard since this process began.
+    /// From disk: no server has answered since this process started.
     Disk,
-    /// From the store.
+    /// From a server.
     Store,
 }
 
-/// A view as of a revision. A clone is cheap.
+/// A view at one revision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Held {
-    /// Where it came from.
+    /// The origin of the view.
     pub origin: Origin,
-    /// The revision that it is of.
+    /// The view's revision.
     pub revision: Revision,
-    /// The revision at which it last changed, as far as is known: the same for all replicas that hold the same.
+    /// The last known revision at which it changed. It is the same on all replicas with the same view.
     pub changed: Revision,
-    /// What the store said that the view covers; part of a resume token.
+    /// The view's scope, as the server stated it; part of the resume token.
     pub scope: Vec<u8>,
-    /// The items.
+    /// The view's items, by key.
     pub items: OrdMap<ViewKey, ViewItem>,
     /// The latest membership checkpoint. Restored servers learn from it what was revoked after their backup.
     pub checkpoint: Option<Arc<wire::SignedCheckpoint>>,
 }
 
 impl Held {
-    /// No view yet.
+    /// The placeholder before the first view.
     #[must_use]
     pub fn nothing() -> Self {
         let (revision, changed) = (Revision::default(), Revision::default());
@@ -76,20 +76,19 @@ impl Held {
         }
     }
 
-    /// The view of a cluster that the federation said goodbye to at this revision: it has nothing, and without a scope no
-    /// stream is resumed from it.
+    /// The view of a cluster that was removed at this revision. It is empty, and has no scope, so no stream resumes from it.
     #[must_use]
     pub fn over(revision: Revision) -> Self {
         Held { origin: Origin::Store, revision, changed: revision, ..Held::nothing() }
     }
 
-    /// Whether the federation said goodbye.
+    /// Whether the federation removed this cluster.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.origin != Origin::Nothing && self.scope.is_empty() && self.items.is_empty()
     }
 
-    /// The imports.
+    /// Iterates over the imports in the view.
     pub fn imports(&self) -> impl Iterator<Item = &Arc<Import>> {
         self.items.values().filter_map(|item| match item {
             ViewItem::Import(import) => Some(import),
@@ -97,7 +96,7 @@ impl Held {
         })
     }
 
-    /// The peers, the last one first. They are the last items of a view: this costs nothing where there are many imports.
+    /// The peers, in reverse order. They sort last in a view, so this does not scan the imports.
     pub fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
         self.items.values().rev().map_while(|item| match item {
             ViewItem::Peer(peer) => Some(peer),
@@ -105,7 +104,7 @@ impl Held {
         })
     }
 
-    /// An import.
+    /// Looks up an import by service.
     #[must_use]
     pub fn import(&self, service: &ServiceKey) -> Option<&Arc<Import>> {
         match self.items.get(&ViewKey::Import(service.clone())) {
@@ -114,7 +113,7 @@ impl Held {
         }
     }
 
-    /// A peer.
+    /// Looks up a peer cluster by name.
     #[must_use]
     pub fn peer(&self, cluster: &ClusterName) -> Option<&Arc<Peer>> {
         match self.items.get(&ViewKey::Peer(cluster.clone())) {
@@ -123,7 +122,7 @@ impl Held {
         }
     }
 
-    /// How an export of this cluster stands.
+    /// The status of one of this cluster's exports.
     #[must_use]
     pub fn export(&self, service: &ServiceKey) -> Option<&Arc<ExportStatus>> {
         match self.items.get(&ViewKey::Export(service.clone())) {
@@ -133,72 +132,72 @@ impl Held {
     }
 }
 
-/// A message that was not taken; the last view stands.
+/// A message was rejected. The last view stays in effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
-    /// The sender is of another federation.
+    /// The server belongs to another federation.
     #[error("the server belongs to federation {found}, but this cluster joined federation {pinned}")]
     WrongFederation {
-        /// What the server said.
+        /// The server's federation.
         found: String,
-        /// What joining brought.
+        /// The federation that this cluster joined.
         pinned: FederationId,
     },
-    /// The sender takes us for another cluster.
+    /// The server sent another cluster's view.
     #[error("the server sent the view of another cluster, {0:?}")]
     WrongCluster(String),
-    /// The sender is behind what we have.
+    /// The server is behind the cached view.
     #[error("the server is behind: it is at revision {found}, and this agent has {held} already")]
     Backwards {
-        /// What came.
+        /// The server's revision.
         found: Revision,
-        /// What is held.
+        /// The cached revision.
         held: Revision,
     },
-    /// A message broke the protocol.
+    /// A message violated the view stream protocol.
     #[error("unexpected message: {0}")]
     Protocol(&'static str),
-    /// A message is not a domain value.
+    /// A message failed validation.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// Both sides have no protocol version in common.
+    /// The two sides have no protocol version in common.
     #[error(transparent)]
     Incompatible(#[from] hello::Incompatible),
 }
 
-/// What to do after a message.
+/// The action to take after a view stream message.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Nothing yet.
+    /// Wait for more messages.
     Wait,
-    /// There is a new view.
+    /// Publish the new view.
     Publish(Arc<Held>),
-    /// Subscribe again, with digests of what is held.
+    /// Subscribe again, with digests of the cached view.
     Resubscribe(String),
-    /// Send this to a server that was restored.
+    /// Send this checkpoint report to a server that was restored from a backup.
     Report(wire::CheckpointReport),
 }
 
-/// The receiving end of one stream. Pure.
+/// The state machine that receives one view stream. Pure.
 #[derive(Debug)]
 pub struct Receiver {
     federation: FederationId,
     cluster: ClusterName,
     held: Arc<Held>,
     scope: Option<Vec<u8>>,
-    /// Not applied yet: the rest of the delta, or of the resync, is still to come.
+    /// Pending changes, until the rest of the delta or the resync arrives.
     upserts: BTreeMap<ViewKey, Option<ViewItem>>,
     resync: bool,
-    /// Whether what comes is everything, because nothing was said of what is held.
+    /// Whether the server resends the whole view, because no digests were sent.
     anew: bool,
-    /// Received, and stored with the next view.
+    /// A received checkpoint, to be stored with the next view.
     checkpoint: Option<Arc<wire::SignedCheckpoint>>,
-    /// When the stream began.
+    /// The start time of the view stream.
     started: Millis,
 }
 
 impl Receiver {
-    /// Begins a stream by what is held.
+    /// Starts a stream from the cached view.
     #[must_use]
     pub fn new(federation: FederationId, cluster: ClusterName, held: Arc<Held>) -> Self {
         let resync = held.origin == Origin::Nothing;
@@ -216,7 +215,7 @@ impl Receiver {
         }
     }
 
-    /// The first message of the stream.
+    /// Builds the `Subscribe` message that opens the view stream.
     #[must_use]
     pub fn subscribe(&self) -> wire::Subscribe {
         let resume = (!self.resync).then(|| wire::ResumeToken {
@@ -234,7 +233,7 @@ impl Receiver {
         hello
     }
 
-    /// The message that follows a refused resume: what is held, by digests.
+    /// The subscription after a refused resume, with digests of the cached items.
     #[must_use]
     pub fn resubscribe(&mut self) -> wire::Subscribe {
         self.resync = true;
@@ -253,10 +252,10 @@ impl Receiver {
         subscribe
     }
 
-    /// Takes a message in.
+    /// Processes a message.
     ///
     /// # Errors
-    /// When it is refused: the stream is of no use then, and the last view stands.
+    /// Fails if the message is rejected. The stream is then unusable, and the last view stays.
     pub fn on(&mut self, kind: Kind) -> Result<Step, ViewError> {
         match kind {
             Kind::Subscribed(subscribed) => self.on_subscribed(subscribed),
@@ -268,7 +267,7 @@ impl Receiver {
                 Ok(Step::Wait)
             }
             Kind::CheckpointRequest(_) => Ok(Step::Report(self.checkpoint_report())),
-            // It is not about the view.
+            // These messages do not affect the view.
             Kind::Ask(_) | Kind::Servers(_) => Ok(Step::Wait),
             Kind::Synced(synced) => {
                 let revision: Revision = field::present(synced.revision, "synced.revision")?;
@@ -291,7 +290,7 @@ impl Receiver {
         wire::CheckpointReport { checkpoint, bundles: bundles.collect() }
     }
 
-    /// Keeps the held bundle of a peer if the server sends an older one: that may hold a root that was revoked since.
+    /// Keeps a peer's cached bundle if the server sends an older one, which may hold a root that was revoked since.
     fn without_bundle_rollback(&self, item: ViewItem) -> ViewItem {
         let ViewItem::Peer(peer) = &item else { return item };
         let same = self.held.peer(&peer.name).filter(|held| {

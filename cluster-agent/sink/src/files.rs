@@ -1,7 +1,7 @@
-//! The sink of a cluster that manifests describe: a directory of YAML files, as they would stand in the API server.
+//! The sink of a manifest cluster: a directory of YAML files with the objects that an API server would hold.
 //!
-//! What a file should say is made object by object and compared with what was written ([`diff`]); the [`Writer`] takes
-//! the steps.
+//! The desired content is built per object and compared with what was written ([`diff`]). The [`OutputWriter`] applies the
+//! difference.
 
 mod diff;
 mod transitions;
@@ -24,22 +24,22 @@ use sealane_core::time::Millis;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first line of every file that is ours; what does not begin with it is somebody else's.
+/// The first line of every managed file. The agent does not touch files without it.
 pub const MARK: &str = "# Written by sealane-agent. Changes are lost.\n";
-/// The folders, one for each kind.
+/// The output directory's subdirectories, one for each object kind.
 pub const FOLDERS: [&str; 3] = ["serviceimports", "endpointslices", "serviceexports"];
-/// The API of imports and exports.
+/// The `apiVersion` of ServiceImports and ServiceExports.
 const API: &str = "multicluster.x-k8s.io/v1beta1";
 
-/// Files by their path in the output directory.
+/// File contents by their path in the output directory.
 pub type Output = BTreeMap<String, String>;
 
-/// What stamps conditions.
+/// Sets the transition times of conditions.
 #[derive(Debug, Clone, Copy)]
 struct Stamps<'a> {
-    /// Since when conditions are what they are.
+    /// The previously written conditions.
     transitions: &'a Transitions,
-    /// The time of conditions that change now.
+    /// The `lastTransitionTime` for conditions that change now.
     now: Millis,
 }
 
@@ -50,26 +50,26 @@ impl Stamps<'_> {
     }
 }
 
-/// The whole output, brought up to date object by object.
+/// The desired content of the output directory, updated incrementally.
 #[derive(Debug, Default)]
 pub struct Desired {
     sources: Sources,
     output: Output,
-    /// The paths of each subject that has any.
+    /// The output file paths of each import or export that has files.
     paths: BTreeMap<Subject, Vec<String>>,
 }
 
 impl Desired {
-    /// The output.
+    /// The desired file contents, by path.
     #[must_use]
     pub fn output(&self) -> &Output {
         &self.output
     }
 
-    /// Follows the sources. Gives the paths whose files may be others now.
+    /// Applies new inputs. Returns the paths whose content may have changed.
     ///
     /// # Errors
-    /// When an object can not be written as YAML, which is a defect; it is tried again the next time.
+    /// Fails if an object cannot be serialized as YAML, which is a bug. The next call retries it.
     pub fn follow(
         &mut self,
         sources: Sources,
@@ -162,7 +162,7 @@ fn import(
 
 fn service_import(sources: &Sources, outbound: &Outbound, path: &str, stamps: Stamps<'_>) -> ServiceImport {
     let import = &outbound.import;
-    // Proxies take connections at these addresses whatever family the endpoints have.
+    // Proxies accept connections on these addresses regardless of the endpoints' IP family.
     let families: Vec<IpFamily> = match import.service_type {
         ServiceType::Headless => import.ip_families.clone(),
         ServiceType::ClusterSetIp => outbound.addresses.iter().map(|a| family_of(*a)).collect(),

@@ -1,10 +1,10 @@
-//! The sink of a Kubernetes cluster: ServiceImports, derived Services, EndpointSlices and conditions, by server-side
-//! apply.
+//! The sink of a Kubernetes cluster. It writes ServiceImports, derived Services, EndpointSlices and conditions with
+//! server-side apply.
 //!
-//! What decides is pure: [`plan`] holds what should be against what was [`seen`], for one service at a time. Laws: only
-//! the holder of the Lease writes; nothing is written before everything was read once, and nothing of others is
-//! touched; what was written at a higher revision stays; an object is removed only if it has our label and our entry in
-//! its `managedFields`. All replicas watch, so that the next holder need not read first.
+//! The decisions are pure: [`plan`] compares the desired state with what was [`seen`], one service at a time. Invariants:
+//! only the leader writes; nothing is written before the initial sync; unmanaged objects are not touched; an object written
+//! at a higher revision stays; an object is deleted only if it has the agent's label and its entry in `managedFields`. All
+//! replicas watch, so a new leader need not list first.
 
 mod api;
 pub mod cache;
@@ -65,67 +65,66 @@ use tokio_util::sync::CancellationToken;
 use write_guard::{Footing, Stand, Verdict};
 use writer::{Done, Writer};
 
-/// Waits between tries to find the ground that the sink stands on.
+/// The initial and maximum backoff for API discovery and preflight checks.
 const GROUND: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
-/// How often it is looked whether the cluster still serves what it did. A kind that can not be read is a reason to look after
-/// the longest of the waits above.
+/// How often API discovery is repeated. While a kind cannot be read, it is repeated after the maximum preflight backoff.
 const SURVEY: Duration = Duration::from_secs(300);
-/// How often status is told at most.
+/// The minimum interval between status updates.
 const STATUS: Duration = Duration::from_secs(1);
-/// How many events are taken in before steps are planned.
+/// How many watch events are applied before planning.
 const BATCH: usize = 256;
-/// How many steps that are about no service are under way at once.
+/// Limit on concurrent writes that belong to no service.
 const ASIDES: usize = 4;
-/// How long steps under way may take to end.
+/// How long writes in flight may take to finish.
 const ENDING: Duration = sealane_agent_k8s::leader_election::WRITE;
 
 /// The clusterset addresses of imports.
 pub type ImportAddresses = Shared<ServiceKey, Given>;
 
-/// What the sink is made of.
+/// The inputs and outputs of the Kubernetes sink.
 #[derive(Debug)]
 pub struct Inputs {
-    /// This cluster.
+    /// The name of this cluster.
     pub cluster: ClusterName,
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
     /// The namespace that the agent runs in.
     pub namespace: String,
-    /// This replica, as Events name it.
+    /// The name of this replica in Events.
     pub replica: String,
-    /// What derived Services bear beside what they need.
+    /// Extra labels and annotations for derived Services.
     pub marks: Marks,
-    /// The view.
+    /// The cluster's current view.
     pub held: channel::Receiver<Arc<Held>>,
-    /// What proxies run by.
+    /// The shared proxy configuration.
     pub common: channel::Receiver<Option<Arc<Common>>>,
-    /// Exports that the store refused.
+    /// Exports that the servers rejected.
     pub refused: channel::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    /// What the store acknowledged of the exports.
+    /// The export versions that the servers acknowledged.
     pub acknowledged: channel::Receiver<Acknowledged>,
-    /// Which of that the view is about.
+    /// The export versions that the view reflects.
     pub confirmed: Confirmed,
-    /// Where the addresses of imports are told, as the API server has them, once they were read: in every replica.
+    /// Publishes the addresses that the API server assigned to imports, after the initial sync. Every replica does this.
     pub assigned: channel::Sender<ImportAddresses>,
-    /// Where the doors are told that slices record, once these were read: in every replica.
+    /// Publishes the gateway ports that slices record, after the initial sync. Every replica does this.
     pub doors: channel::Sender<Arc<Doors>>,
-    /// This cluster's gateways, with the doors at which they listen.
+    /// This cluster's gateways, with their open gateway ports.
     pub listening: channel::Receiver<Arc<Listening>>,
-    /// The addresses of the cluster's Services; empty until they are known.
+    /// The cluster's Service CIDRs; empty until they are known.
     pub ranges: channel::Receiver<Vec<Cidr>>,
-    /// Where the sink tells what came of writing.
+    /// Publishes the result of writing.
     pub outcome: channel::Sender<Outcome>,
-    /// Where it tells what is wrong with services, as the cluster's objects show it. Every replica does that.
+    /// Publishes the service errors found in the cluster's objects. Every replica does this.
     pub troubles: channel::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    /// Where it is counted.
+    /// The sink's metrics.
     pub metrics: Arc<SinkMetrics>,
-    /// Changes when the API server may have been restored from a backup: everything is then listed anew.
+    /// Changes when the API server may have been restored from a backup, which triggers a relist.
     pub restored: channel::Receiver<u64>,
-    /// Whether the federation said goodbye, as of the last look.
+    /// Whether the last view said that the cluster was removed from the federation.
     pub over: bool,
 }
 
-/// What the exports of a cluster say that was removed.
+/// The rejection that all exports of a removed cluster show.
 fn removal() -> Refusal {
     let message = "this cluster was removed from the federation".to_owned();
     Refusal { code: RefusalCode::Forbidden, message }
@@ -133,27 +132,27 @@ fn removal() -> Refusal {
 
 impl Inputs {
     fn sources(&mut self) -> Option<(Sources, [Revision; 2])> {
-        // What was refused is known before that the store answered, and is read after it.
+        // Rejections are published before the acknowledgement, so read them after it.
         let acknowledged = self.acknowledged.borrow_and_update().clone();
         let held = self.held.borrow_and_update().clone();
         let mut confirmed = self.confirmed.follow(&acknowledged, held.revision);
         let mut refused = self.refused.borrow_and_update().clone();
-        // Nothing is known as a whole before there is one.
+        // The desired state is incomplete until the shared configuration exists.
         let common = self.common.borrow_and_update().clone()?;
         let revisions = [common.revision, common.changed];
         self.over = held.is_over();
         if self.over {
             let exports = common.catalog.shards.keys().cloned();
             refused = Arc::new(exports.map(|service| (service, removal())).collect());
-            // Nobody else has a say in them any more.
+            // No server will acknowledge the exports any more, so treat them as confirmed.
             confirmed = Edition::all(&common.catalog.shards);
         }
         Some((Sources { common, exports: held.items.clone(), refused, confirmed }, revisions))
     }
 }
 
-/// Writes what follows from the view into the cluster, while the leadership lasts, until `stop`. Where the cluster comes to
-/// serve something else, such as another version of the CRDs, it begins anew.
+/// Reconciles the cluster with the view while this replica is the leader, until `stop`. Restarts when the served APIs
+/// change, such as the CRD version.
 pub async fn run(client: Client, mut inputs: Inputs, leadership: Leadership, stop: CancellationToken) {
     loop {
         let ground = stop.run_until_cancelled(stand(&client, &inputs)).await;
@@ -178,7 +177,7 @@ pub async fn run(client: Client, mut inputs: Inputs, leadership: Leadership, sto
     }
 }
 
-/// What the cluster serves.
+/// The IP families, API versions and CRD fields that the cluster supports.
 #[derive(Debug)]
 struct Standing {
     families: Vec<IpFamily>,
@@ -193,7 +192,7 @@ impl Standing {
     }
 }
 
-/// Finds out what the cluster serves, for as long as that takes.
+/// Discovers the cluster's capabilities, and retries until that succeeds.
 async fn stand(client: &Client, inputs: &Inputs) -> (Resources, Standing) {
     let mut backoff = Backoff::new(GROUND.0, GROUND.1);
     loop {
@@ -233,20 +232,20 @@ struct Sink {
     setting: Setting,
     writer: Writer,
     footing: Footing,
-    /// Whether slices are believed about the gateways.
+    /// Whether the gateways recorded in slices are trusted.
     trust: Trust,
-    /// The look at the ground that is under way.
+    /// The preflight check in flight.
     looks: JoinSet<Result<(), GroundError>>,
-    /// The survey that is under way.
+    /// The API discovery in flight.
     surveys: JoinSet<Result<Standing, GroundError>>,
-    /// When the last one began.
+    /// When the last discovery began.
     surveyed: Instant,
     workers: JoinSet<Done>,
-    /// What is written beside the services.
+    /// The writes in flight that belong to no service.
     asides: JoinSet<Done>,
 }
 
-/// What the sink wakes for.
+/// The reason why the sink's loop woke up.
 enum Wake {
     Stop,
     Observed(Option<WatchEvent>),
@@ -302,7 +301,7 @@ impl Sink {
         }
     }
 
-    /// Gives the inputs back when it was stopped, or the cluster serves something else.
+    /// Runs the sink. Returns the inputs when it is stopped or the cluster's capabilities change.
     async fn serve(mut self, mut events: mpsc::Receiver<WatchEvent>, stop: &CancellationToken) -> Inputs {
         let mut told = Instant::now();
         self.follow();
@@ -311,7 +310,7 @@ impl Sink {
             self.conductor.forgive(now);
             let term = self.leadership.term().filter(|_| leads);
             self.footing.stand(term.map(|term| Stand { term, over: self.inputs.over }));
-            // It counts from when this replica can write: to read a large cluster takes a while.
+            // The trust period starts only once this replica can write, because syncing a large cluster takes a while.
             self.trust(term.filter(|_| self.conductor.knows()), now);
             if self.conductor.knows() && self.footing.look(now) {
                 self.look();
@@ -333,13 +332,14 @@ impl Sink {
                 let marks = self.inputs.marks.clone();
                 self.surveys.spawn(async move { survey(&client, &namespace, &marks).await });
             }
-            // Which is soon enough for a survey too.
+            // The status interval also wakes the loop often enough for discovery.
             let wakes = [self.footing.wakes(), self.conductor.wakes(), Some(told)];
             let wakes = wakes.into_iter().flatten().min().unwrap_or(told);
             match self.wake(&mut events, wakes, leads, stop).await {
                 Wake::Stop => break,
                 Wake::Observed(None) | Wake::Done(Err(_)) | Wake::Looked(Err(_)) => {
-                    // A part of it panicked, and was logged: what does not write must not hold the Lease.
+                    // A sink task panicked, which was logged. Stop, because a replica that cannot write must not hold the
+                    // Lease.
                     stop.cancel();
                     break;
                 }
@@ -355,7 +355,7 @@ impl Sink {
                     );
                     break;
                 }
-                // What can not be seen now is looked at again.
+                // Unchanged. Discovery repeats later.
                 Wake::Surveyed(_) => {}
                 Wake::Sources => self.follow(),
                 Wake::Gateways => self.listen(),
@@ -363,7 +363,7 @@ impl Sink {
                 Wake::Time => {}
             }
         }
-        // What was sent is answered, or given up, before the Lease is.
+        // Let requests in flight finish or time out before the Lease is released.
         let ended = async {
             while self.workers.join_next().await.is_some() {}
             while self.asides.join_next().await.is_some() {}
@@ -404,7 +404,7 @@ impl Sink {
         }
     }
 
-    /// Believes what slices say of the gateways, for a while after this replica began to write.
+    /// Trusts the gateways recorded in slices for a while after this replica begins to write.
     fn trust(&mut self, term: Option<u32>, now: Instant) {
         let trusting = self.trust.lasts(term, now);
         if std::mem::replace(&mut self.setting.gateways.trusting, trusting) != trusting {
@@ -412,12 +412,12 @@ impl Sink {
         }
     }
 
-    /// Takes in which gateways listen where.
+    /// Applies the gateways' open ports.
     fn listen(&mut self) {
         let now = self.inputs.listening.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.setting.gateways.listening, now.clone());
         if self.setting.gateways.trusting && before.keys().ne(now.keys()) {
-            // Those that slices have count while they are ready.
+            // During the trust period, gateways in slices count while they are ready.
             self.conductor.reopen_all();
         } else {
             self.conductor.reopen(&turned(&before, &now));
@@ -443,13 +443,13 @@ impl Sink {
             }
             differs
         });
-        // The agent is not ready before it knows the doors, too: gateways would take them for gone, and close them.
+        // Readiness also waits for the gateway ports. Otherwise gateways would consider them removed and close them.
         if self.conductor.doors().is_some() {
             self.inputs.outcome.send_if_modified(|outcome| std::mem::take(&mut outcome.addresses_awaited));
         }
     }
 
-    /// Begins to see to it that nobody else federates this cluster.
+    /// Starts the check that no other controller federates this cluster.
     fn look(&mut self) {
         let other = preflight::other_controller(&self.conductor.observed);
         let (client, leadership, over) = (self.client.clone(), self.leadership.clone(), self.inputs.over);
@@ -464,7 +464,7 @@ impl Sink {
     }
 
     fn looked(&mut self, found: Result<(), GroundError>) {
-        // Somebody may have come meanwhile.
+        // Check again: another controller may have appeared meanwhile.
         let found = found.and_then(|()| preflight::other_controller(&self.conductor.observed));
         match self.footing.looked(found, Instant::now()) {
             Verdict::Cleared => {
@@ -482,12 +482,12 @@ impl Sink {
 
     fn dispatch(&mut self) {
         self.setting.now = clock::now();
-        // Who waits for an address is looked at again by itself.
+        // No requeue is needed: services that wait for an address are retried periodically.
         self.setting.addressed = service_cidrs::share(&self.inputs.ranges.borrow());
         while let Some((service, effects)) = self.conductor.next(&self.setting, Instant::now()) {
             self.workers.spawn(self.writer.clone().work(service, effects));
         }
-        // They are about no service: what comes of it is seen by the watch, and tried again where it is not.
+        // Ignore the results of cleanups: the watch shows their effect, and failed ones are retried.
         while self.asides.try_join_next().is_some() {}
         let room = ASIDES - self.asides.len();
         for (key, effects) in self.conductor.misnamed.due(&self.setting, Instant::now(), room) {

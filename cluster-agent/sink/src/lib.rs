@@ -1,4 +1,4 @@
-//! Where the agent writes what follows from its view: a directory of files, or the cluster's API server.
+//! The sinks that write the desired state: to a directory of files, or to the cluster's API server.
 //!
 //! Both sinks take what [`sealane_agent_model::desired`] says and differ in how it is shaped and written.
 

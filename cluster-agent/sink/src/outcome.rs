@@ -1,56 +1,56 @@
-//! How much the agent has written, and what keeps it from writing more.
+//! The sink's status: how much it has written, and what blocks it.
 
 use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// What came of writing.
+/// The result of the sink's last write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outcome {
     /// How many files or objects the agent has written.
     objects: usize,
-    /// Files or objects of others, in the places of ours.
+    /// Unmanaged files or objects that conflict with desired ones.
     foreign: Vec<String>,
-    /// Why the agent cannot write.
+    /// The error that prevents the sink from writing.
     error: Option<String>,
-    /// Whether the agent still has to read the addresses that the API server has given to imports, or the doors of gateways.
+    /// Whether the import addresses or the gateway ports have not been read from the API server yet.
     pub addresses_awaited: bool,
 }
 
-/// The output as `/status` shows it.
+/// The sink's status as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct OutputReport {
-    /// How many files are ours.
+    /// The number of managed files.
     pub files: usize,
-    /// Files of others where ours should be; they are not touched.
+    /// Conflicting unmanaged files. They are not touched.
     pub foreign: Vec<String>,
-    /// Why it could not be written.
+    /// Why writing failed.
     pub error: Option<String>,
-    /// What is wrong with services, as the objects of the cluster show it; the store is told, and `sealane explain` shows it.
+    /// Service errors found in the cluster's objects. They are reported to the servers, and `sealane explain` shows them.
     pub troubles: BTreeMap<String, String>,
 }
 
 impl Outcome {
-    /// Takes what came of the last write, and says whether that is news.
+    /// Records the result of the last write. Returns whether it changed.
     pub fn written(&mut self, objects: usize, foreign: Vec<String>, error: Option<String>) -> bool {
         let news = (&self.objects, &self.foreign, &self.error) != (&objects, &foreign, &error);
         (self.objects, self.foreign, self.error) = (objects, foreign, error);
         news
     }
 
-    /// Why the agent cannot write; `None` if it can.
+    /// The error that prevents the sink from writing; `None` if it can write.
     #[must_use]
     pub fn error(&self) -> Option<&str> {
         self.error.as_deref()
     }
 
-    /// Whether addresses and doors are yet to be read. Where they can not be read, the agent does without them.
+    /// Whether addresses and gateway ports are still being read. If reading fails, the agent goes on without them.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         self.addresses_awaited && self.error.is_none()
     }
 
-    /// The part of the output in `/status`. It also shows what is wrong with services.
+    /// The output section of `/status`, including the service errors.
     #[must_use]
     pub fn report(&self, troubles: &BTreeMap<ServiceKey, String>) -> OutputReport {
         OutputReport {

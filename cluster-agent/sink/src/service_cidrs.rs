@@ -1,7 +1,7 @@
-//! The ranges of addresses that the cluster's Services have, as the API server tells them, and how much of them endpoints of
-//! other networks may take: [`share`], which is pure.
+//! Discovers the cluster's Service CIDRs from the API server. [`remote_endpoint_budget`], which is pure, limits how many of
+//! the addresses go to endpoints of other networks.
 //!
-//! The API server has objects for that since Kubernetes 1.33. An older one names the range when it refuses a Service with an
+//! Kubernetes has ServiceCIDR objects since 1.33. An older API server names the range when it rejects a Service with an
 //! address outside it.
 
 use k8s_openapi::api::core::v1::Service;
@@ -20,21 +20,21 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How often it is asked again: ranges are added by hand, and rarely.
+/// Ranges are added manually, and rarely.
 const AGAIN: Duration = Duration::from_secs(300);
 
-/// The share of ranges that nobody knows: that of 256 addresses.
+/// The budget while the ranges are unknown: that of 256 addresses.
 const UNKNOWN: usize = 32;
 
 /// Addresses that are reserved for documentation, so that no cluster has them for its Services.
 const OUTSIDE: [(&str, &str); 2] = [("IPv4", "192.0.2.1"), ("IPv6", "2001:db8::1")];
 
-/// How many endpoints of other networks may have a Service address of this cluster each: an eighth of the addresses, of the
-/// family that has fewer, and never more than there are doors, of which each needs one. Other clusters say how many endpoints
-/// there are, and must not use up the addresses of this one.
+/// How many endpoints of other networks may each get a Service address here: an eighth of the smaller IP family's addresses,
+/// and at most the number of gateway ports, since each needs one. Other clusters control the endpoint count and must not
+/// exhaust this cluster's addresses.
 #[must_use]
 pub(crate) fn share(ranges: &[Cidr]) -> usize {
-    // Ranges may overlap, and then one holds the other.
+    // Skip a range that another one contains.
     let is_counted = |(place, range): &(usize, &Cidr)| {
         let holds = |(other_place, other): (usize, &Cidr)| {
             (other.bits(), other_place) < (range.bits(), *place) && other.contains(range.network())
@@ -51,7 +51,7 @@ pub(crate) fn share(ranges: &[Cidr]) -> usize {
     usize::try_from(addresses / 8).unwrap_or(usize::MAX).min(DOORS.len())
 }
 
-/// Tells the ranges until stopped; nothing is asked where they are given.
+/// Publishes the ranges until stopped. Does nothing if they are configured.
 pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: CancellationToken) {
     if !ranges.borrow().is_empty() {
         return stop.cancelled().await;
@@ -113,7 +113,7 @@ async fn find(client: &Client) -> Result<Vec<Cidr>, String> {
     Ok(found)
 }
 
-/// The range that a refusal names.
+/// Extracts the range from the API server's error message.
 fn named(refusal: &str) -> Option<Cidr> {
     let (_, rest) = refusal.split_once("The range of valid IPs is ")?;
     rest.split(|c: char| c.is_whitespace() || c == ',' || c == ')').next()?.trim_end_matches('.').parse().ok()
@@ -141,9 +141,9 @@ mod tests {
             (&["10.96.0.0/12"], DOORS.len()),
             (&["fd00::/112"], 8_192),
             (&["::/0"], DOORS.len()),
-            // Those of the family that has fewer, whichever is first.
+            // The smaller family counts, in either order.
             (&["fd00::/108", "10.96.0.0/22"], 128),
-            // Added ranges count, and addresses that are in several count once.
+            // Several ranges add up, and overlaps count once.
             (&["10.96.0.0/22", "10.97.0.0/22"], 256),
             (&["10.96.1.0/24", "10.96.0.0/22"], 128),
             (&["10.96.0.0/22", "10.96.0.0/22"], 128),

@@ -1,10 +1,9 @@
-//! An API server as the description of a cluster.
+//! The source that reads a cluster from its API server.
 //!
-//! Each kind is followed by a stream of its own ([`follow`]): listed once, then watched, and listed again only when the
-//! server can not go on from where the watch ended. What the streams say goes through one synchronous core, which passes
-//! on what differs from what is known. Laws: an object is gone when a DELETE said so or a complete list lacks it, and never
-//! because something failed; an object that is as it was is not sent again; the cluster is known as a whole when every
-//! kind was listed once, or is one that the agent goes on without.
+//! Each kind has its own stream ([`follow`]): it lists once, then watches, and relists only if the watch cannot resume. All
+//! streams feed one synchronous core, which forwards only changes. Invariants: an object is removed only by a DELETE event
+//! or a complete list without it, never because of a failure; an unchanged object is not sent again; the initial sync is
+//! complete when every kind was listed once or is optional and absent.
 
 mod cache;
 mod kind;
@@ -21,12 +20,12 @@ use kube::Client;
 use list_watch::{Told, follow};
 use tokio::sync::{mpsc, watch};
 
-/// The most that is taken in at once: lists come in thousands, and each batch is one lock of the index.
+/// Lists have thousands of objects, and each batch locks the index once.
 const BATCH: usize = 512;
 
-/// Follows the cluster until the receiver is gone.
+/// Watches the cluster until the receiver is dropped.
 ///
-/// Everything is listed again whenever `restored` changes.
+/// Relists everything whenever `restored` changes.
 pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::Sender<SourceEvent>) {
     let mut told = select_all(streams(&client, &restored)).ready_chunks(BATCH);
     let mut core = Core::default();
@@ -35,7 +34,7 @@ pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::S
             batch = told.next() => batch,
             () = events.closed() => return,
         };
-        // The streams never end.
+        // The watch streams never end.
         let Some(batch) = batch else { return };
         for (kind, told) in batch {
             core.on(kind, told);

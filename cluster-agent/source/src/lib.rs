@@ -1,6 +1,6 @@
-//! Where the agent learns what is in its cluster.
+//! The sources from which the agent reads its cluster's objects.
 //!
-//! A source sends [`SourceEvent`]s into a bounded channel; what they mean does not depend on the kind of source.
+//! A source sends [`SourceEvent`]s into a bounded channel. Their meaning is the same for every kind of source.
 
 pub mod kubernetes;
 pub mod manifests;
@@ -13,71 +13,71 @@ use sealane_core::name::ServiceKey;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// What a source says.
+/// An event from a source.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SourceEvent {
-    /// These objects changed, in this order.
+    /// A batch of object changes, in order.
     Changed(Vec<Change>),
-    /// Everything that existed at the start was sent: the cluster is known as a whole from here on.
+    /// The initial sync is complete.
     Ready,
-    /// What is wrong with the source's objects now, all of it; empty when nothing is.
+    /// All current problems with the source's objects; empty if there are none.
     Problems(Vec<Problem>),
-    /// These kinds of objects can not be read now, by why; all can when it is empty. What was sent before stands.
+    /// The kinds that cannot be read now, with the reasons; empty if all can. Objects sent earlier stay valid.
     Unavailable(Failures),
-    /// Whether endpoints can not be followed now; of an API server alone.
+    /// Whether the EndpointSlice watch is failing. Only an API server sends this.
     Blind(bool),
 }
 
-/// Kinds of objects that can not be read, by why.
+/// The kinds that cannot be read, with the reasons.
 pub type Failures = BTreeMap<&'static str, String>;
 
-/// An object that was refused, or a part of it that was left out, and why.
+/// A rejected object, or a dropped part of one, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Problem {
-    /// The file, relative to the manifest directory; of an API server, the resource.
+    /// The file, relative to the manifest directory; for an API server, the resource.
     pub file: String,
-    /// The document's place in the file, from 1; 0 for the file as a whole, and for an object of an API server.
+    /// The document's position in the file, from 1; 0 for the whole file, and for an API object.
     pub document: usize,
-    /// The object, as far as it is known.
+    /// The object with the problem, if it can be identified.
     pub object: Option<String>,
-    /// The service that it belongs to, where that is known.
+    /// The service that the object belongs to, if known.
     #[serde(skip)]
     pub service: Option<ServiceKey>,
     /// The field, as a path from the object's root; empty for the document as a whole.
     pub field: String,
-    /// What is wrong with it.
+    /// Why it is invalid.
     pub reason: String,
-    /// What comes of it.
+    /// The consequence.
     pub outcome: Outcome,
 }
 
-/// What comes of a mistake.
+/// The consequence of an error in an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The object is refused: what was known of it stays.
+    /// The object is rejected, and its last valid version stays in effect.
     Refused,
-    /// The same, and nothing was known of it.
+    /// The object is rejected and has no earlier valid version.
     #[serde(rename = "refused")]
     Unused,
-    /// What is wrong was left out, and the rest of the object counts.
+    /// The invalid part is dropped, and the rest of the object applies.
     LeftOut,
 }
 
 impl Problem {
-    /// For people.
+    /// A human-readable message.
     #[must_use]
     pub fn sentence(&self) -> String {
         sentence(&[self])
     }
 
-    /// Whether both are about one object, and the same comes of them.
+    /// Whether both problems concern the same object and have the same outcome.
     fn is_beside(&self, other: &Problem) -> bool {
         let of = |problem: &Problem| (problem.document, problem.outcome);
         self.file == other.file && self.object == other.object && of(self) == of(other)
     }
 
-    /// The field and the reason.
+    /// Formats the problem as `field: reason`.
     fn mistake(&self) -> String {
         let colon = if self.field.is_empty() { "" } else { ": " };
         format!("{}{colon}{}", self.field, self.reason)
@@ -85,7 +85,7 @@ impl Problem {
 }
 
 impl Outcome {
-    /// For people, about the object or the part.
+    /// The consequence as text for messages.
     fn words(self) -> &'static str {
         match self {
             Outcome::Refused => "what it said before counts",
@@ -95,7 +95,7 @@ impl Outcome {
     }
 }
 
-/// What is wrong with one object. What one can do without comes last: where there is little room, the end is cut off.
+/// Describes the problems of one object. The least important part comes last, because long messages are truncated.
 fn sentence(problems: &[&Problem]) -> String {
     let Some(Problem { file, object, outcome, .. }) = problems.first().copied() else { return String::new() };
     let object = object.as_ref().map(|object| format!("{object}: ")).unwrap_or_default();
@@ -103,7 +103,7 @@ fn sentence(problems: &[&Problem]) -> String {
     format!("{object}{} ({file}: {})", mistakes.join("; "), outcome.words())
 }
 
-/// What is wrong with the objects of each service, for its owner.
+/// The problems of each service's objects, as one message for its owner.
 fn by_service(problems: &[Problem]) -> BTreeMap<ServiceKey, String> {
     let mut services: BTreeMap<ServiceKey, Vec<&Problem>> = BTreeMap::new();
     for problem in problems {
@@ -117,7 +117,7 @@ fn by_service(problems: &[Problem]) -> BTreeMap<ServiceKey, String> {
     services.into_iter().map(|(service, problems)| (service, told(problems))).collect()
 }
 
-/// How many events may wait for the agent: a source that is ahead by more waits.
+/// A source that is further ahead of the agent blocks.
 pub const EVENTS: usize = 64;
 
 #[cfg(test)]

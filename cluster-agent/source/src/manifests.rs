@@ -1,11 +1,11 @@
-//! A directory of Kubernetes YAML as the description of a cluster.
+//! The source that reads a cluster from a directory of Kubernetes YAML.
 //!
-//! A file is read when its writer closed it or renamed it into place, never while it is written; after lost
-//! notifications, and once a minute, everything that changed on disk is read again. What can not be read or understood
-//! is reported and takes nothing away: a missing directory is an error and not an empty cluster, and an object whose
-//! document is bad stays as its file last said it well, also over a restart.
+//! A file is read when its writer closes it or renames it into place, never while it is being written. After lost
+//! notifications, and once a minute, everything that changed on disk is reread. Unreadable or invalid input is reported and
+//! removes nothing: a missing directory is an error, not an empty cluster, and an object with an invalid document keeps its
+//! last valid version, even across a restart.
 //!
-//! Files are read as `kubectl apply -f DIRECTORY` reads them: whatever that takes means the same here.
+//! Files are read as `kubectl apply -f DIRECTORY` reads them: any input it accepts means the same here.
 
 mod documents;
 mod encoding;
@@ -27,37 +27,36 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use watch::{LOST, Noticed, Watch};
 
-/// The largest file that is read: all that a cluster of some thousand pods says of them.
+/// Fits the manifests of a cluster with some thousand pods in one file.
 pub const MAX_FILE: u64 = 16 * 1024 * 1024;
-/// The most files that are read: enough for all that one cluster may export, with each object in a file of its own.
+/// Fits everything that one cluster may export, with one object per file.
 pub const MAX_FILES: usize = 100_000;
-/// The most folders that are read: enough for one for each service and each namespace.
+/// Fits one folder per service and per namespace.
 pub const MAX_FOLDERS: usize = 20_000;
-/// The most objects in one file: no file of that size has more that say something.
+/// The most objects in one file. A file within the size limit cannot hold more meaningful ones.
 pub const MAX_DOCUMENTS: usize = 50_000;
 
-/// What can not be read while the directory can not, among the [`Failures`].
+/// The key in [`UnreadableKinds`] for an unreadable directory.
 pub(super) const DIRECTORY: &str = sealane_core::diagnostics::problem::DIRECTORY;
 
-/// How often everything is looked over in case a notification was lost.
+/// How often everything is rescanned in case a notification was lost.
 const RESCAN: Duration = Duration::from_secs(60);
-/// How often it is made sure that the watched directory is still the one of that name: no notification tells that a
-/// directory above it, or a link on the way, was exchanged. The same goes for the files that links lead to.
+/// How often to check that the path still leads to the watched directory. No notification reports a replaced parent
+/// directory or symlink. The same applies to the targets of symlinked files.
 const CHECK: Duration = Duration::from_secs(1);
-/// For how long a file must be missing to count as deleted: `git checkout` deletes a file to write it anew, and editors rename it
-/// away. This is looked at with every check.
+/// How long a file must be missing to count as deleted: `git checkout` deletes a file to rewrite it, and editors rename it
+/// away. Evaluated at every path check.
 const GONE: Duration = Duration::from_secs(1);
-/// How often what changed is copied for the time after a restart.
+/// How often changed files are backed up for the next restart.
 const COPY: Duration = Duration::from_secs(5);
-/// How often an unreadable directory is tried again.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Follows the directory until the receiver is gone.
+/// Watches the directory until the receiver is dropped.
 pub async fn run(mut files: Files, events: mpsc::Sender<SourceEvent>) {
     files.patience = GONE;
     let mut copying = tokio::task::spawn_blocking(|| ());
     keep_following(&mut files, &events, &mut copying).await;
-    // An older copy must not come after a newer one.
+    // Wait for the running backup, so that it cannot overwrite a newer one.
     let _ = copying.await;
     if let Some(copies) = files.copies() {
         let _ = tokio::task::spawn_blocking(copies).await;
@@ -80,7 +79,7 @@ async fn keep_following(files: &mut Files, events: &mpsc::Sender<SourceEvent>, c
             Err(reason) => Err(reason),
         };
         let Err(reason) = watched else { return };
-        // Once, and again when the reason is another one.
+        // Log once per distinct reason.
         if told.as_ref() != Some(&reason) {
             tracing::warn!(
                 directory = %directory.display(), reason,
@@ -95,7 +94,7 @@ async fn keep_following(files: &mut Files, events: &mpsc::Sender<SourceEvent>, c
     }
 }
 
-/// Reads everything, then what changes; returns when the receiver is gone, fails when the directory is.
+/// Reads everything, then each change. Returns when the receiver is dropped, and fails when the directory is lost.
 async fn follow(
     files: &mut Files,
     mut watch: Watch,
@@ -150,7 +149,7 @@ async fn follow(
             Noticed::Lost(reason) => return Err(reason),
         }
         for event in files.take_events() {
-            // An agent that is killed before the next copy would go back to an older policy.
+            // Back up now: an agent killed before the next backup would revert to an older policy.
             if policies::has_policy_change(&event) {
                 copy.reset_immediately();
             }
@@ -161,7 +160,7 @@ async fn follow(
     }
 }
 
-/// Reads what changed since. A folder is read again once it is watched, or what came between would be missed.
+/// Rescans until all folders are watched. A new folder is read again after its watch starts, so that no change is missed.
 fn read_everything(files: &mut Files, watch: &mut Watch) -> Result<(), String> {
     loop {
         files.scan()?;

@@ -1,4 +1,4 @@
-//! What the agent finds out while it reads the cluster: whether it has read everything, and which objects have mistakes.
+//! The source's status: whether the initial sync is complete, and which objects have errors.
 
 use super::{Failures, Problem, by_service, manifests};
 use sealane_core::diagnostics::summary::{Unread, short};
@@ -9,43 +9,43 @@ use std::mem::replace;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// How far the agent has read the cluster.
+/// The source's sync state and errors.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Reading {
-    /// Whether it has read everything once.
+    /// Whether the initial sync is complete.
     ready: bool,
-    /// The kinds of objects that it cannot read now, with the reasons.
+    /// The kinds that cannot be read now, with the reasons.
     unavailable: Failures,
-    /// The objects with mistakes.
+    /// The objects with errors.
     problems: Vec<Problem>,
 }
 
-/// The mistakes, as the store hears of them.
+/// The source's errors, as they are reported to the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Mistakes {
-    /// Services whose objects are refused, or have a part that was left out, with the reason.
+    /// Services with a rejected or partly dropped object, with the reason.
     pub services: BTreeMap<ServiceKey, String>,
-    /// The directory, files and documents that the agent cannot read. They may be about any object.
+    /// The directory, files and documents that the agent cannot read. They may contain any object.
     pub unread: Vec<String>,
-    /// What is wrong with objects that belong to no service, such as nodes.
+    /// Errors in objects that belong to no service, such as nodes.
     pub others: Vec<String>,
 }
 
-/// The manifests, or the API server, as `/status` shows them.
+/// The state of the source (manifests or API server) as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SourceReport {
-    /// Whether the agent has read all of them once.
+    /// Whether the agent has completed its first full read of the source.
     pub ready: bool,
-    /// Why it cannot read them now.
+    /// The reason why the source is currently unreadable.
     pub unavailable: Option<String>,
-    /// The kinds of objects that it cannot read, for the metrics.
+    /// The object kinds that the agent cannot read, for the metrics.
     #[serde(skip)]
     pub unreadable: BTreeSet<&'static str>,
-    /// The objects with mistakes.
+    /// The objects with errors.
     pub problems: Vec<Problem>,
 }
 
-/// The channels by which the source tells the rest of the agent.
+/// The channels on which the source publishes its status.
 #[derive(Debug, Clone, Default)]
 pub struct Findings {
     reading: watch::Sender<Reading>,
@@ -54,42 +54,42 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Follows how far the agent has read the cluster.
+    /// Subscribes to the sync state.
     #[must_use]
     pub fn reading(&self) -> watch::Receiver<Reading> {
         self.reading.subscribe()
     }
 
-    /// Follows the mistakes.
+    /// Subscribes to the errors.
     #[must_use]
     pub fn mistakes(&self) -> watch::Receiver<Arc<Mistakes>> {
         self.mistakes.subscribe()
     }
 
-    /// What is wrong with the services that the cluster exports.
+    /// Subscribes to the errors of exported services.
     #[must_use]
     pub fn exported(&self) -> watch::Receiver<Arc<BTreeMap<ServiceKey, String>>> {
         self.exports.subscribe()
     }
 
-    /// This is wrong with the services that the cluster exports.
+    /// Publishes the errors of exported services.
     pub fn exports(&self, mistakes: &Arc<BTreeMap<ServiceKey, String>>) {
         sealane_runtime::watch_ext::tell(&self.exports, Arc::clone(mistakes));
     }
 
-    /// The agent has read the whole cluster.
+    /// Marks the initial sync as complete.
     pub fn ready(&self) {
         self.reading.send_modify(|reading| reading.ready = true);
     }
 
-    /// The agent cannot read these kinds of objects now. It can read all kinds if the map is empty.
+    /// Publishes the kinds that cannot be read now; an empty map clears them.
     pub fn unavailable(&self, failures: Failures) {
         self.reading
             .send_if_modified(|reading| replace(&mut reading.unavailable, failures) != reading.unavailable);
         self.tell_mistakes();
     }
 
-    /// These are all objects that have mistakes now.
+    /// Publishes all current object problems.
     pub fn problems(&self, problems: Vec<Problem>) {
         self.reading.send_if_modified(|reading| replace(&mut reading.problems, problems) != reading.problems);
         self.tell_mistakes();
@@ -121,20 +121,20 @@ impl Mistakes {
 }
 
 impl Reading {
-    /// Says that the agent has not read the whole cluster yet, and why; `None` once it has.
+    /// Why the initial sync is not complete; `None` once it is.
     #[must_use]
     pub fn unfinished(&self) -> Option<String> {
         let reason = || self.unavailable().map_or_else(String::new, |reason| format!(": {reason}"));
         (!self.ready).then(|| format!("the agent has not read the whole cluster yet{}", reason()))
     }
 
-    /// Why the agent cannot read this kind of objects now; `None` while it can.
+    /// Why this kind cannot be read now; `None` while it can.
     #[must_use]
     pub fn unreadable(&self, kind: &str) -> Option<&str> {
         self.unavailable.get(kind).map(String::as_str)
     }
 
-    /// The part of the source in `/status`.
+    /// The source section of `/status`.
     #[must_use]
     pub fn report(&self) -> SourceReport {
         SourceReport {
@@ -145,7 +145,7 @@ impl Reading {
         }
     }
 
-    /// Everything that the agent can not use, for people of the federation.
+    /// All unreadable kinds and unusable objects, for the summary sent to the servers.
     #[must_use]
     pub fn unread(&self) -> Vec<Unread> {
         let kinds = self.unavailable.iter().map(|(kind, why)| ((*kind).to_owned(), why.clone()));

@@ -1,4 +1,4 @@
-//! How an agent comes to be somebody: by what joining brought, or by joining, for as long as that can succeed.
+//! Loads the agent's credentials, or enrolls. Retries while enrollment can still succeed.
 
 use super::platform::Place;
 use crate::args::RunArgs;
@@ -13,14 +13,14 @@ use sealane_runtime::backoff::Backoff;
 use sealane_trust::clock;
 use std::time::Duration;
 
-/// Who the agent is: what joining brought, and the cluster's root.
+/// The agent's credentials and the cluster's CA.
 pub(super) struct Begun {
-    /// Which Kubernetes cluster this is.
+    /// The UID that identifies this Kubernetes cluster.
     pub(super) uid: Option<ClusterUid>,
     pub(super) vault: Vault,
     pub(super) credentials: Credentials,
     pub(super) ca: Ca,
-    /// Where a join token is given, by which the cluster may come back.
+    /// The source of a join token with which the cluster can rejoin.
     pub(super) given: Option<GivenToken>,
 }
 
@@ -43,7 +43,7 @@ impl Begun {
     }
 }
 
-/// Tries for as long as that can succeed.
+/// Retries transient errors with backoff.
 async fn patiently<T>(
     what: &str,
     waiting: &Waiting,
@@ -61,7 +61,7 @@ async fn patiently<T>(
     }
 }
 
-/// What a joiner finds.
+/// The inputs of enrollment.
 struct Found<'a> {
     vault: &'a Vault,
     state: &'a StateDir,
@@ -70,7 +70,7 @@ struct Found<'a> {
 }
 
 impl Found<'_> {
-    /// What joining brought; joins when the cluster has not, for as long as that can succeed.
+    /// Returns the stored credentials, or joins if there are none. Retries while joining can still succeed.
     async fn credentials(
         &self,
         args: &RunArgs,
@@ -96,7 +96,7 @@ impl Found<'_> {
         Ok((brought, given))
     }
 
-    /// Whether what is kept is what the arguments mean, and still holds.
+    /// Checks that the stored credentials match the arguments and are still valid.
     fn check(&self, kept: &Credentials, args: &RunArgs, projected: Option<&Projected>) -> anyhow::Result<()> {
         if let Some(other) = projected.filter(|p| p.federation != kept.membership.federation) {
             bail!(
@@ -109,7 +109,7 @@ impl Found<'_> {
             )
         }
         match self.state.removed()? {
-            // Where the token's file stays for good it says nothing.
+            // In Kubernetes the token file is permanent, so its presence does not signal a wish to rejoin.
             Some(reason) if args.join_token_file.is_some() && matches!(self.place, Place::Files { .. }) => {
                 bail!(reason)
             }
@@ -121,7 +121,7 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// Where a join token is given.
+    /// The source of the join token.
     fn given(&self, args: &RunArgs) -> Result<GivenToken, EnrollError> {
         let path = args.join_token_file.clone().ok_or(EnrollError::NoToken)?;
         match self.place {
@@ -131,7 +131,8 @@ impl Found<'_> {
         }
     }
 
-    /// Where one is given to an agent that has joined. Standard input is read where only a token can help.
+    /// The join token source for an agent that has already joined. Reads standard input only if a token is the only way to
+    /// recover.
     fn given_again(&self, args: &RunArgs, kept: &Credentials) -> Option<GivenToken> {
         let expired = || enroll::load(kept).is_ok_and(|(id, _)| id.current().is_expired(clock::now()));
         if args.join_token_file.as_deref().is_some_and(is_input) && !(GivenToken::is_piped() && expired()) {
@@ -146,7 +147,7 @@ impl Found<'_> {
         patiently(what, self.waiting, async || self.vault.credentials().await).await
     }
 
-    /// What another replica brought meanwhile.
+    /// Backs off, then returns the credentials that another replica stored meanwhile, if any.
     async fn pause(&self, backoff: &mut Backoff) -> Result<Option<Credentials>, VaultError> {
         tokio::time::sleep(backoff.pause()).await;
         let kept = self.kept().await?;
@@ -156,7 +157,7 @@ impl Found<'_> {
         Ok(kept)
     }
 
-    /// Joins. What is missing may come later, and a token that is refused may be replaced by another one.
+    /// Joins the federation. Keeps waiting because a missing token may appear, and a rejected one may be replaced.
     async fn join(&self, way: &Way) -> anyhow::Result<Credentials> {
         let (mut refused, mut backoff) = (None, backoff());
         loop {
@@ -184,14 +185,14 @@ impl Found<'_> {
     }
 }
 
-/// By what a cluster joins.
+/// The credential with which a cluster joins.
 enum Way {
     Projected(Projected),
     Given(GivenToken),
 }
 
 impl Way {
-    /// What to join by now, unless it is what was refused.
+    /// The current join credential, unless it is the one that was rejected.
     fn ticket(&self, refused: Option<[u8; 32]>, waiting: &Waiting) -> Option<Ticket> {
         let given = match self {
             Way::Projected(projected) => return Some(Ticket::Projected(projected.clone())),
@@ -208,7 +209,7 @@ impl Way {
         None
     }
 
-    /// What a person can do after a refusal; `None` where that is nothing that the agent could wait for.
+    /// Advice for the operator after a rejection; `None` if the agent cannot wait for a fix.
     fn after(&self, error: &EnrollError) -> Option<String> {
         match (self, error) {
             (Way::Given(given), EnrollError::Call(_)) if given.may_change() => Some(given.advice()),

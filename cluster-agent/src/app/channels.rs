@@ -1,4 +1,4 @@
-//! The channels between the parts of the agent. `/status` is made from them, too.
+//! The channels between the agent's components. `/status` is also built from them.
 
 use crate::connection_stats::Experiences;
 use crate::dns::DnsReport;
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The sending ends of all channels.
+/// The senders of all channels between the agent's components.
 pub(super) struct Channels {
     pub(super) held: watch::Sender<Arc<Held>>,
     pub(super) catalog: watch::Sender<Option<Arc<Catalog>>>,
@@ -40,37 +40,37 @@ pub(super) struct Channels {
     pub(super) findings: Findings,
     pub(super) lease: watch::Sender<Option<LeaseStatus>>,
     pub(super) proxies: Proxies,
-    /// What they experience.
+    /// The proxies' connection stats.
     pub(super) experiences: Experiences,
-    /// What those of other replicas report of callers.
+    /// The caller reports of proxies that are connected to other replicas.
     pub(super) others: watch::Sender<Vec<ProxyStatus>>,
     pub(super) gateways: watch::Sender<Living>,
-    /// Where other clusters reach them.
+    /// The addresses at which other clusters reach the gateways.
     pub(super) outside: watch::Sender<Outside>,
-    /// The doors of this cluster's gateways, as its EndpointSlices record them.
+    /// The gateway ports of this cluster, as its EndpointSlices record them.
     pub(super) doors: watch::Sender<Arc<Doors>>,
-    /// At which of them each gateway listens.
+    /// The gateway ports on which each gateway listens.
     pub(super) listening: watch::Sender<Arc<Listening>>,
-    /// The addresses of the cluster's Services; empty until they are known.
+    /// The cluster's Service CIDRs; empty until they are known.
     pub(super) ranges: watch::Sender<Vec<Cidr>>,
-    /// Which pods there are, for gateways and for whoever asks them.
+    /// Pod and node information for the gateways and their probes.
     pub(super) lookout: Lookout,
-    /// The cluster's roots, for the store and the proxies.
+    /// The cluster's root certificates, for the servers and the proxies.
     pub(super) roots: watch::Sender<Published>,
-    /// How far their exchange is.
+    /// The progress of the root rotation.
     pub(super) root: watch::Sender<RootReport>,
     pub(super) outcome: watch::Sender<Outcome>,
-    /// What is wrong with services, as the cluster's objects show it.
+    /// Service errors found in the cluster's objects.
     pub(super) troubles: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    /// What policies do to the callers of exports.
+    /// The effect of access policies on the callers of exports.
     pub(super) access: watch::Sender<Arc<AccessLines>>,
     pub(super) dns: watch::Sender<Option<DnsReport>>,
-    /// Why new pods do not get their sidecars yet.
+    /// The reason why sidecar injection is not working yet.
     pub(super) injection: watch::Sender<Option<String>>,
 }
 
 impl Channels {
-    /// Begins with what a former run of the agent has stored: the view, whether the cluster was removed, and its roots.
+    /// Starts from the state that the previous run stored: the view, the removal flag and the roots.
     pub(super) fn new(held: Held, removed: Option<String>, ephemeral: bool, bundle: Bundle) -> Self {
         Channels {
             held: watch::Sender::new(Arc::new(held)),
@@ -104,7 +104,7 @@ impl Channels {
         }
     }
 
-    /// The receiving ends that status needs.
+    /// Subscribes to the channels that `/status` is built from.
     pub(super) fn parts(&self) -> Parts {
         Parts {
             catalog_stream: self.answers.stream(),
@@ -122,7 +122,7 @@ impl Channels {
         }
     }
 
-    /// What is wrong with this cluster's services, for the store.
+    /// The errors of this cluster's services, to report to the servers.
     pub(super) fn told_to_store(&self) -> Troubles {
         Troubles {
             mistakes: self.findings.mistakes(),

@@ -1,4 +1,4 @@
-//! DNS, where it is asked for.
+//! Starts the DNS server, if enabled.
 
 use super::Agent;
 use super::tasks::Tasks;
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Listens at each address.
+/// Binds the DNS sockets on each address.
 pub(super) async fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<dns::Sockets>> {
     let mut all = Vec::new();
     for address in addresses {
@@ -19,7 +19,7 @@ pub(super) async fn bind(addresses: &[SocketAddr]) -> anyhow::Result<Vec<dns::So
 }
 
 impl Agent {
-    /// Answers, by what proxies run by.
+    /// Serves DNS from the shared proxy configuration.
     pub(super) fn spawn_dns(&self, tasks: &Tasks, stop: &CancellationToken, sockets: Vec<dns::Sockets>) {
         if sockets.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Who gives imports their addresses: this agent from a range of its own, or the cluster's API server.
+//! Assigns addresses to imports, from the agent's own range or through the API server.
 
 use sealane_agent_model::ip_allocator::Addresses;
 use sealane_agent_model::proxy_config::{Changed, Given};
@@ -11,21 +11,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Where the addresses of imports come from.
+/// The source of the virtual IP addresses of imports.
 pub(super) enum Addressing {
-    /// From the range of this agent; and where it tells which imports have none, and why.
+    /// The agent's own range, and a channel that reports which imports have no address and why.
     Own(Addresses, watch::Sender<Arc<BTreeMap<ServiceKey, String>>>),
-    /// From the API server, as the sink sees them; and what was taken from there last.
+    /// The API server's assignments as the sink sees them, and the last snapshot of them.
     Cluster(watch::Receiver<ImportAddresses>, ImportAddresses),
 }
 
 impl Addressing {
-    /// As the API server gives them.
+    /// Uses the addresses that the API server assigns.
     pub(super) fn cluster(told: watch::Receiver<ImportAddresses>) -> Self {
         Addressing::Cluster(told, ImportAddresses::new())
     }
 
-    /// Follows what changed. Gives the imports that have other addresses now.
+    /// Applies the changes. Returns the imports whose addresses changed.
     pub(super) fn follow(&mut self, changed: &Changed, held: &Held) -> Vec<ServiceKey> {
         match self {
             Addressing::Own(addresses, troubles) => {
@@ -50,19 +50,19 @@ impl Addressing {
         }
     }
 
-    /// Whether some could not be put on disk, and are to be tried again.
+    /// Whether saving addresses failed and must be retried.
     pub(super) fn is_unsaved(&self) -> bool {
         matches!(self, Addressing::Own(addresses, _) if addresses.is_unsaved())
     }
 
-    /// Waits until they may be others, though nothing else changed.
+    /// Waits until addresses may have changed independently of the imports.
     pub(super) async fn changed(&mut self) {
         let changed = match self {
             Addressing::Cluster(told, _) => told.changed().await.is_ok(),
             Addressing::Own(..) => false,
         };
         if !changed {
-            // Those of the own range change with the imports, and a sink that ended changes none.
+            // Local addresses change only with the imports, and a stopped sink changes none.
             std::future::pending::<()>().await;
         }
     }

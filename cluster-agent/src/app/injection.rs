@@ -1,4 +1,4 @@
-//! The webhook that adds sidecars to pods, where it is asked for.
+//! Starts the sidecar injection webhook, if enabled.
 
 use super::platform::Place;
 use super::tasks::Tasks;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 impl Agent {
-    /// Begins it, and says which namespaces need the cluster's roots: where no sidecars are added, only the agent's own.
+    /// Starts the webhook. Returns the namespaces that need the cluster's roots: only the agent's own if injection is off.
     pub(super) fn spawn_injection(
         &self,
         tasks: &Tasks,
@@ -33,7 +33,7 @@ impl Agent {
             );
             return Ok(watch::Sender::default().subscribe());
         };
-        // The sink needs them too.
+        // The sink also needs the Service CIDRs.
         let ranges = &self.channels.ranges;
         ranges.send_replace(args.service_ranges.clone());
         tasks.spawn(service_cidrs::follow(client.clone(), ranges.clone(), stop.clone()));
@@ -44,7 +44,7 @@ impl Agent {
         let Some(address) = args.inject_listen else {
             return Ok(watch::Sender::new(BTreeSet::from([own])).subscribe());
         };
-        // None until the cluster was read.
+        // Empty until the initial sync.
         let told: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
         let namespaces = told.subscribe();
         let webhook = Webhook {

@@ -1,33 +1,32 @@
-//! What a process calls itself in the Lease, and which processes it knows to be dead.
+//! A process's holder identity in the Lease, and the predecessors that it knows to be dead.
 //!
-//! A process that was killed can not give the Lease back, and whoever comes after it would wait for its whole duration. But
-//! who has the lock of a state directory knows that each process which had it before is gone, with its connections: the
-//! kernel that gives out the lock took it from them. That is true of one kernel, since it was started; what another machine
-//! wrote into the directory says nothing.
+//! A killed process cannot release the Lease, so its successor would wait for the whole duration. But the holder of a state
+//! directory's lock knows that all earlier holders are dead, with their connections. This holds only within one boot of one
+//! kernel: entries from another machine prove nothing.
 
 use sealane_agent_identity::state_dir::{StateDir, StateError, read_json, write_json};
 use sealane_agent_k8s::leader_election::Name;
 use serde::{Deserialize, Serialize};
 
-/// The kernel's name for the time since it was started.
+/// The kernel's ID of the current boot.
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
-/// How many of those before are kept: one of the last holds the Lease, unless all of them died before they took it.
+/// One of the last processes holds the Lease, unless all of them died before acquiring it.
 const KEPT: usize = 16;
 
-/// The processes that had a state directory since the kernel was started, as they are kept in it.
+/// The processes that used a state directory since boot, as stored in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Processes {
     boot: String,
     names: Vec<String>,
 }
 
-/// One of its own for this process, which has the directory's lock.
+/// Generates and records a name for this process, which must hold the directory's lock.
 ///
 /// # Errors
-/// When the directory can not be written.
+/// Fails if the directory cannot be written.
 pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> {
     let boot = std::fs::read_to_string(BOOT).map(|boot| boot.trim().to_owned()).unwrap_or_default();
-    // What can not be read is written anew, and nobody is known to be gone.
+    // An unreadable file is rewritten, and no predecessor counts as dead.
     let kept = read_json(&state.processes_path()).ok().flatten();
     let name = Name { own: format!("{replica}_{:08x}", rand::random::<u32>()), former: gone(kept, &boot) };
     let mut names = name.former.clone();
@@ -36,7 +35,7 @@ pub(super) fn take(state: &StateDir, replica: &str) -> Result<Name, StateError> 
     Ok(name)
 }
 
-/// Who of those kept is gone for certain.
+/// The stored processes that are certainly dead: those of the current boot.
 fn gone(kept: Option<Processes>, boot: &str) -> Vec<String> {
     match kept {
         Some(kept) if !boot.is_empty() && kept.boot == boot => last(kept.names),

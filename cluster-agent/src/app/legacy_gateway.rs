@@ -1,13 +1,12 @@
-//! The gateway that the first version of the chart made: a StatefulSet. It is deleted once the gateways in its place, a
-//! Deployment of the same name, are ready.
+//! Deletes the legacy gateway StatefulSet of the first chart version once the gateway Deployment of the same name is ready.
 //!
-//! Law: Helm can not do this: it deletes what it renders no more before anybody knows whether the others work. So the chart
-//! goes on rendering the StatefulSet while it is there, and marks it. Only a marked one is deleted, and only as it was when it
-//! was looked at: a rollback to the first version takes the mark off, and keeps its gateway. A rollback to a revision that
-//! rendered the mark makes a marked one anew. So this looks for as long as the agent runs.
+//! Helm cannot do this: it deletes unrendered objects before the replacement is known to work. So the chart keeps rendering
+//! an existing StatefulSet and annotates it. Invariant: only an annotated StatefulSet is deleted, and only at the observed
+//! resource version. A rollback to the first version removes the annotation and keeps its gateway. A rollback to an
+//! annotated revision recreates the StatefulSet, so this loop runs as long as the agent does.
 //!
-//! `helm upgrade --wait` ends when everything that was rendered is ready at once, and fails where the StatefulSet is gone before.
-//! So that stays until the agents are ready, too, and a little longer.
+//! `helm upgrade --wait` needs all rendered objects to be ready at once, and fails if the StatefulSet is gone earlier. So it
+//! stays until the agents are ready too, and a little longer.
 
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,20 +19,20 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// What both are called.
+/// The name of both the StatefulSet and the Deployment.
 const NAME: &str = "sealane-gateway";
-/// The StatefulSet of the agents.
+/// The name of the agents' StatefulSet.
 const AGENTS: &str = "sealane-agent";
-/// The annotation that the chart gives the former one.
+/// The annotation that the chart puts on the legacy StatefulSet.
 const MARK: &str = "sealane.dev/former-gateway";
-/// How often it is looked whether the others are ready, while there is a former one.
+/// Poll interval while a legacy gateway exists.
 const LOOK: Duration = Duration::from_secs(5);
-/// How often it is looked whether there is one again.
+/// Poll interval while no legacy gateway exists.
 const REST: Duration = Duration::from_secs(60);
-/// How long all must have been ready: Helm looks every two seconds.
+/// How long all workloads must have been ready. Helm polls every two seconds.
 const SETTLED: Duration = Duration::from_secs(15);
 
-/// Deletes the former gateway whenever there is one that is no longer needed.
+/// Deletes the legacy gateway whenever one exists and is no longer needed.
 pub(super) async fn retire(
     client: Client,
     namespace: Namespace,
@@ -60,11 +59,11 @@ pub(super) async fn retire(
     }
 }
 
-/// What the chart makes, former and present.
+/// API access to the chart's workloads.
 struct Workloads {
     sets: Api<Object>,
     deployments: Api<Object>,
-    /// Since when all that are to stay are ready, while there is a former gateway.
+    /// Since when the remaining workloads have been ready, while a legacy gateway exists.
     ready: Option<Instant>,
 }
 
@@ -79,7 +78,7 @@ impl Workloads {
         }
     }
 
-    /// Takes one look, and a step where it is time for it; whether there is no former gateway then.
+    /// Checks once and deletes the legacy gateway if due. Returns whether it is gone.
     async fn has_gone(&mut self, leadership: &Leadership) -> Result<bool, String> {
         let set =
             ask_in_term("get the StatefulSet sealane-gateway", self.sets.get_opt(NAME)).await?.flatten();
@@ -96,10 +95,10 @@ impl Workloads {
         if since.elapsed() < SETTLED || !leadership.may_write() {
             return Ok(false);
         }
-        // Helm may be taking it back at this moment.
+        // Use preconditions: Helm may be rolling back right now.
         let ObjectMeta { uid, resource_version, .. } = set.metadata;
         let this = Preconditions { uid, resource_version };
-        // Its pod ends as it does in a rollout, and its volume with it.
+        // The pod terminates as in a rollout, and its volume is deleted with it.
         let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
         let deleted =
             ask_in_term("delete the StatefulSet sealane-gateway", self.sets.delete(NAME, &params)).await?;
@@ -110,7 +109,7 @@ impl Workloads {
         Ok(deleted.is_some())
     }
 
-    /// Whether the gateways and the agents are as they are wanted now. An agent that the chart did not make has no StatefulSet.
+    /// Whether the gateways and the agents are fully rolled out. An agent installed without the chart has no StatefulSet.
     async fn are_ready(&self) -> Result<bool, String> {
         let gateways = ask_in_term("get the Deployment sealane-gateway", self.deployments.get_opt(NAME));
         if !gateways.await?.flatten().is_some_and(|gateways| is_complete(&gateways)) {
@@ -121,13 +120,12 @@ impl Workloads {
     }
 }
 
-/// Whether the chart rendered it as the former gateway.
+/// Whether the chart annotated the object as the legacy gateway.
 fn is_former(meta: &ObjectMeta) -> bool {
     meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MARK))
 }
 
-/// Whether all gateways that are wanted have been ready for the Deployment's `minReadySeconds`, until every node has heard of
-/// them, and are as they are wanted now.
+/// Whether all gateway replicas are updated and have been ready for `minReadySeconds`, so that every node knows them.
 fn is_complete(gateways: &Object) -> bool {
     let (wanted, status) = (replicas(gateways), &gateways.data["status"]);
     wanted > 0
@@ -136,20 +134,20 @@ fn is_complete(gateways: &Object) -> bool {
         && ["replicas", "updatedReplicas", "availableReplicas"].iter().all(|count| status[count] == wanted)
 }
 
-/// Whether all agents that are wanted are ready, and are as they are wanted now.
+/// Whether all agent replicas are updated and ready.
 fn is_rolled_out(agents: &Object) -> bool {
     let (wanted, status) = (replicas(agents), &agents.data["status"]);
-    // A count of none is left out.
+    // The API omits zero counts.
     let has_all = |count: &&str| status[count].as_i64().unwrap_or_default() == wanted;
     is_observed(agents) && ["updatedReplicas", "readyReplicas"].iter().all(has_all)
 }
 
-/// How many pods a workload is to have.
+/// The desired replica count of a workload.
 fn replicas(workload: &Object) -> i64 {
     workload.data["spec"]["replicas"].as_i64().unwrap_or(1)
 }
 
-/// Whether a workload's status is about what is wanted now.
+/// Whether a workload's status reflects its current generation.
 fn is_observed(workload: &Object) -> bool {
     let observed = workload.data["status"]["observedGeneration"].as_i64();
     observed.is_some() && observed >= workload.metadata.generation
@@ -189,7 +187,7 @@ mod tests {
         }
     }
 
-    /// Who waits for a release waits for all that it rendered.
+    /// `helm --wait` waits for every rendered object.
     #[tokio::test(start_paused = true)]
     async fn the_former_gateway_stays_until_the_agents_have_been_ready_for_a_while() {
         static READY: AtomicBool = AtomicBool::new(false);
@@ -229,7 +227,7 @@ mod tests {
         assert_eq!(workloads.has_gone(&leadership).await, Ok(false), "one that is made anew stays as long");
     }
 
-    /// Such as that of the first version, after a rollback.
+    /// For example the first version's gateway after a rollback.
     #[test]
     fn a_gateway_without_the_mark_is_left_alone() {
         let with = |annotations: Value| {

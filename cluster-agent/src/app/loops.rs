@@ -1,4 +1,4 @@
-//! The loops of the agent: each waits for what it follows, makes one synchronous call, and passes the result on.
+//! The agent's loops. Each waits for its inputs, makes one synchronous call, and publishes the result.
 
 use super::import_addresses::Addressing;
 use crate::health::gateways::Outside;
@@ -29,22 +29,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// How long after a failed write it is tried again.
 const RETRY: Duration = Duration::from_secs(1);
-/// How often it is looked whether what was written is still there.
+/// How often to check that the written files still exist.
 const LOOK: Duration = Duration::from_secs(30);
-/// The output directory is brought up to date at most this often, and so long after a change, which others may follow from.
+/// The minimum interval between updates of the output directory, and the delay after a change so that related changes are
+/// batched.
 const OUTPUT: Duration = Duration::from_millis(20);
 /// `status.json` is written at most this often.
 const STATUS: Duration = Duration::from_millis(250);
-/// How often rounds of probes are closed.
+/// How often to close finished probe rounds.
 const ROUNDS: Duration = Duration::from_millis(100);
-/// How often the agent's own certificate is looked at.
+/// How often to check whether the agent's own certificate needs renewal.
 const UPKEEP: Duration = Duration::from_secs(1);
-/// Expired tokens are removed every so many looks.
+/// Expired tokens are removed once per this many certificate checks.
 const SWEEP: u32 = 60;
 
-/// What proxies run by is made of these.
+/// The inputs of the shared proxy configuration.
 pub(super) struct CommonInputs {
     pub(super) own: Arc<Own>,
     pub(super) roots: watch::Receiver<Published>,
@@ -53,13 +53,13 @@ pub(super) struct CommonInputs {
     pub(super) catalog: watch::Receiver<Option<Arc<Catalog>>>,
     pub(super) verdicts: watch::Receiver<Arc<Verdicts>>,
     pub(super) doors: watch::Receiver<Arc<Doors>>,
-    /// Whether addresses and doors are known.
+    /// Whether import addresses and gateway ports are known.
     pub(super) outcome: watch::Receiver<Outcome>,
 }
 
-/// Makes what proxies run by, once all its parts are known, and whenever one of them changes. An agent that starts again must not
-/// tell proxies of imports without their addresses and doors: sidecars would pass calls on without encrypting them, and gateways
-/// would take none.
+/// Builds the shared proxy configuration once all inputs are known, and again on every change. A restarted agent must not
+/// send imports without their addresses and gateway ports: sidecars would forward calls unencrypted, and gateways would
+/// accept none.
 pub(super) async fn make_common(
     mut inputs: CommonInputs,
     mut addresses: Addressing,
@@ -68,7 +68,7 @@ pub(super) async fn make_common(
 ) {
     loop {
         let before = published.borrow().clone();
-        // It is looked at first: what it speaks of is told before.
+        // Read the outcome first: the addresses and ports it refers to are published before it.
         let is_awaited = before.is_none() && inputs.outcome.borrow_and_update().is_awaited();
         if !is_awaited && let Some(common) = inputs.make(&mut addresses, &before.unwrap_or_default()) {
             published.send_replace(Some(Arc::new(common)));
@@ -93,7 +93,7 @@ pub(super) async fn make_common(
 }
 
 impl CommonInputs {
-    /// `None` when nothing differs, or not all is known yet.
+    /// Returns `None` if nothing changed or an input is still unknown.
     fn make(&mut self, addresses: &mut Addressing, before: &Common) -> Option<Common> {
         let outside = self.outside.borrow_and_update().clone();
         let held = self.held.borrow_and_update().clone();
@@ -115,7 +115,7 @@ impl CommonInputs {
     }
 }
 
-/// What the output directory is made of.
+/// The inputs of the output directory.
 pub(super) struct OutputInputs {
     pub(super) held: watch::Receiver<Arc<Held>>,
     pub(super) common: watch::Receiver<Option<Arc<Common>>>,
@@ -124,7 +124,7 @@ pub(super) struct OutputInputs {
     pub(super) confirmed: Confirmed,
 }
 
-/// Keeps the output directory as it should be.
+/// Reconciles the output directory.
 pub(super) async fn write_output(
     mut inputs: OutputInputs,
     mut writer: Writer,
@@ -138,7 +138,7 @@ pub(super) async fn write_output(
         if look {
             looked = Instant::now();
         }
-        // What was refused is known before that the store answered, and is read after it.
+        // Rejections are published before the acknowledgement, so read them after it.
         let acknowledged = inputs.acknowledged.borrow_and_update().clone();
         let held = inputs.held.borrow_and_update().clone();
         let confirmed = inputs.confirmed.follow(&acknowledged, held.revision);
@@ -190,13 +190,13 @@ fn write_once(writer: &mut Writer, desired: &mut Desired, sources: Sources) -> R
     writer.apply(desired.output(), touched).map_err(|e| e.to_string())
 }
 
-/// Says how writing went; `Some` when it should be tried again.
+/// Publishes the write result. Returns `Some` if the write should be retried.
 fn written(
     outcome: &watch::Sender<Outcome>,
     writer: &Writer,
     result: Result<Vec<String>, String>,
 ) -> Option<()> {
-    // Each time, so that `status.json` is written anew if somebody has deleted it.
+    // Always notify, so that a deleted `status.json` is rewritten.
     let tell = |foreign, error| {
         outcome.send_modify(|outcome| {
             outcome.written(writer.files(), foreign, error);
@@ -221,7 +221,7 @@ fn written(
     }
 }
 
-/// Keeps `status.json` as the status is.
+/// Keeps `status.json` up to date.
 pub(super) async fn write_status(mut reporter: Reporter, path: PathBuf, stop: CancellationToken) {
     let (mut status, mut written) = (Text::default(), String::new());
     loop {
@@ -242,20 +242,20 @@ pub(super) async fn write_status(mut reporter: Reporter, path: PathBuf, stop: Ca
             changed = reporter.catalog.changed() => if changed.is_err() { return },
         }
         tokio::select! {
-            // What was told last is written all the same.
+            // Still write the final status on shutdown.
             () = stop.cancelled() => {}
             () = rest.over(OUTPUT) => {}
         }
     }
 }
 
-/// Keeps on disk that the cluster was removed, for the next start to know.
+/// Persists the cluster's removal for the next start.
 pub(super) async fn keep_removed(
     state: StateDir,
     mut told: watch::Receiver<Option<String>>,
     stop: CancellationToken,
 ) {
-    // What can not be read is written anew.
+    // An unreadable file is rewritten.
     let mut kept = state.removed().ok().flatten();
     loop {
         let now = told.borrow_and_update().clone();
@@ -278,7 +278,7 @@ pub(super) async fn keep_removed(
     }
 }
 
-/// Counts probes into lanes.
+/// Aggregates probe results into lane verdicts.
 pub(super) async fn keep_lanes(
     mut events: mpsc::Receiver<LaneEvent>,
     mut held: watch::Receiver<Arc<Held>>,
@@ -384,7 +384,7 @@ pub(super) async fn upkeep(
     }
 }
 
-/// Says once that proxies are served.
+/// Logs once when the agent is ready to serve proxies.
 pub(super) async fn announce(mut reporter: Reporter, stop: CancellationToken) {
     while reporter.not_ready().is_some() {
         tokio::select! {

@@ -1,4 +1,4 @@
-//! What the agent keeps in its cluster for the proxies there, beside their configuration.
+//! Maintains the Kubernetes objects that proxies need besides their configuration.
 
 use super::platform::Place;
 use super::tasks::Tasks;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Begins the loops, where there is an API server. They write under the Lease.
+/// Spawns the loops, on Kubernetes only. They write under the Lease.
 pub(super) fn spawn(
     place: &Place,
     (tasks, writers): (&Tasks, &TaskTracker),

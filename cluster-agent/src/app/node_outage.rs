@@ -1,24 +1,25 @@
-//! When the word of Kubernetes' node controller is in doubt. The time is given.
+//! Decides when to distrust the Kubernetes node controller. The caller passes the time.
 //!
-//! It takes a node for dead that it has not heard of for a while, and so it does when nodes, or it, can not reach the API
-//! server. The agent is on a node too: where that one counts as silent, silence is no death. An agent that was itself without
-//! the API server waits for that word before it believes what it finds.
+//! The controller marks a node unreachable after missed heartbeats, which also happens when the nodes or the controller
+//! cannot reach the API server. If the agent's own node is marked unreachable, the mark does not mean that a node is dead.
+//! After losing the API server, the agent waits for the controller's verdict before it trusts what it reads.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long after the own node was heard of again the others have to be, with their pods: kubelets report every 10 s, put their
-/// pods right within another 10 s, and controllers may be slow to hear of it.
+/// How long other nodes and their pods get to recover after the agent's own node did. Kubelets report every 10 s and update
+/// their pods within another 10 s, and controllers may lag.
 const HEARD: Duration = Duration::from_secs(60);
-/// How long after the API server was away its node controller has to say what it takes the nodes for: it looks every 5 s.
+/// How long to wait for the node controller's verdict after an API server outage. The controller checks every 5 s.
 const SAID: Duration = Duration::from_secs(15);
 
-/// Until when there is doubt.
+/// Holds the time until which node status is distrusted.
 #[derive(Debug, Default)]
 pub(super) struct Doubt(Option<Instant>);
 
 impl Doubt {
-    /// Whether doubt begins (true) or ends now, by whether endpoints are out of sight and whether the own node counts as silent.
+    /// Returns `Some(true)` when an outage begins and `Some(false)` when it ends. The inputs say whether endpoints cannot be
+    /// watched and whether the agent's own node is marked unreachable.
     pub(super) fn see(&mut self, blind: bool, silent: bool, now: Instant) -> Option<bool> {
         let more = match (silent, blind) {
             (true, _) => HEARD,
@@ -31,7 +32,7 @@ impl Doubt {
         (before != after).then_some(after)
     }
 
-    /// Returns when it is time to see again; never where there is no doubt.
+    /// Returns when the grace period ends; never if there is no outage.
     pub(super) async fn due(&self) {
         match self.0 {
             Some(until) => tokio::time::sleep_until(until).await,

@@ -1,4 +1,4 @@
-//! Where the agent stands: between two directories, or in a Kubernetes cluster.
+//! The platform that the agent runs on: manifest directories or a Kubernetes cluster.
 
 use super::lease_holder;
 use super::tasks::Tasks;
@@ -29,20 +29,20 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Where the cluster is read from and written to.
+/// The platform where the agent reads the cluster's objects and writes its imports.
 pub(super) enum Place {
-    /// Directories.
+    /// A manifest directory for input and an output directory.
     Files { manifests: PathBuf, recursive: bool, out: PathBuf, writer: Writer },
-    /// An API server.
+    /// A Kubernetes API server.
     Kubernetes { client: kube::Client, args: Kubernetes, restored: Restored },
 }
 
-/// Whether one directory is the other, or above it, whatever they are called.
+/// Whether `one` is `other` or an ancestor of it, after resolving symlinks.
 fn holds(one: &Path, other: &Path) -> bool {
     real(other).starts_with(real(one))
 }
 
-/// Where a path leads, also one of a directory that will be made later.
+/// Canonicalizes a path, even one that does not exist yet.
 fn real(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let found = path.ancestors().find_map(|above| Some((above, above.canonicalize().ok()?)));
@@ -53,7 +53,7 @@ fn real(path: &Path) -> PathBuf {
 }
 
 impl Place {
-    /// Takes it, for an agent that keeps its state in `state`.
+    /// Opens the platform for an agent that keeps its state in `state`.
     pub(super) async fn take(source: Source, state: &Path) -> anyhow::Result<Self> {
         Ok(match source {
             Source::Manifests { manifests, recursive, out } => {
@@ -84,7 +84,7 @@ impl Place {
         })
     }
 
-    /// What must be so before a join token is used up.
+    /// Preflight checks to run before a join token is consumed.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         if let Place::Files { manifests, .. } = self {
             let found = manifests.metadata();
@@ -94,7 +94,8 @@ impl Place {
         Ok(())
     }
 
-    /// Waits while another ClusterSet has the cluster, or nobody knows: before that the ticket is not used up.
+    /// Waits while the cluster belongs to another ClusterSet or its membership is unknown, so that the join credential is
+    /// not wasted.
     pub(super) async fn unclaimed(&self, ticket: &Ticket, waiting: &Waiting) {
         let Place::Kubernetes { client, .. } = self else { return };
         let (cluster, federation) = (ticket.cluster(), ticket.federation().to_string());
@@ -113,7 +114,7 @@ impl Place {
         }
     }
 
-    /// Where keys and certificates are kept.
+    /// Returns the key store for the agent's keys and certificates.
     pub(super) fn vault(&self, state: &StateDir) -> Vault {
         match self {
             Place::Files { .. } => Vault::Directory(state.clone()),
@@ -123,7 +124,7 @@ impl Place {
         }
     }
 
-    /// How others find the Secrets of the vault; `None` where it is the directory.
+    /// How other processes reach the key store's Secrets; `None` if the key store is a directory.
     pub(super) fn api_server(&self) -> anyhow::Result<Option<ApiServer>> {
         let Place::Kubernetes { args, .. } = self else { return Ok(None) };
         let kubeconfig = args.kubeconfig.as_ref().map(std::path::absolute).transpose();
@@ -131,7 +132,7 @@ impl Place {
         Ok(Some(ApiServer { kubeconfig: kubeconfig.context("--kubeconfig")?, context, namespace }))
     }
 
-    /// Which Kubernetes cluster this is, asked for as long as it takes; `None` where it is none.
+    /// The UID of the Kubernetes cluster, retried until it is known; `None` outside Kubernetes.
     pub(super) async fn uid(&self, waiting: &Waiting) -> Option<ClusterUid> {
         let Place::Kubernetes { client, .. } = self else { return None };
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -146,14 +147,14 @@ impl Place {
         }
     }
 
-    /// Who says whose a ServiceAccount token is.
+    /// The TokenReview client that authenticates ServiceAccount tokens.
     pub(super) fn reviews(&self) -> Option<Reviews> {
         let Place::Kubernetes { client, .. } = self else { return None };
         Some(Reviews::new(client.clone()))
     }
 
-    /// Takes part in the election of the replica that writes; where there are no replicas it is this one. `writers` are
-    /// those who write under the Lease.
+    /// Joins the leader election; outside Kubernetes this process is always the leader. `writers` tracks the tasks that
+    /// write under the Lease.
     pub(super) fn leadership(
         &self,
         tasks: &Tasks,
@@ -164,26 +165,26 @@ impl Place {
         let Place::Kubernetes { client, args, restored } = self else { return Ok(Leadership::alone()) };
         let standing = watch::Sender::new(Standing::Follower);
         let leadership = Leadership::new(standing.subscribe());
-        // Each process has its own: a pod that was replaced by force may still run on a node that nobody reaches.
+        // The holder name is unique per process: a force-deleted pod may still run on an unreachable node.
         let name = lease_holder::take(state, &args.replica)?;
         let keeper = Keeper { name, standing, told, writers: writers.clone(), restored: restored.clone() };
         tasks.spawn(leader_election::keep(client.clone(), args.namespace.clone(), keeper, stop.clone()));
         Ok(leadership)
     }
 
-    /// How people of the cluster are told of the agent itself, where there are Events.
+    /// The recorder for Events about the agent itself; `None` outside Kubernetes.
     pub(super) fn bell(&self) -> Option<Bell> {
         let Place::Kubernetes { client, .. } = self else { return None };
         self.pod().map(|pod| Bell::new(client.clone(), pod))
     }
 
-    /// The pod of this process, where it is in one of that name.
+    /// The pod of this process, assuming that it is named like the replica.
     pub(super) fn pod(&self) -> Option<PodKey> {
         let Place::Kubernetes { args, .. } = self else { return None };
         Some(PodKey { namespace: args.namespace.clone(), name: args.replica.clone() })
     }
 
-    /// Who tells which gateways of the cluster live.
+    /// The source of gateway liveness.
     pub(super) fn gateways(&self, index: &Arc<RwLock<Index>>, proxies: &Proxies) -> Witness {
         match self.home() {
             None => Witness::of(proxies),
@@ -191,13 +192,13 @@ impl Place {
         }
     }
 
-    /// Who is Sealane's own, where the cluster is one of Kubernetes.
+    /// Sealane's own objects in the cluster; `None` outside Kubernetes.
     pub(super) fn home(&self) -> Option<Home> {
         let Place::Kubernetes { args, .. } = self else { return None };
         Some(Home::of(&args.namespace))
     }
 
-    /// Tells where other clusters reach the gateways: at the addresses that are given, or else as their Service says.
+    /// Publishes the gateways' external addresses: the configured ones, or else those of their Service.
     pub(super) fn look_outside(
         &self,
         tasks: &Tasks,
@@ -214,7 +215,7 @@ impl Place {
         }
     }
 
-    /// Begins to read the cluster; it ends with its receiver.
+    /// Starts watching the cluster. The task ends when the receiver is dropped.
     pub(super) fn follow(
         &self,
         tasks: &Tasks,

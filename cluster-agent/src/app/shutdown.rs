@@ -1,21 +1,21 @@
-//! How the agent is asked to end, and when it does.
+//! Graceful shutdown on signals.
 
 use anyhow::Context;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Two steps: from the first on it says that it is not ready, and answers as before; at the second it stops.
+/// Two-phase shutdown: first the agent reports not ready but keeps serving, then it stops.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ending {
-    /// It was asked to end.
+    /// Cancelled when shutdown is requested.
     pub(super) asked: CancellationToken,
-    /// It stops.
+    /// Cancelled when the agent must stop.
     pub(super) stop: CancellationToken,
 }
 
 impl Ending {
-    /// At SIGTERM, so much time lies between the two; at SIGINT none.
+    /// Installs the signal handlers. `linger` separates the two phases after SIGTERM; SIGINT stops immediately.
     pub(super) fn on_signal(linger: Option<Duration>) -> anyhow::Result<Self> {
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;

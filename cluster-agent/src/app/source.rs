@@ -1,4 +1,4 @@
-//! From what the source says to what the cluster exports.
+//! Turns source events into the cluster's catalog.
 
 use super::node_outage::Doubt;
 use crate::health::gateways::Lookout;
@@ -12,7 +12,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Takes the source's events into the index and the catalog. `pod` is that of this process.
+/// Applies source events to the index and the catalog. `pod` is the pod of this process.
 pub(super) async fn follow_source(
     mut events: mpsc::Receiver<SourceEvent>,
     (index, pod): (Arc<RwLock<Index>>, Option<PodKey>),
@@ -74,7 +74,7 @@ pub(super) async fn follow_source(
     }
 }
 
-/// Says what an outage leaves behind.
+/// Logs how many services still have endpoints on unreachable nodes after an outage.
 fn told(kept: Touched) -> Touched {
     if !kept.services.is_empty() {
         let services = kept.services.len();
@@ -127,7 +127,7 @@ mod tests {
             self.say(SourceEvent::Changed(vec![Change::Put(part)])).await;
         }
 
-        /// Whether the endpoint is ready by what is exported.
+        /// Whether the exported endpoint is ready.
         fn is_ready(&self) -> bool {
             let catalog = self.catalog.borrow().clone().unwrap();
             catalog.shards[&key()].endpoints().all(|endpoint| endpoint.ready)
@@ -150,7 +150,7 @@ mod tests {
         following.say(SourceEvent::Blind(true)).await;
         tokio::time::sleep(Duration::from_secs(300)).await;
         following.say(SourceEvent::Blind(false)).await;
-        // In whatever order it comes.
+        // The order of events does not matter.
         following.put(served(false)).await;
         assert!(following.is_ready());
         following.put(node(true)).await;

@@ -1,5 +1,5 @@
-//! The parts of a running agent. One that panics stops all of it: what stands still would look alive, hold the Lease and
-//! have its exports never change again; whoever started the agent starts it anew.
+//! Supervises the agent's tasks. A panic in one stops the whole agent so that it gets restarted. Otherwise it would look
+//! alive and hold the Lease while its exports never change.
 
 use anyhow::bail;
 use std::panic::Location;
@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The parts, and what ends them.
+/// The agent's tasks and their cancellation token.
 #[derive(Debug)]
 pub(super) struct Tasks {
     tracker: TaskTracker,
@@ -21,12 +21,12 @@ struct Watch {
 }
 
 impl Tasks {
-    /// None yet; `stop` ends them, and is what a panic cancels.
+    /// Creates an empty set. `stop` cancels the tasks, and a panic cancels `stop`.
     pub(super) fn new(stop: CancellationToken) -> Self {
         Tasks { tracker: TaskTracker::new(), watch: Watch { stop, panicked: Arc::default() } }
     }
 
-    /// Begins one.
+    /// Spawns a supervised task.
     #[track_caller]
     pub(super) fn spawn<F>(&self, part: F)
     where
@@ -39,22 +39,22 @@ impl Tasks {
         });
     }
 
-    /// No more begin.
+    /// Declares that no more tasks will be spawned.
     pub(super) fn close(&self) {
         self.tracker.close();
     }
 
-    /// Until all ended.
+    /// Waits until all tasks have ended.
     pub(super) async fn wait(&self) {
         self.tracker.wait().await;
     }
 
-    /// How many have not ended.
+    /// The number of running tasks.
     pub(super) fn len(&self) -> usize {
         self.tracker.len()
     }
 
-    /// An error where it was a panic that ended them.
+    /// Returns an error if a task panicked.
     pub(super) fn outcome(&self) -> anyhow::Result<()> {
         if let Some(begun) = self.watch.panicked.get() {
             bail!(
@@ -73,7 +73,7 @@ struct Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The first one is the reason; others may follow from it.
+            // Keep the first panic; later ones may be its consequences.
             let _ = self.watch.panicked.set(self.begun);
             self.watch.stop.cancel();
         }

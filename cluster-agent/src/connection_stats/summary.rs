@@ -1,4 +1,4 @@
-//! The summary: what is wrong first, then the busiest pairs of service and cluster, then one sum for the rest. Pure.
+//! Builds the summary: problems first, then the busiest pairs of service and cluster, then one total for the rest. Pure.
 
 use super::Window;
 use prost::Message;
@@ -10,40 +10,39 @@ use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use std::cmp::Reverse;
 
-/// What is kept free for the sums, the version and the numbers.
+/// Bytes reserved for the totals, the version and the counts.
 const SUMS: usize = 1_000;
-/// How many bytes each part may take. What one leaves is there for those after it.
+/// The byte budget of each section. Unused bytes go to later sections.
 const UNWELL: usize = 16 * 1024;
 const FAILURES: usize = 20 * 1024;
 const UNREAD: usize = 8 * 1024;
 const UNKNOWN: usize = 4 * 1024;
 const SIDECAR_FAULTS: usize = 5 * 1024;
 const DISCONNECTED_SIDECARS: usize = 3 * 1024;
-/// What the pairs leave to the proxies that are well.
+/// Bytes that the traffic section leaves for healthy proxies.
 const WELL: usize = 6 * 1024;
-/// The most ranges of addresses. Of more, the lowest count, as in other clusters: so what is the same there is still seen.
+/// Above this limit the lowest ranges are kept, as in every cluster, so identical ranges are still detected.
 const RANGES: usize = 64;
-/// The most entries of a part.
 const MOST: usize = 400;
-/// What stands before each entry in a message.
+/// The protobuf tag and length before each entry.
 const FRAME: usize = 4;
 
-/// What the summary says beside what proxies told.
+/// The parts of a summary that do not come from proxies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Besides {
-    /// The agent's clock.
+    /// The current time on the agent's clock.
     pub clock: Millis,
-    /// What the agent can not use.
+    /// The source objects that the agent cannot use.
     pub unread: Vec<Unread>,
-    /// Names that programs ask for, and that are not there.
+    /// Queried DNS names that do not exist.
     pub unknown: Vec<Unknown>,
-    /// Where the cluster's pods have their addresses, in order.
+    /// The cluster's pod CIDRs, sorted.
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected, the most important first.
     pub sidecar_faults: Vec<SidecarFault>,
 }
 
-/// Sums up a window within [`MAX_SUMMARY`] bytes.
+/// Summarizes a stats window in at most [`MAX_SUMMARY`] bytes.
 #[must_use]
 pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
     let Besides { clock, unread, mut unknown, mut pod_ranges, sidecar_faults } = besides;
@@ -53,7 +52,7 @@ pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
         proxy.lost_ms.is_some() || proxy.behind || !proxy.error.is_empty() || has_expired
     };
     let (unwell, mut well): (Vec<Proxy>, Vec<Proxy>) = window.proxies(now).into_iter().partition(is_unwell);
-    // Whoever reads it must know whether a gateway works, however many sidecars there are.
+    // Gateways first: their health must be visible however many sidecars there are.
     well.sort_by_key(|proxy| proxy.role != ProxyRole::Gateway);
     let mut failures = window.failures.told(now);
     failures.sort_by_key(|failure| Reverse(failure.count));
@@ -89,7 +88,7 @@ pub fn sum_up(window: &mut Window, besides: Besides, now: u64) -> Summary {
     }
 }
 
-/// The busiest pairs, and a sum for each side of all others.
+/// Keeps the busiest pairs of service and cluster, and sums up all others in one total per side.
 fn busiest(left: &mut usize, room: usize, all: Vec<Traffic>) -> Vec<Traffic> {
     let (mut named, mut rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|t| t.service.is_some());
     named.sort_by_key(|t| {
@@ -106,7 +105,7 @@ fn busiest(left: &mut usize, room: usize, all: Vec<Traffic>) -> Vec<Traffic> {
     named
 }
 
-/// What there is room for, and the rest.
+/// Splits `all` into the entries that fit the budget and the rest.
 fn fill<T: Wire>(left: &mut usize, room: usize, mut all: Vec<T>) -> (Vec<T>, Vec<T>) {
     let room = room.min(*left);
     let (mut used, mut count) = (0, 0);

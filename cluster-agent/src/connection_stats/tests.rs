@@ -89,7 +89,7 @@ fn a_proxy_is_missed_unless_it_came_back_or_its_pod_has_ended() {
     window.see(&all, ended, 0);
     window.hear(1, &said(vec![], vec![]), 0);
     window.see(&all, ended, SECOND);
-    // Nobody looks for a while.
+    // No summary is built for a while.
     (1..4).for_each(|id| window.gone(id, 10 * SECOND));
     let back = BTreeMap::from([(9, proxy("shop/back", 3, 3))]);
     let mut told = |now: u64| -> Vec<(String, Option<u64>, String)> {

@@ -1,32 +1,31 @@
-//! The last minute of this replica's proxies, and those that it lost.
+//! A one-minute sliding window of proxy stats, and the list of lost proxies.
 
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{Experience, Failures, Proxy, ProxyRole, Tally, short};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Counts of so many milliseconds are kept together.
+/// The width of one stats bucket.
 const STEP: u64 = 5_000;
-/// How long they are kept.
+/// How long stats are retained.
 const MINUTE: u64 = 60_000;
-/// How long a proxy is missed that does not come back.
+/// How long a proxy that does not reconnect is reported as lost.
 const MISSED: u64 = 600_000;
-/// How long a proxy may take: to come back, and to apply what it was sent.
+/// How long a proxy may take to reconnect, or to apply its configuration.
 pub(super) const GRACE: u64 = 10_000;
-/// The most proxies that are missed.
 const MOST_MISSED: usize = 1_000;
-/// The error of a proxy that neither answered nor closed its connection.
+/// The error text for a proxy that stopped responding without closing its connection.
 const SILENT: &str = "it stopped answering, so it hangs or its network is cut";
 
-/// What proxies told lately, and how they stand. Time is any number of milliseconds that only grows.
+/// The proxies' recent stats and health. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]
 pub struct Window {
-    /// Connections, by the begin of each step.
+    /// The start time and connection counts of each bucket.
     steps: VecDeque<(u64, Tally)>,
     pub(super) failures: Failures,
-    /// The version and the end of the certificate of each proxy that said so.
+    /// The version and certificate expiry that each proxy reported.
     told: BTreeMap<u64, (String, Millis)>,
-    /// The pods of those that do not name them.
+    /// The pods of proxies that do not report one.
     pods: BTreeMap<u64, String>,
     proxies: BTreeMap<u64, Known>,
     lost: Vec<(u64, Known)>,
@@ -36,17 +35,17 @@ pub struct Window {
 struct Known {
     status: ProxyStatus,
     told: (String, Millis),
-    /// The version of its configuration that it has not applied yet, and when it was seen to be sent.
+    /// The configuration version that is not applied yet, and when it was first seen as sent.
     awaited: Option<(u64, u64)>,
 }
 
 impl Window {
-    /// A proxy runs in a pod that it does not name itself.
+    /// Records the pod of a proxy that does not report one.
     pub fn runs_in(&mut self, proxy: u64, pod: String) {
         self.pods.insert(proxy, pod);
     }
 
-    /// The connection of a proxy has ended. It is missed from now on, if it was ever seen.
+    /// Records a disconnect. A tracked proxy counts as lost from now on.
     pub fn gone(&mut self, proxy: u64, now: u64) {
         self.told.remove(&proxy);
         self.pods.remove(&proxy);
@@ -54,7 +53,7 @@ impl Window {
         self.lose(known, now);
     }
 
-    /// The connection of a proxy has ended because the proxy did not answer. One that is replaced closes it, so this is an error.
+    /// Records a disconnect by timeout. This is an error, because a proxy that is replaced closes its connection.
     pub fn fell_silent(&mut self, proxy: u64, now: u64) {
         if let Some(known) = self.proxies.get_mut(&proxy) {
             SILENT.clone_into(&mut known.status.error);
@@ -68,7 +67,7 @@ impl Window {
         self.lost.drain(..too_many);
     }
 
-    /// A proxy told its counts. Says whether something failed that did not fail before.
+    /// Records a proxy's stats. Returns whether they contain a new failure.
     pub fn hear(&mut self, proxy: u64, said: &Experience, now: u64) -> bool {
         self.told.insert(proxy, (short(&said.version), said.not_after));
         self.forget(now);
@@ -85,7 +84,7 @@ impl Window {
         is_new
     }
 
-    /// These proxies are connected now. Nobody misses one that has ended.
+    /// Sets the connected proxies. Drops lost proxies whose pods were deleted.
     pub fn see(
         &mut self,
         proxies: &BTreeMap<u64, ProxyStatus>,
@@ -111,7 +110,7 @@ impl Window {
         });
     }
 
-    /// The connections of the last minute.
+    /// The connection counters of the last minute.
     pub(super) fn traffic(&mut self, now: u64) -> Tally {
         self.forget(now);
         let mut sum = Tally::default();
@@ -119,7 +118,7 @@ impl Window {
         sum
     }
 
-    /// The proxies, as they stood when they were seen last.
+    /// The connected and lost proxies, as last seen.
     pub(super) fn proxies(&self, now: u64) -> Vec<Proxy> {
         let lost = self.lost.iter().map(|(since, known)| (known, Some(now.saturating_sub(*since))));
         let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= GRACE));
@@ -151,7 +150,8 @@ impl Known {
     }
 }
 
-/// By what a proxy is known again after it reconnected. All gateways of a cluster have one identity.
+/// The key that identifies a proxy across reconnects. All gateways of a cluster share one identity, so it includes their
+/// address.
 fn name(proxy: &ProxyStatus) -> (&str, &str) {
     match &proxy.pod {
         Some(pod) => (pod, ""),

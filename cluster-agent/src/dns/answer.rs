@@ -1,8 +1,8 @@
-//! What a question is answered. Pure.
+//! Resolves DNS questions against the zone. Pure.
 //!
-//! A name either is not there (NXDOMAIN), or is and has no records of the type (NODATA), or has them. Names with
-//! others below them are there: whoever caches NXDOMAIN may take it for everything below (RFC 8020). So
-//! `<cluster>.<service>…`, which has no records ever, is there exactly while endpoints are named below it.
+//! A name does not exist (NXDOMAIN), has no records of the type (NODATA), or has records. A name with descendants exists,
+//! because resolvers may apply a cached NXDOMAIN to everything below it (RFC 8020). So `<cluster>.<service>…`, which never
+//! has records, exists exactly while endpoints are named below it.
 
 use super::entry::{Entry, Instance, NamedPort, Places};
 use super::zone::Zone;
@@ -14,33 +14,33 @@ use sealane_core::name::{Namespace, ServiceKey, ServiceName};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// How long an answer may be kept, in seconds; one that there is none, too.
+/// The TTL of positive and negative answers, in seconds.
 pub(crate) const TTL: u32 = 5;
-/// The most endpoints of one headless name in an answer: as AAAA records they take less than half of the largest
-/// message. Of more, always the same ones are answered, evenly from all.
+/// Limit on a headless service's endpoints in one answer. As AAAA records they fill less than half of the largest message.
+/// Above the limit, a stable, evenly spaced sample is returned.
 pub(crate) const MOST: usize = 1_000;
-/// The version of the schema.
+/// The version of the multi-cluster DNS schema.
 const VERSION: &str = "1.0.0";
-/// The labels of the zone, the last one first, as all of them here.
+/// The zone's labels, in reverse order like all label lists in this file.
 static ORIGIN: [&str; 2] = ["local", "clusterset"];
 
-/// An answer, before it is put into a message.
+/// A DNS answer before it is encoded into a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// The result.
+    /// The response code.
     pub code: ResponseCode,
-    /// Whether it is this zone's own word.
+    /// Whether the answer is authoritative.
     pub authoritative: bool,
-    /// The records that were asked for.
+    /// The records of the answer section.
     pub answers: Vec<Record>,
-    /// The SOA, where there are none.
+    /// The SOA record of a negative answer.
     pub authorities: Vec<Record>,
-    /// Addresses of what the answers name: welcome, and left out where there is no room.
+    /// Glue addresses. Optional: omitted if they do not fit.
     pub additionals: Vec<Record>,
 }
 
 impl Answer {
-    /// One without records, by someone who does not know.
+    /// A non-authoritative answer without records.
     #[must_use]
     pub fn bare(code: ResponseCode) -> Self {
         Answer {
@@ -53,31 +53,31 @@ impl Answer {
     }
 }
 
-/// What a name stands for.
+/// The node of the DNS zone that a name resolves to.
 enum Node<'a> {
-    /// The zone itself.
+    /// The zone apex.
     Apex,
-    /// `dns-version`.
+    /// The name `dns-version`, which holds the schema version.
     Version,
-    /// `ns.dns`.
+    /// The name server's name, `ns.dns`.
     NameServer,
-    /// No records; names below it.
+    /// An empty non-terminal: a name without records that has names below it.
     Between,
-    /// A service.
+    /// The name of an imported service.
     Service(&'a ServiceKey, &'a Entry),
-    /// A port of a service.
+    /// The SRV name of a service port.
     Port(&'a ServiceKey, &'a Entry, &'a NamedPort),
     /// An endpoint of a headless service.
     Instance(&'a Instance),
 }
 
-/// Whether a name is of the zone.
+/// Whether a name is inside the zone.
 #[must_use]
 pub(crate) fn is_ours(name: &Name) -> bool {
     below(name).is_some()
 }
 
-/// The service that a name stands for, or would; `None` of any other name.
+/// The service that a name denotes, whether or not it exists; `None` for other names.
 #[must_use]
 pub(crate) fn service_at(name: &Name) -> Option<ServiceKey> {
     let labels = below(name).filter(|labels| labels.len() == 3)?;
@@ -85,7 +85,7 @@ pub(crate) fn service_at(name: &Name) -> Option<ServiceKey> {
 }
 
 impl Zone {
-    /// Answers a question. `turn` is any number; with another one the same records come in another order.
+    /// Answers a question. `rotation` is any number and rotates the order of the records.
     #[must_use]
     pub fn answer(&self, name: &Name, kind: RecordType, turn: u32) -> Answer {
         let Some(labels) = below(name).filter(|_| !matches!(kind, RecordType::AXFR | RecordType::IXFR))
@@ -141,7 +141,7 @@ impl Zone {
 
     fn records(&self, node: &Node<'_>, kind: RecordType) -> Vec<RData> {
         if kind == RecordType::ANY {
-            // RFC 8482: whoever asks for anything gets something, and whoever is flooded with it little.
+            // RFC 8482: answer ANY with a minimal record, which limits amplification.
             let something = RData::HINFO(HINFO::new("RFC8482".to_owned(), String::new()));
             return if matches!(node, Node::Between) { Vec::new() } else { vec![something] };
         }
@@ -162,7 +162,7 @@ impl Zone {
         }
     }
 
-    /// The addresses of what the answer names.
+    /// The glue addresses of the names in the answer.
     fn additionals(&self, node: &Node<'_>, kind: RecordType) -> Vec<Record> {
         let both = |name: Name, all: &[IpAddr]| -> Vec<Record> {
             all.iter().map(|a| Record::from_rdata(name.clone(), TTL, address(*a))).collect()
@@ -181,13 +181,13 @@ impl Zone {
     }
 
     fn soa(&self) -> SOA {
-        // Nobody transfers this zone; what counts is the last number, for how long "there is none" may be kept.
+        // The zone is never transferred. Only the last field matters: the negative caching TTL.
         SOA::new(within(&["dns", "ns"]), within(&["hostmaster"]), self.serial(), 7_200, 1_800, 86_400, TTL)
     }
 }
 
-/// Whether the answer is an address that was not given yet. Of a family that will never come there is none, and that is an
-/// answer: without it whoever asks for both families could go on with neither.
+/// Whether the requested address is still pending. A family that will never be assigned gets NODATA instead; otherwise
+/// dual-stack clients would fail for both families.
 fn is_awaited(node: &Node<'_>, kind: RecordType) -> bool {
     let Node::Service(_, Entry { places: Places::ClusterSet { awaited, .. }, .. }) = node else {
         return false;
@@ -199,7 +199,7 @@ fn is_awaited(node: &Node<'_>, kind: RecordType) -> bool {
     }
 }
 
-/// What is at the name of a service and below.
+/// Resolves the labels at and below a service's name.
 fn below_service<'a>(key: &'a ServiceKey, entry: &'a Entry, rest: &[&str]) -> Option<Node<'a>> {
     match rest {
         [] => Some(Node::Service(key, entry)),
@@ -237,7 +237,7 @@ fn of_service(key: &ServiceKey, entry: &Entry, kind: RecordType) -> Vec<RData> {
     }
 }
 
-/// One record for each place and port number: ports that differ in protocol only are one.
+/// One SRV record per target and port number. Ports that differ only in protocol share a record.
 fn targets(key: &ServiceKey, entry: &Entry, ports: &[&NamedPort]) -> Vec<RData> {
     let record = |target: &Name, numbers: BTreeSet<u16>| -> Vec<RData> {
         numbers.into_iter().map(|port| RData::SRV(SRV::new(0, 100, port, target.clone()))).collect()
@@ -254,7 +254,7 @@ fn targets(key: &ServiceKey, entry: &Entry, ports: &[&NamedPort]) -> Vec<RData> 
     }
 }
 
-/// The instances that are answered: all of them, or else [`MOST`], the same for every type of record.
+/// All instances, or a sample of [`MAX_INSTANCES_PER_ANSWER`] that is the same for every record type.
 fn chosen(instances: &[Instance]) -> impl Iterator<Item = &Instance> {
     let count = instances.len().min(MOST);
     (0..count).map(move |at| &instances[at * instances.len() / count])
@@ -277,7 +277,7 @@ fn address(address: IpAddr) -> RData {
     }
 }
 
-/// The labels of a name of the zone below it, in lower case and the last one first; `None` of another zone's.
+/// The lowercase labels below the zone's origin, in reverse order; `None` for a name outside the zone.
 fn below(name: &Name) -> Option<Vec<String>> {
     let mut labels: Vec<String> =
         name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
@@ -302,13 +302,13 @@ fn name_of(key: &ServiceKey) -> Name {
     within(&["svc", key.namespace.as_str(), key.name.as_str()])
 }
 
-/// None where DNS has no name that is so long: the endpoint is found by the service's name alone.
+/// `None` if the name is too long for DNS. The endpoint is then found only through the service's name.
 fn name_of_instance(key: &ServiceKey, instance: &Instance) -> Option<Name> {
     let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
     labelled(&["svc", namespace, name, instance.cluster.as_str(), instance.host.as_str()])
 }
 
-/// A name of the zone by its labels below it, the last one first.
+/// Builds a name in the zone from its relative labels, in reverse order.
 fn within(labels: &[&str]) -> Name {
     labelled(labels).expect("two names of Kubernetes, which are labels, make no name that is too long")
 }

@@ -1,9 +1,9 @@
-//! What holds of every packet that a stranger may send. Property tests and the fuzz target `dns_request` ask it.
+//! The invariants for any incoming packet, checked by property tests and the fuzz target `dns_request`.
 
 use super::{Transport, Zone, respond};
 use hickory_proto::op::{Message, ResponseCode};
 
-/// Panics unless what goes back is a message that fits, for this question.
+/// Panics unless the response is well formed, fits the size limit and matches the question.
 pub(crate) fn check(zone: Option<&Zone>, packet: &[u8]) {
     for (transport, limit) in [(Transport::Udp, 1_232), (Transport::Tcp, 65_535)] {
         let Some(reply) = respond(packet, zone, transport, 7) else {

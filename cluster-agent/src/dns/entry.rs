@@ -1,7 +1,7 @@
-//! What the names of one import answer. Pure: the import and its addresses go in, wherever those come from.
+//! Builds the DNS records of one import from the import and its addresses. Pure.
 //!
-//! The address of an endpoint behind a gateway means something else in this network. Its name answers with the one that it has here,
-//! while gateways of this cluster lead from there to it; else it has no name.
+//! The address of an endpoint behind a gateway is meaningless in this network. Its name resolves to its local address while
+//! this cluster's gateways route to it; otherwise it has no name.
 
 use sealane_agent_model::proxy_config::Outbound;
 use sealane_core::model::service::{IpFamily, Port, Protocol, ServiceType};
@@ -10,56 +10,55 @@ use sealane_core::view::Path;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// What the names of one import answer.
+/// The DNS data of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The ports that have a name; the others have no record.
+    /// The service's named ports. Unnamed ports have no SRV record.
     pub ports: Vec<NamedPort>,
-    /// Where its names lead.
+    /// What the import's names resolve to.
     pub places: Places,
 }
 
-/// A port that can be asked for.
+/// A named port, which has SRV records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedPort {
-    /// Its name, never empty.
+    /// The port's name, never empty.
     pub name: PortName,
-    /// Its protocol.
+    /// The port's protocol.
     pub protocol: Protocol,
     /// The Service port.
     pub port: u16,
 }
 
-/// Where the names of an import lead.
+/// What the names of an import resolve to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Places {
-    /// To the import's own addresses; none while it was given none.
+    /// The import's virtual addresses; empty until assigned.
     ClusterSet {
-        /// These.
+        /// The assigned addresses.
         own: Vec<IpAddr>,
-        /// The families of which one may yet come.
+        /// The IP families for which an address is pending.
         awaited: Vec<IpFamily>,
     },
-    /// To each ready endpoint, in the order of cluster and host; never empty, because a headless service without ready
-    /// endpoints has no name.
+    /// The ready endpoints, sorted by cluster and host. Never empty: a headless service without ready endpoints has no name.
     Headless(Vec<Instance>),
 }
 
-/// One ready endpoint of a headless service, by the name that it has in its cluster.
+/// One ready endpoint of a headless service, identified by its name within its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {
-    /// Its cluster.
+    /// The endpoint's cluster.
     pub cluster: ClusterName,
-    /// Its hostname, or else its address with dashes.
+    /// The endpoint's hostname, or else its address with dashes.
     pub host: String,
-    /// Its addresses, of either family: endpoints with one hostname are one instance.
+    /// The endpoint's IPv4 and IPv6 addresses. Endpoints with the same hostname form one instance.
     pub addresses: Vec<IpAddr>,
-    /// The port of each port name, as it is reached at these addresses.
+    /// The port number to dial at the instance's addresses, by port name.
     pub ports: BTreeMap<PortName, u16>,
 }
 
 impl Entry {
-    /// The names of an import; `None` when it has none.
+    /// Builds the DNS entry of an import; `None` if the import has no DNS names.
     #[must_use]
     pub fn of(outbound: &Outbound) -> Option<Entry> {
         let import = &outbound.import;
@@ -75,7 +74,7 @@ impl Entry {
     }
 }
 
-/// All ready endpoints that have an address here, whatever their tier: who asks for a headless name chooses for itself.
+/// All ready endpoints that have a local address, whatever their tier: clients of a headless service choose for themselves.
 fn instances(outbound: &Outbound) -> Vec<Instance> {
     let mut found: BTreeMap<(&ClusterName, String), Instance> = BTreeMap::new();
     for candidate in &outbound.import.candidates {
@@ -95,14 +94,14 @@ fn instances(outbound: &Outbound) -> Vec<Instance> {
     found.into_values().collect()
 }
 
-/// The endpoints of a candidate that have an address here, by their names, with the ports at which they are reached there.
+/// The hostname, local address and ports of each of a candidate's endpoints that is addressable here.
 fn addressed(outbound: &Outbound, path: &Path) -> Vec<(String, IpAddr, BTreeMap<PortName, u16>)> {
     match path {
         Path::Direct { address, ports, hostname, .. } => {
             vec![(host(hostname.as_ref(), *address), *address, ports.clone())]
         }
         Path::Gateway { endpoints, weights, .. } => {
-            // Gateways carry nothing but TCP.
+            // Gateways forward only TCP.
             let carried = |port: &&Port| port.protocol == Protocol::Tcp && weights.contains_key(&port.name);
             let ports = outbound.import.ports.iter().filter(carried);
             let ports: BTreeMap<PortName, u16> = ports.map(|port| (port.name.clone(), port.port)).collect();
@@ -119,7 +118,7 @@ fn host(hostname: Option<&Hostname>, address: IpAddr) -> String {
     hostname.map_or_else(|| dashed(address), ToString::to_string)
 }
 
-/// An address as a label, as CoreDNS writes it.
+/// Formats an address as a DNS label with dashes, as CoreDNS does.
 fn dashed(address: IpAddr) -> String {
     address.to_string().replace(['.', ':'], "-")
 }

@@ -1,7 +1,7 @@
-//! A packet in, a packet out. Pure.
+//! Parses a DNS request and encodes the response. Pure.
 //!
-//! Requests are read here as far as they are needed: the header, one question, and EDNS. What else may be in them is
-//! skipped by its length, so that nothing a stranger puts there is worked on.
+//! Only the header, one question and EDNS are parsed. Everything else is skipped by its length, so other untrusted data is
+//! never processed.
 
 use super::answer::{self, Answer};
 use super::zone::Zone;
@@ -10,45 +10,45 @@ use hickory_proto::rr::{DNSClass, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 use sealane_core::name::ServiceKey;
 
-/// The largest request that is read.
+/// The maximum size of a DNS request, in bytes.
 pub(crate) const MAX_REQUEST: usize = 4_096;
-/// The largest answer by UDP, and what is told of requests: what passes everywhere without fragments.
+/// The largest UDP response, and the advertised EDNS payload size. It avoids fragmentation on all common paths.
 const MAX_UDP: u16 = 1_232;
-/// The largest answer by UDP to who does not say what it takes.
+/// The largest UDP response to a client without EDNS.
 const PLAIN_UDP: u16 = 512;
-/// What EDNS without options takes in a message.
+/// The size of an EDNS record without options.
 const OPT: u16 = 11;
-/// The type of the EDNS record.
+/// The record type of the EDNS OPT record.
 const OPT_TYPE: u16 = 41;
 
-/// How a request came.
+/// The transport of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Transport {
-    /// In a datagram.
+    /// DNS over UDP.
     Udp,
-    /// In a stream.
+    /// DNS over TCP.
     Tcp,
 }
 
-/// What goes back.
+/// An encoded response, with data for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// The message.
+    /// The encoded DNS response.
     pub bytes: Vec<u8>,
-    /// The type that was asked for, where the question could be read.
+    /// The queried record type, if the question could be parsed.
     pub kind: Option<RecordType>,
-    /// The result.
+    /// The response code.
     pub code: ResponseCode,
-    /// The service that was asked for, where it has no name.
+    /// The queried service, if it does not exist.
     pub absent: Option<ServiceKey>,
 }
 
-/// A request, as far as it could be read.
+/// The parts of a DNS request that could be parsed.
 struct Request {
     header: Header,
     question: Option<Query>,
     edns: Option<Asked>,
-    /// Whether all of it could be read.
+    /// Whether the whole request parsed.
     whole: bool,
 }
 
@@ -60,8 +60,8 @@ struct Asked {
     dnssec_ok: bool,
 }
 
-/// Answers a packet; `None` when there is nobody to answer: it is too short to have a number, or is an answer itself.
-/// `zone` is `None` while it is not known; `turn` is any number, for the order of records.
+/// Answers a packet. Returns `None` if it is too short to have an ID, or is itself a response. `zone` is `None` until
+/// loaded; `rotation` is any number and rotates the records.
 #[must_use]
 pub fn respond(packet: &[u8], zone: Option<&Zone>, transport: Transport, turn: u32) -> Option<Reply> {
     let request = Request::read(packet)?;
@@ -134,7 +134,7 @@ impl Request {
     }
 }
 
-/// The EDNS record among so many; `None` when the records are not well formed, or there are two of it.
+/// Finds the EDNS record among `records` records. The outer `None` means malformed records or a duplicate EDNS record.
 fn edns(mut rest: &[u8], records: u32) -> Option<Option<Asked>> {
     let mut found = None;
     for _ in 0..records {
@@ -153,7 +153,7 @@ fn edns(mut rest: &[u8], records: u32) -> Option<Option<Asked>> {
     Some(found)
 }
 
-/// How many bytes a name takes here; where a pointer leads is not looked at.
+/// The encoded length of a name. Compression pointers are not followed.
 fn name_length(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -166,8 +166,8 @@ fn name_length(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// The message within a limit. What can not all be in is left out from the end, the welcome before the needed; by UDP
-/// that is said, so that the client comes again by TCP. By TCP there is nothing larger to come again for.
+/// Encodes the message within `limit`. Drops records from the end, additional ones first. Over UDP it then sets the TC flag
+/// so that the client retries over TCP; TCP has no larger fallback.
 fn write(mut message: Message, limit: u16, transport: Transport) -> Option<Vec<u8>> {
     let (bytes, whole) = attempt(&message, limit)?;
     if whole {
@@ -188,7 +188,7 @@ fn write(mut message: Message, limit: u16, transport: Transport) -> Option<Vec<u
     attempt(&message, limit).map(|(bytes, _)| bytes)
 }
 
-/// The message as far as it fits, and whether it does.
+/// Encodes as much of the message as fits. Also returns whether all of it did.
 fn attempt(message: &Message, limit: u16) -> Option<(Vec<u8>, bool)> {
     let mut bytes = Vec::with_capacity(512);
     let mut encoder = BinEncoder::new(&mut bytes);

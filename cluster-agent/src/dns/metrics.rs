@@ -1,4 +1,4 @@
-//! What DNS counts. Labels are from fixed lists: a stranger can not make new ones.
+//! DNS metrics. Label values come from fixed lists, so clients cannot inflate the cardinality.
 
 use super::message::Transport;
 use super::nxdomain_stats::Absent;
@@ -9,15 +9,15 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-/// What the DNS server counts.
+/// The DNS server's counters.
 #[derive(Debug, Default)]
 pub struct DnsMetrics {
     queries: Family<Query, Counter>,
-    /// Packets that were not answered: too short, or answers themselves.
+    /// Packets dropped without a response because they were too short or were responses themselves.
     pub dropped: Counter,
-    /// Connections that were closed at once, because there were too many.
+    /// TCP connections closed immediately because of the connection limit.
     pub refused: Counter,
-    /// Services that were asked for and have no name. They are no metric: a stranger can name as many as it likes.
+    /// Queried services that do not exist. Not a metric, because clients could create unlimited labels.
     pub absent: Absent,
 }
 
@@ -29,7 +29,7 @@ struct Query {
 }
 
 impl DnsMetrics {
-    /// Takes part in what is shown.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         let dns = registry.sub_registry_with_prefix("dns");
         dns.register("queries", "DNS queries answered", self.queries.clone());
@@ -37,7 +37,7 @@ impl DnsMetrics {
         dns.register("connections_refused", "DNS connections closed at once", self.refused.clone());
     }
 
-    /// Counts an answer.
+    /// Counts a DNS response by transport, record type and response code.
     pub fn count(&self, transport: Transport, kind: Option<RecordType>, code: ResponseCode) {
         let transport = match transport {
             Transport::Udp => "udp",

@@ -1,35 +1,35 @@
-//! Services that programs ask for, and that have no name here: misspelt, or not imported.
+//! Tracks queries for services that do not exist here: misspelled, or not imported.
 
 use sealane_core::diagnostics::summary::Unknown;
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The most that are remembered. Anybody can ask for anything.
+/// Bounds the memory, since clients can query any name.
 const MOST: usize = 100;
-/// Questions of so many milliseconds are counted together.
+/// The width of one counting bucket.
 const STEP: u64 = 60_000;
-/// How long they are counted.
+/// How long a query stays in the count.
 const KEPT: u64 = 600_000;
 
-/// How often each was asked for in the last ten minutes. Time is any number of milliseconds that only grows.
+/// Query counts per unknown service over the last ten minutes. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]
 pub struct Absent(Mutex<BTreeMap<ServiceKey, Asked>>);
 
 #[derive(Debug, Default)]
 struct Asked {
     last: u64,
-    /// How often, by the begin of each step.
+    /// The start time and count of each bucket.
     steps: VecDeque<(u64, u64)>,
 }
 
 impl Absent {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceKey, Asked>> {
-        // After a panic at most one count is missing.
+        // Ignore lock poisoning: after a panic, at most one count is missing.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a question. Of too many services the one is forgotten that was asked for longest ago.
+    /// Counts a query. At the limit, evicts the least recently queried service.
     pub fn count(&self, service: ServiceKey, now: u64) {
         let mut all = self.lock();
         if all.len() >= MOST && !all.contains_key(&service) {
@@ -47,7 +47,7 @@ impl Absent {
         asked.forget(now);
     }
 
-    /// What was asked for in the last ten minutes.
+    /// The unknown services queried in the last ten minutes.
     pub fn told(&self, now: u64) -> Vec<Unknown> {
         let mut all = self.lock();
         all.retain(|_, asked| {

@@ -1,8 +1,8 @@
-//! Packets and streams around [`respond`].
+//! The UDP and TCP server around [`respond`].
 //!
-//! What strangers can make it hold: by UDP nothing, because a datagram is answered before the next is read, and an
-//! answer that the socket does not take at once is dropped. By TCP, so many connections, fewer of each address, each
-//! with one request and one answer at a time, and each request and each answer with a deadline.
+//! Resource limits: UDP holds no state, because each datagram is answered before the next is read, and a response that would
+//! block is dropped. TCP has a total and a per-source connection limit. Each connection handles one request at a time, with
+//! read and write timeouts.
 
 use super::message::{MAX_REQUEST, Transport, respond};
 use super::metrics::DnsMetrics;
@@ -20,22 +20,22 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How many tasks read datagrams: an answer takes microseconds, so two keep up with any cluster.
+/// An answer takes microseconds, so two tasks keep up with any cluster.
 const READERS: usize = 2;
-/// Open connections; one more is closed at once.
+/// Connections above this limit are closed immediately.
 const CONNECTIONS: usize = 256;
-/// Open connections of one address, so that one pod can not have them all.
+/// Keeps one pod from using up all connections.
 const CONNECTIONS_EACH: usize = 32;
-/// How long the next request on a connection may take to be there, whole.
+/// How long to wait for the next complete request on a connection.
 const IDLE: Duration = Duration::from_secs(10);
-/// How long an answer may take to be taken.
+/// How long writing a response may take.
 const WRITE: Duration = Duration::from_secs(5);
-/// How long to rest when the system refuses to give a connection or a datagram.
+/// The delay after `accept` or `recv` fails.
 const REST: Duration = Duration::from_millis(50);
-/// How often a port is looked for that is free for both, where any will do.
+/// With port 0, how often to try for a port that is free for both UDP and TCP.
 const TRIES: usize = 16;
 
-/// One address that is listened on, by UDP and TCP.
+/// The UDP and TCP sockets of one listen address.
 #[derive(Debug)]
 pub struct Sockets {
     udp: UdpSocket,
@@ -43,20 +43,20 @@ pub struct Sockets {
     address: SocketAddr,
 }
 
-/// What answers are made of.
+/// The state from which queries are answered.
 #[derive(Debug, Clone)]
 pub struct Server {
-    /// The zone; `None` until it is known.
+    /// The DNS zone; `None` until it is loaded.
     pub zone: watch::Receiver<Option<Arc<Zone>>>,
-    /// Where queries are counted.
+    /// The DNS query counters.
     pub metrics: Arc<DnsMetrics>,
 }
 
 impl Sockets {
-    /// Listens; with port 0, on one that is free for both.
+    /// Binds both sockets. With port 0, picks a port that is free for both.
     ///
     /// # Errors
-    /// When the address can not be had.
+    /// Fails if the address cannot be bound.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let mut tries = TRIES;
         loop {
@@ -72,14 +72,14 @@ impl Sockets {
         }
     }
 
-    /// Where it listens.
+    /// The bound address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
 
-/// Serves until stopped; what is being answered then is answered to its end.
+/// Serves until stopped. Requests in flight are completed.
 pub async fn serve(sockets: Sockets, server: Server, stop: CancellationToken) {
     let Sockets { udp, tcp, .. } = sockets;
     let udp = Arc::new(udp);
@@ -119,7 +119,7 @@ async fn datagrams(socket: Arc<UdpSocket>, server: Server, stop: CancellationTok
                 if let Some(reply) = server.respond(&buffer[..length], Transport::Udp)
                     && let Err(error) = socket.try_send_to(&reply, from)
                 {
-                    // The client asks again.
+                    // The client will retry.
                     tracing::debug!(%error, %from, "a DNS answer could not be sent");
                 }
             }
@@ -160,8 +160,7 @@ async fn accept(listener: TcpListener, server: Server, tasks: &TaskTracker, stop
     }
 }
 
-/// Answers one request after the other (RFC 7766), until the client ends, is silent for too long, or sends what can not
-/// be answered.
+/// Answers requests in sequence (RFC 7766) until the client closes, idles out, or sends an unanswerable packet.
 async fn converse(
     mut stream: TcpStream,
     server: &Server,
@@ -186,7 +185,7 @@ async fn converse(
     }
 }
 
-/// Reads one request; says false at the end of the stream, or when it would be too large.
+/// Reads one request. Returns false at end of stream or if the request is too large.
 async fn read(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<bool> {
     let length = match stream.read_u16().await {
         Ok(length) => usize::from(length),
@@ -201,11 +200,11 @@ async fn read(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<bool> 
     Ok(true)
 }
 
-/// The open connections, by address.
+/// Counts open connections per source address.
 #[derive(Debug, Clone, Default)]
 struct Open(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
-/// The place of one connection; free again when it is dropped.
+/// The permit of one connection, released on drop.
 #[derive(Debug)]
 struct Place {
     open: Open,

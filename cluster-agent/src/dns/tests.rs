@@ -1,4 +1,4 @@
-//! What names answer, as text: one line for the result, one for each record, its section first.
+//! Compares answers as text: one line for the response code, then one per record, prefixed with its section.
 
 mod follow;
 mod packets;
@@ -39,7 +39,7 @@ pub(super) fn direct(cluster: &str, hostname: Option<&str>, address: &str) -> Ca
     Candidate { draining: false, cluster: name(cluster), tier: Tier::Remote, path }
 }
 
-/// A gateway with endpoints behind it.
+/// Builds a gateway candidate with the given endpoints behind it.
 pub(super) fn gateway(cluster: &str, host: u8, endpoints: &[(&str, Option<&str>)]) -> Candidate {
     let path = Path::Gateway {
         address: GatewayAddress { host: GatewayHost::Ip(IpAddr::from([10, 9, 0, host])), port: 15443 },
@@ -78,7 +78,7 @@ fn zone(outbound: Vec<(ServiceKey, Arc<Outbound>)>) -> Zone {
     Zone::new(common(&["shop", "empty"], outbound), &["10.0.0.53".parse().unwrap()])
 }
 
-/// A service with addresses, a headless one, and what has no names.
+/// A zone with a ClusterSetIP service, a headless one, and imports without names.
 fn shop() -> Zone {
     let pets = vec![
         direct("east", Some("pet-0"), "10.1.0.1"),
@@ -138,7 +138,7 @@ fn a_service_answers_its_own_addresses() {
     let cart = "cart.shop.svc.clusterset.local";
     assert_eq!(ask(&zone, &format!("{cart} A")), format!("NoError\nan {cart}. A 127.9.0.7"));
     assert_eq!(ask(&zone, &format!("{cart} AAAA")), format!("NoError\nan {cart}. AAAA fd00:9::7"));
-    // Two ports share the number: one record.
+    // Two ports with the same number yield one record.
     let glue = format!("ad {cart}. A 127.9.0.7\nad {cart}. AAAA fd00:9::7");
     assert_eq!(
         ask(&zone, &format!("{cart} SRV")),

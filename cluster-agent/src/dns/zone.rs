@@ -1,4 +1,4 @@
-//! The zone: what every name answers, by import. It is brought up to date import by import, and shares the rest.
+//! The DNS zone. It is updated per import and shares unchanged entries.
 
 use super::entry::Entry;
 use sealane_agent_model::proxy_config::Common;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What the names under `clusterset.local` answer. A clone is cheap.
+/// The records under `clusterset.local`. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Zone {
     common: Arc<Common>,
@@ -17,14 +17,14 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// A zone made anew.
+    /// Builds a zone from scratch.
     #[must_use]
     pub fn new(common: Arc<Common>, nameservers: &[IpAddr]) -> Self {
         let empty = Zone { common: Arc::default(), entries: Shared::new(), nameservers: nameservers.into() };
         empty.next(common)
     }
 
-    /// The zone of what is now; what does not differ is shared with this one.
+    /// The zone for `common`. Unchanged entries are shared with this one.
     #[must_use]
     pub fn next(&self, common: Arc<Common>) -> Self {
         let mut entries = self.entries.clone();
@@ -38,45 +38,45 @@ impl Zone {
         let mut changed: BTreeSet<ServiceKey> =
             shared_map::changed(&self.common.outbound, &now.outbound).cloned().collect();
         if self.common.catalog.interest != now.catalog.interest {
-            // A namespace that came or went may hold any of them.
+            // An added or removed namespace may affect any import.
             changed.extend(now.outbound.keys().cloned());
         }
         changed
     }
 
-    /// What the names of an import answer; `None` when they do not exist.
+    /// The DNS data of an import; `None` if it has no names.
     #[must_use]
     pub fn entry(&self, service: &ServiceKey) -> Option<&Arc<Entry>> {
         self.entries.get(service)
     }
 
-    /// Whether any import of a namespace has names.
+    /// Whether any import in the namespace has DNS records.
     #[must_use]
     pub fn has(&self, namespace: &Namespace) -> bool {
         let first = self.entries.range(ServiceKey::first_of(namespace)..).next();
         first.is_some_and(|(service, _)| service.namespace == *namespace)
     }
 
-    /// The addresses of the name servers themselves.
+    /// The addresses of the zone's name servers.
     #[must_use]
     pub fn nameservers(&self) -> &[IpAddr] {
         &self.nameservers
     }
 
-    /// The number of this version of the zone: what the revision of the view fits into.
+    /// The SOA serial, derived from the view's revision.
     #[must_use]
     pub fn serial(&self) -> u32 {
-        // Serials wrap around (RFC 1982), so the low half is what there is to say.
+        // Serials wrap around (RFC 1982), so the low 32 bits suffice.
         u32::try_from(self.common.revision.index & u64::from(u32::MAX)).unwrap_or_default()
     }
 
-    /// How many imports have names.
+    /// The number of imports with DNS records.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether no import has names.
+    /// Whether no import has DNS records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -84,7 +84,7 @@ impl Zone {
 }
 
 fn entry(common: &Common, service: &ServiceKey) -> Option<Entry> {
-    // As with ServiceImports: nothing exists in a namespace that is not here.
+    // As with ServiceImports, a namespace that does not exist here has no names.
     let here = common.catalog.interest.contains(&service.namespace);
     Entry::of(common.outbound.get(service).filter(|_| here)?)
 }

@@ -1,7 +1,7 @@
-//! Which of this cluster's gateways live, by what they say themselves. At which doors they listen is asked in [`keep_ringing`].
+//! Tracks which of this cluster's gateways are alive. [`run_port_prober`] checks which gateway ports they listen on.
 //!
-//! Where there is one agent, its gateways are connected to it. Of several replicas each has some of them: there the API server
-//! tells what all gateways of the chart answer to their readiness probes. Where nobody tells, they count as living.
+//! With a single agent, liveness comes from the gateways' connections to it. With replicas each sees only some gateways, so
+//! it comes from their readiness in the API server. Without information, gateways count as alive.
 //!
 //! An address is draining when all gateways behind it are. A load balancer's address stays ready during a rolling update.
 
@@ -30,29 +30,28 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked who lives.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long a gateway may be silent, and how long an agent that has just started listens before it says so. One that restarts,
-/// or looks for a restarted agent, is back by then.
+/// How long a gateway may be absent before it counts as down, also after the agent starts. A gateway that restarts, or
+/// reconnects to a restarted agent, is back by then.
 const GONE: Duration = Duration::from_secs(30);
 
-/// Who tells whether gateways live.
+/// The source of gateway liveness.
 #[derive(Debug, Clone)]
 pub enum Witness {
-    /// Their connections to this agent.
+    /// The gateways' connections to this agent.
     Connections(watch::Receiver<BTreeMap<u64, ProxyStatus>>),
-    /// The endpoints of their Service.
+    /// The endpoints of the gateways' Service.
     Service(Arc<RwLock<Index>>, ServiceKey),
 }
 
 impl Witness {
-    /// The connections of an agent without replicas.
+    /// Uses the proxy connections of an agent without replicas.
     #[must_use]
     pub fn of(proxies: &Proxies) -> Self {
         Witness::Connections(proxies.subscribe())
     }
 
-    /// Who lives by its word of now; `None` where it knows of no gateway at all.
+    /// The current gateway states; `None` if the source knows no gateway at all.
     fn say(&self) -> Option<GatewayStates> {
         match self {
             Witness::Connections(proxies) => {
@@ -88,12 +87,12 @@ fn best_states(states: impl Iterator<Item = (Option<SocketAddr>, GatewayState)>)
     best
 }
 
-/// Where a gateway is by its own word. One that listens on all addresses does not know which of them others dial.
+/// The address that a gateway reports; `None` for a wildcard address.
 fn place(inbound_address: &str) -> Option<SocketAddr> {
     inbound_address.parse::<SocketAddr>().ok().filter(|at| !at.ip().is_unspecified())
 }
 
-/// When each gateway was seen last, and in which state.
+/// The last-seen time and state of each gateway.
 #[derive(Debug)]
 struct Seen {
     since: Instant,
@@ -116,7 +115,7 @@ impl Seen {
     }
 }
 
-/// Follows who lives.
+/// Publishes gateway liveness until stopped.
 pub async fn follow(witness: Witness, living: watch::Sender<Living>, stop: CancellationToken) {
     let mut seen = Seen::new(Instant::now());
     let mut looks = interval(LOOK);
@@ -158,9 +157,9 @@ mod tests {
             (&[], &all[0], false),
             (&["10.0.0.1:15443"], &all[0], true),
             (&["10.0.0.1:15443"], &all[1], false),
-            // A wrong port in --gateway.
+            // The port in --gateway is wrong.
             (&["10.0.0.1:15444"], &all[0], false),
-            // Behind a load balancer, or whatever else translates addresses.
+            // Behind a load balancer or NAT.
             (&["0.0.0.0:15443"], &all[0], true),
             (&["10.0.0.9:15443"], &outside, true),
             (&["10.0.0.1:15443"], &outside, false),

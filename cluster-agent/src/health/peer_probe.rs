@@ -1,13 +1,13 @@
-//! Whether another cluster still answers: the agent's own probes, unless gateways of both sides make them.
+//! The agent's own liveness probes of other clusters, used unless gateways on both sides probe.
 //!
-//! In one flat network clusters need no gateways, and then nobody would bear witness on a cluster that lost its power. So the
-//! agent asks a few endpoints of each such cluster once a second whether somebody is there, without harm to any application:
-//! [`offer`] says whom it may ask, [`witness`] how and how often, and what the answers prove, and [`ask`] connects. What answered is
-//! remembered, on disk too, while the cluster is a peer: a cluster that is withdrawn shows no endpoints any more, and would
-//! never be seen to come back.
+//! Clusters in one flat network need no gateways, so no witness would notice a cluster that lost power. The agent therefore
+//! probes a few endpoints of each such cluster once a second, without harming any application. [`offer`] selects the
+//! eligible endpoints, [`witness`] schedules the probes and evaluates the results, and [`ask`] connects. Endpoints that
+//! answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no endpoints in the view, so
+//! its recovery would otherwise go unnoticed.
 //!
-//! This sees less than a gateway's probe does: whoever has the address answers, not whoever has the identity. What it
-//! finds is a lane like any other: it keeps a cluster, lets a lease that lapsed count, and makes this cluster prefer others.
+//! This proves less than a gateway's probe: it tests an address, not an identity. The result is an ordinary lane verdict: it
+//! keeps a cluster in use, confirms an expired lease, or makes this cluster prefer others.
 
 mod connect;
 mod persist;
@@ -32,23 +32,22 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// The time between two rounds.
+/// The interval between probe rounds.
 const EVERY: Duration = Duration::from_secs(1);
-/// How many connections may be opening at once.
 const AT_ONCE: usize = 64;
 
-/// What is kept of each cluster.
+/// The persisted probe history of each cluster.
 pub type Memories = BTreeMap<ClusterName, Memory>;
 
-/// A round that is over.
+/// A finished probe round.
 struct Round {
     cluster: ClusterName,
-    /// As it was when the round began.
+    /// The cluster's lease state when the round began.
     lease: Lease,
     answers: Vec<(Question, Answer)>,
 }
 
-/// Every cluster that is asked.
+/// The probe state of all probed clusters.
 #[derive(Debug, Default)]
 struct Clusters {
     offers: Offers,
@@ -63,17 +62,17 @@ impl Clusters {
         Clusters { witnesses, ..Clusters::default() }
     }
 
-    /// Takes in whom imports offer, and forgets clusters that are not asked any more.
+    /// Sets the eligible endpoints, and drops clusters that are no longer probed.
     fn offer(&mut self, offers: Offers) {
         self.witnesses.retain(|cluster, _| offers.contains_key(cluster));
         self.offers = offers;
     }
 
-    /// Takes in which agents the servers hear; the clusters whose lease has just lapsed.
+    /// Updates the peers' lease states. Returns the clusters whose lease just expired.
     fn heed(&mut self, held: &Held) -> Vec<ClusterName> {
         let peers = held.peers().map(|peer| (peer.name.clone(), Lease::of(peer.standing)));
         let before = std::mem::replace(&mut self.leases, peers.collect());
-        // What a view from the disk says may be long over.
+        // Ignore a view loaded from disk, which may be long stale.
         if held.origin == Origin::Store {
             for (cluster, witness) in &mut self.witnesses {
                 if self.leases.get(cluster) == Some(&Lease::Live) {
@@ -87,7 +86,7 @@ impl Clusters {
         self.leases.iter().filter(lapsed).map(|(cluster, _)| cluster.clone()).collect()
     }
 
-    /// Whom to ask of a cluster now; `None` where nobody is to be asked, or the last round is not over.
+    /// The probes for a cluster's next round; `None` if there are none or a round is in flight.
     fn begin(&mut self, cluster: &ClusterName) -> Option<(Lease, Vec<Question>)> {
         let offered = self.offers.get(cluster).filter(|_| !self.under_way.contains(cluster))?;
         let lease = *self.leases.get(cluster)?;
@@ -99,7 +98,7 @@ impl Clusters {
         Some((lease, questions))
     }
 
-    /// What a round showed, as often as it counts.
+    /// The round's result, repeated once for each round that it counts as.
     fn end(&mut self, round: &Round) -> Vec<Probe> {
         self.under_way.remove(&round.cluster);
         let witness = self.witnesses.get_mut(&round.cluster);
@@ -114,9 +113,9 @@ impl Clusters {
     }
 }
 
-/// Asks every cluster once a second, and at once when its lease lapses, until `stop`. What answered is kept in the state
-/// directory: an agent that starts while a cluster is away would know nobody to ask, and the cluster would count as one of which
-/// nothing is known.
+/// Probes every cluster once a second, and immediately when its lease expires, until `stop`. Responsive endpoints are saved
+/// in the state directory. Otherwise an agent that starts while a cluster is down would have nothing to probe, and the lane
+/// would stay unknown.
 pub async fn keep_asking(
     state: StateDir,
     mut held: watch::Receiver<Arc<Held>>,
@@ -161,7 +160,7 @@ pub async fn keep_asking(
                     kept = now.collect();
                     keep(&state, &kept).await;
                 }
-                // It lapsed meanwhile: what was asked was the wrong question.
+                // The lease state changed during the round, so probe again in the right mode.
                 let lapsed = clusters.leases.get(&round.cluster) != Some(&round.lease);
                 lapsed.then_some(round.cluster).into_iter().collect()
             }

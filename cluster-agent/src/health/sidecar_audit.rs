@@ -1,6 +1,6 @@
 //! Finds pods whose sidecar is missing, bypassed or disconnected, for `sealane status`.
 //!
-//! It also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
+//! The audit also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
 
 use crate::connection_stats::Experiences;
 use sealane_agent_model::index::{Index, Injection, Pod};
@@ -18,28 +18,28 @@ use tokio_util::sync::CancellationToken;
 const AUDIT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a sidecar may take to reconnect, for example after the agent restarted.
 const RECONNECT_GRACE: Duration = Duration::from_secs(30);
-/// Faults of each kind that are kept. A summary has room for fewer.
+/// The maximum number of sidecar faults kept per kind. A summary has room for fewer.
 const MAX_FAULTS: usize = 200;
 
-/// The state of the audit.
+/// The state of the audit that finds missing, bypassed and disconnected sidecars.
 #[derive(Debug)]
 pub struct SidecarAudit {
     /// The agent's namespace, whose pods get no sidecars.
     namespace: Namespace,
     /// Whether this agent injects sidecars.
     injects: bool,
-    /// Since when the sidecars of ready pods have not been connected to this replica.
+    /// For each ready pod whose sidecar is not connected to this replica, the time since when it is disconnected.
     disconnected: BTreeMap<PodKey, Instant>,
 }
 
 impl SidecarAudit {
-    /// An audit for the agent in this namespace.
+    /// Creates the sidecar audit for an agent that runs in `namespace`.
     #[must_use]
     pub fn new(namespace: Namespace, injects: bool) -> Self {
         SidecarAudit { namespace, injects, disconnected: BTreeMap::new() }
     }
 
-    /// Publishes the faults until stopped.
+    /// Publishes the sidecar faults until stopped.
     pub async fn run(
         mut self,
         index: Arc<RwLock<Index>>,
@@ -77,7 +77,7 @@ impl SidecarAudit {
                 }
             }
         }
-        // Oldest first: pods from before the cluster joined again then survive truncation on every replica.
+        // Sort oldest first, so that pods created before the cluster rejoined survive truncation on every replica.
         overdue.sort();
         let overdue = overdue.into_iter().take(MAX_FAULTS);
         faults.extend(overdue.map(|(_, key)| fault(key, SidecarFaultKind::Disconnected, "")));
@@ -124,7 +124,7 @@ mod tests {
     use sealane_core::labels::{INJECTED_UID, MIRROR, PROXY, RULES, STATUS};
     use serde_json::{Value, json};
 
-    /// The namespaces `shop` and `kube-system` ask for sidecars.
+    /// Builds an index in which the namespaces `shop` and `kube-system` request sidecars.
     fn index(pods: Vec<(&str, Value)>) -> Index {
         let mut index = Index::default();
         for name in ["shop", "kube-system"] {

@@ -1,7 +1,7 @@
-//! `Config.Watch`: one stream a proxy.
+//! `Config.Watch`: one configuration stream per proxy.
 //!
-//! Law: a proxy gets what its certificate entitles it to. A change that is none for it sends nothing; one that takes
-//! its time gets the latest values when it is ready for more, so a slow proxy costs one delta.
+//! Invariant: a proxy receives only what its certificate authorizes. A change that does not affect it sends nothing. A slow
+//! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
 use super::registry::Proxies;
 use crate::connection_stats::Experiences;
@@ -37,42 +37,42 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status as Refusal, Streaming};
 
-/// How long a proxy may take to say who it is.
+/// How long a proxy may take to send its hello.
 const HELLO: Duration = Duration::from_secs(5);
-/// A proxy that runs answers a ping every five seconds, and its connection is ended after ten without a word. So a stream that
-/// ends after this much silence was not closed by the proxy.
+/// A live proxy answers a ping every 5 s, and its connection is closed after 10 s of silence. A stream that ends after this
+/// much silence was therefore not closed by the proxy.
 const SILENT: Duration = Duration::from_secs(9);
-/// Deltas that may wait for a proxy's connection: one on the wire, one behind it. More would only be older.
+/// Deltas queued per proxy, besides the one being sent. More would only be stale.
 const OUTGOING: usize = 1;
-/// A proxy that nothing changes for is told at most this often how far the view is.
+/// The minimum interval between deltas that carry only a new revision.
 const REVISION_ALONE: Duration = Duration::from_millis(50);
-/// Probe results that may wait to be counted.
+/// Capacity of the queue of probe results.
 pub const PROBES: usize = 256;
-/// The most results of one report.
+/// The maximum number of probe results in one report.
 const MAX_RESULTS: usize = 4_096;
 
-/// The service.
+/// The gRPC service that streams configuration to proxies.
 #[derive(Debug, Clone)]
 pub struct ConfigService {
-    /// Who this cluster is.
+    /// This cluster.
     pub own: Arc<Own>,
-    /// What all proxies share; `None` until manifests and view are known: nobody is sent less than it had.
+    /// The shared configuration; `None` until the source and the view are loaded, so that no proxy gets an incomplete one.
     pub common: watch::Receiver<Option<Arc<Common>>>,
-    /// Which workload calls from which address.
+    /// The map from source addresses to workloads.
     pub origins: watch::Receiver<Origins>,
-    /// For how many seconds connections go on through any gateway that stops, where all say it.
+    /// The gateways' drain period in seconds, if all of them state one.
     pub drain: watch::Receiver<Option<u32>>,
-    /// The objects of the cluster.
+    /// The index of the cluster's objects.
     pub index: Arc<RwLock<Index>>,
-    /// Where probe results go.
+    /// The channel for the proxies' lane probe results.
     pub probes: mpsc::Sender<LaneEvent>,
     /// The connected proxies, for `/status`.
     pub proxies: Proxies,
-    /// What they experience.
+    /// The proxies' connection stats.
     pub experiences: Experiences,
-    /// Streams end when it is cancelled.
+    /// Ends all configuration streams when cancelled.
     pub stop: CancellationToken,
-    /// Numbers the connections.
+    /// The counter for connection IDs.
     pub connections: Arc<AtomicU64>,
 }
 
@@ -81,15 +81,15 @@ struct Proxy {
     id: u64,
     role: Role,
     spiffe_id: SpiffeId,
-    /// Where it says that it is reached.
+    /// The inbound address that the proxy reports.
     inbound_address: String,
-    /// Whether it takes cluster names of more than 40 characters.
+    /// Whether it accepts cluster names of more than 40 characters.
     takes_long_names: bool,
-    /// Whether it is a gateway that pods without a proxy may call.
+    /// Whether the proxy is a gateway that pods without a sidecar may call.
     has_doors: bool,
-    /// Whether it enforces access policies.
+    /// Whether the proxy enforces access policies.
     takes_policies: bool,
-    /// Whether it answers questions.
+    /// Whether it supports diagnostic queries.
     answers: bool,
 }
 
@@ -193,7 +193,7 @@ impl ConfigService {
         })
     }
 
-    /// The pod of a gateway. It does not name it, but its certificate does where it was issued for one.
+    /// The pod of a gateway, found by the pod UID in its certificate. Gateways do not report their pod.
     fn gateway_pod(&self, role: &Role, svid: &Svid) -> Option<String> {
         let uid = svid.pod.as_ref().filter(|_| *role == Role::Gateway)?;
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -201,8 +201,8 @@ impl ConfigService {
         pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str())).map(|(key, _)| key.to_string())
     }
 
-    /// Whether a certificate entitles to a role: a gateway's to a gateway's, a workload's to the pods that run under
-    /// its ServiceAccount.
+    /// Checks that the certificate authorizes the role: a gateway needs the gateway identity, and a sidecar that of its
+    /// pod's ServiceAccount.
     fn entitled(&self, id: &SpiffeId, role: &Role) -> Result<(), Refusal> {
         let domain = &self.own.trust_domain;
         let expected = match role {
@@ -247,7 +247,7 @@ impl ConfigService {
         let is_gateway = matches!(proxy.role, Role::Gateway);
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
         if is_gateway {
-            // The receiver lives as long as the agent; when it is gone nobody counts any more.
+            // The receiver is dropped only when the agent stops.
             let _ = self.probes.send(LaneEvent::Join(reporter)).await;
         }
         let ended = tokio::select! {
@@ -261,7 +261,7 @@ impl ConfigService {
                 reason = refusal.message(),
                 "the agent ended the stream of a proxy"
             );
-            // It may be gone already; then nobody is to be told.
+            // The proxy may have disconnected already.
             let _ = sender.try_send(Err(refusal));
         }
         if is_gateway {
@@ -283,7 +283,7 @@ impl ConfigService {
         sender: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>,
     ) -> Result<(), Refusal> {
         let mut common = self.common.clone();
-        // Where a pod runs is known once the cluster was read.
+        // A pod's locality is known only after the initial sync.
         let has_pod = matches!(proxy.role, Role::Sidecar(Some(_)));
         if has_pod && common.wait_for(Option::is_some).await.is_err() {
             return Ok(());
@@ -293,7 +293,7 @@ impl ConfigService {
             return Ok(());
         }
         if proxy.answers {
-            // The welcome had to be the first.
+            // Enable queries only now: the welcome must be the first message.
             self.proxies.listens(proxy.id, sender);
         }
         let mut told = if proxy.has_doors { Told::with_doors() } else { Told::default() };
@@ -302,7 +302,7 @@ impl ConfigService {
         let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
         let (mut version, mut last) = (0, Instant::now());
         loop {
-            // Room first, values after: what is sent is the latest there is.
+            // Reserve capacity before reading the values, so that the latest ones are sent.
             let Ok(room) = sender.reserve().await else { return Ok(()) };
             let Ok(now) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else { return Ok(()) };
             let Some(now) = now else { return Ok(()) };
@@ -316,8 +316,7 @@ impl ConfigService {
             let (mtls, gateway_drain_s) = (self.encrypted(&proxy.role, stated.0), *drain.borrow_and_update());
             let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
             let turned = before != stated || callers.is_some();
-            // A revision that changed nothing here is told too, only not each: whoever asks a proxy how far it is gets
-            // the truth.
+            // Also send revisions without changes, rate limited, so that the proxy reports an accurate revision.
             let news = sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || turned;
             if news || (sent != Some(now.revision) && last.elapsed() >= REVISION_ALONE) {
                 (version, last) = (version + 1, Instant::now());
@@ -356,7 +355,7 @@ impl ConfigService {
         }
     }
 
-    /// Tells people why nobody comes to a proxy, where that is another reason than before.
+    /// Logs and records why a proxy is unreachable, if the reason changed.
     fn tell_unreached(&self, proxy: &Proxy, before: &mut Option<String>) {
         let found = self.unreached(proxy);
         if found == *before {
@@ -369,14 +368,14 @@ impl ConfigService {
         *before = found;
     }
 
-    /// Why nobody comes to a proxy, as its pod is now.
+    /// Why a proxy is unreachable, given its pod's current state.
     fn unreached(&self, proxy: &Proxy) -> Option<String> {
         let Role::Sidecar(Some(pod)) = &proxy.role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         unreached(pod, index.pods.get(pod)?.inbound_port, &proxy.inbound_address)
     }
 
-    /// What becomes of callers of a proxy's pod that do not encrypt, and which policy says so.
+    /// The mTLS mode of a proxy's pod, and the policy that sets it.
     fn mtls(&self, role: &Role) -> Option<(PolicyKey, Mtls)> {
         let Role::Sidecar(Some(pod)) = role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -384,7 +383,7 @@ impl ConfigService {
         Some((policy.clone(), mtls))
     }
 
-    /// The same as a proxy is told it. Where its pod is gone, its application may still run: what it was told last counts.
+    /// The mTLS mode to send to a proxy. If its pod was deleted the application may still run, so the last sent mode stays.
     fn encrypted(&self, role: &Role, told: wire::Mtls) -> wire::Mtls {
         let Role::Sidecar(Some(pod)) = role else { return told };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -392,8 +391,8 @@ impl ConfigService {
         authz::mtls(index.mtls_of(&pod.namespace, facts).map(|(_, mtls)| mtls))
     }
 
-    /// The policy that a proxy reports of; `None` where it may not. A sidecar speaks for its own pod alone, and does not know who
-    /// told it to look for callers that do not encrypt.
+    /// Resolves the policy named in a proxy's report; `None` if the proxy may not report on it. A sidecar reports only for
+    /// its own pod, and does not know which policy set its mTLS mode.
     fn judge(&self, role: &Role, policy: &str) -> Option<String> {
         match role {
             Role::Gateway => Some(policy.to_owned()),
@@ -407,7 +406,7 @@ impl ConfigService {
         }
     }
 
-    /// Where a proxy's pod runs, where it has one that is known.
+    /// The locality of a proxy's pod, if known.
     fn locality(&self, role: &Role) -> Option<Locality> {
         let Role::Sidecar(Some(pod)) = role else { return None };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -459,7 +458,7 @@ impl ConfigService {
         }
         self.proxies.applied(proxy.id, revision, &applied);
         if !matches!(proxy.role, Role::Gateway) {
-            // Only gateways lead on the calls of others.
+            // Only gateways forward other pods' calls.
             applied.judged.retain(|calls| calls.reason.is_empty());
         }
         let judged = authz::judged(applied.judged, |policy| self.judge(&proxy.role, policy));
@@ -478,7 +477,7 @@ impl ConfigService {
         let mut probes: Vec<Probe> = Vec::new();
         for result in report.results {
             let Ok(cluster) = ClusterName::parse(&result.cluster) else { continue };
-            // Own lanes only: to peers that the view names, and not to ourselves.
+            // Accept only lanes to peers in the view, and none to this cluster.
             if !known(&cluster) || cluster == self.own.cluster {
                 continue;
             }
@@ -491,7 +490,8 @@ impl ConfigService {
     }
 }
 
-/// What is wrong where a sidecar does not listen at the port that its pod says. A pod that says none calls others only.
+/// The error for a sidecar that does not listen on the port in its pod's annotation. A pod without the annotation is
+/// outbound only.
 fn unreached(pod: &PodKey, said: Option<u16>, inbound_address: &str) -> Option<String> {
     let listens = inbound_address.parse::<SocketAddr>().ok()?.port();
     let said = said.filter(|said| *said != listens)?;
@@ -500,12 +500,12 @@ fn unreached(pod: &PodKey, said: Option<u16>, inbound_address: &str) -> Option<S
     ))
 }
 
-/// A pod that left while its sidecar is connected ends nothing: the sidecar just serves no export any more.
+/// A deleted pod does not end its sidecar's stream; the sidecar just serves no more exports.
 fn pod_may_be_gone(refusal: Refusal) -> Result<(), Refusal> {
     if refusal.code() == tonic::Code::NotFound { Ok(()) } else { Err(refusal) }
 }
 
-/// Several addresses of one cluster in one report are one result: one that passes is a way.
+/// Merges the results for several addresses of one cluster: one success makes the lane usable.
 fn merge(probes: &mut Vec<Probe>, probe: Probe) {
     match probes.iter_mut().find(|p| p.cluster == probe.cluster) {
         None => probes.push(probe),

@@ -1,6 +1,6 @@
-//! Questions to proxies, and who waits for which answer.
+//! Sends diagnostic queries to proxies and routes the answers back.
 //!
-//! Law: nobody waits for a proxy here. An answer that its asker does not read, or that is too large, ends with its question.
+//! Invariant: nothing here blocks on a proxy. A query is dropped if its answer is not read or is too large.
 
 use prost::Message;
 use sealane_proto::agent::v1 as wire;
@@ -13,26 +13,25 @@ use tokio::sync::mpsc::{self, WeakSender};
 use tokio::time::timeout;
 use tonic::Status as Refusal;
 
-/// Parts of an answer that may wait for its asker: more than any log has.
+/// Answer parts buffered per query: more than any log has.
 const PARTS: usize = 32;
-/// The largest part. Whoever owns a pod could have its proxy say anything.
+/// Size limit of one part. A pod's owner could make its proxy send anything.
 const PART: usize = 64 * 1024;
-/// Questions that are open at a time.
 const OPEN: usize = 256;
-/// How long a proxy's stream may have no room for a question.
+/// How long to wait for capacity on a proxy's stream.
 const TAKES: Duration = Duration::from_secs(5);
 
 type Stream = Result<wire::ProxyReply, Refusal>;
 
-/// The open questions. A clone shares them.
+/// The pending queries. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Questions(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The streams of those who answer, by the numbers of their connections.
+    /// The streams of proxies that support queries, by connection ID.
     streams: BTreeMap<u64, WeakSender<Stream>>,
-    /// The pods of those that do not name them.
+    /// The pods of proxies that do not report one.
     pods: BTreeMap<u64, String>,
     last: u64,
     open: BTreeMap<u64, Open>,
@@ -41,38 +40,38 @@ struct Inner {
 #[derive(Debug)]
 struct Open {
     proxy: u64,
-    /// The number that the asker gave it.
+    /// The requester's ID for the query.
     number: u64,
     reply: mpsc::Sender<Answer>,
 }
 
 impl Questions {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing is half-changed under this lock.
+        // A poisoned lock is safe: no update leaves partial state.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A proxy takes questions on its stream, for as long as that is open.
+    /// Registers a proxy's stream for queries until it closes.
     pub(crate) fn add(&self, proxy: u64, stream: &mpsc::Sender<Stream>) {
         self.lock().streams.insert(proxy, stream.downgrade());
     }
 
-    /// Whether a proxy takes questions.
+    /// Whether a proxy supports queries.
     pub(crate) fn takes(&self, proxy: u64) -> bool {
         self.lock().streams.contains_key(&proxy)
     }
 
-    /// A proxy runs in a pod that it does not name itself.
+    /// Records the pod of a proxy that does not report one.
     pub(crate) fn runs_in(&self, proxy: u64, pod: String) {
         self.lock().pods.insert(proxy, pod);
     }
 
-    /// That pod.
+    /// The pod recorded for a proxy.
     pub(crate) fn pod(&self, proxy: u64) -> Option<String> {
         self.lock().pods.get(&proxy).cloned()
     }
 
-    /// Asks. The question has a number of ours on its way.
+    /// Sends a query under a local ID.
     pub(crate) fn ask(&self, proxy: u64, mut ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         let mut inner = self.lock();
         inner.open.retain(|_, open| !open.reply.is_closed());
@@ -91,14 +90,14 @@ impl Questions {
         tokio::spawn(async move {
             let question = wire::ProxyReply { kind: Some(Reply::Ask(ask)) };
             if !matches!(timeout(TAKES, stream.send(Ok(question))).await, Ok(Ok(()))) {
-                // The asker sees that nobody answers any more.
+                // Dropping the entry closes the requester's channel.
                 questions.lock().open.remove(&last);
             }
         });
         Ok(answers)
     }
 
-    /// A proxy answered. What nobody asked it is passed over.
+    /// Delivers a proxy's answer. Ignores unsolicited ones.
     pub(crate) fn answered(&self, proxy: u64, mut answer: Answer) {
         let mut inner = self.lock();
         let number = answer.number;
@@ -110,7 +109,7 @@ impl Questions {
         }
     }
 
-    /// A proxy has disconnected: nobody waits for it any longer.
+    /// Fails the pending queries of a disconnected proxy.
     pub(crate) fn gone(&self, proxy: u64) {
         let mut inner = self.lock();
         inner.streams.remove(&proxy);
@@ -143,7 +142,7 @@ mod tests {
         let (mut one, mut two) = (questions.ask(1, ask(7)).unwrap(), questions.ask(1, ask(7)).unwrap());
         let mut numbers = [asked(&mut proxy).await, asked(&mut proxy).await];
         numbers.sort_unstable();
-        // Another proxy can not answer for it.
+        // A reply from a proxy other than the queried one is ignored.
         questions.answered(2, refused(numbers[0], "forged"));
         questions.answered(1, refused(numbers[1], "second"));
         questions.answered(1, refused(numbers[0], "first"));

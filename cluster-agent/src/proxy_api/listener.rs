@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// How long a connection lasts that a proxy opened with an expired certificate. It asks for its configuration on one that it
-/// opens after the renewal, so this must not be long.
+/// Lifetime of a connection that a proxy opened with an expired certificate. Keep it short: the proxy requests its
+/// configuration on a new connection after the renewal.
 const TO_RENEW: Duration = Duration::from_secs(5);
 
-/// Where proxies come in: with a certificate of this cluster, or with none to show a token.
+/// The TLS acceptor for proxies. A proxy presents a certificate of this cluster, or none if it has a token.
 pub(crate) fn proxies(
     listener: TcpListener,
     gate: &Gate,

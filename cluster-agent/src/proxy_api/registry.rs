@@ -10,23 +10,22 @@ use std::collections::BTreeMap;
 use tokio::sync::{mpsc, watch};
 use tonic::Status as Refusal;
 
-/// The connected proxies, by the numbers of their connections.
+/// The connected proxies, by connection ID.
 #[derive(Debug, Clone, Default)]
 pub struct Proxies(watch::Sender<BTreeMap<u64, ProxyStatus>>, Questions);
 
 impl Proxies {
-    /// Follows them.
+    /// Subscribes to changes.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, ProxyStatus>> {
         self.0.subscribe()
     }
 
-    /// Puts a question to the proxy of this pod, or to any that can answer. A proxy without a pod is named by its identity, or by
-    /// its address where others have the same one. The answer comes in parts, and broke off where the last one says that more
-    /// follows.
+    /// Sends a query to the proxy of `pod`, or to any proxy that supports queries. A proxy without a pod is named by its
+    /// identity or its address. The answer comes in parts, and is truncated if the last part has `more` set.
     ///
     /// # Errors
-    /// When there is no such proxy, or it is of a version that answers nothing.
+    /// Fails if there is no such proxy, or its version does not support queries.
     pub fn ask(&self, pod: Option<&str>, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         let all = self.0.borrow().clone();
         let takes = |id: u64| self.1.takes(id);
@@ -47,7 +46,7 @@ impl Proxies {
         };
         let found: Vec<u64> =
             all.iter().filter(|(id, proxy)| named(**id, proxy)).map(|(id, _)| *id).collect();
-        // A proxy that connected again counts by its last connection.
+        // For a proxy that reconnected, use the newest connection.
         match (found.iter().rev().find(|id| takes(**id)), found.is_empty()) {
             (Some(id), _) => self.1.ask(*id, ask),
             (None, false) => Err(format!("the version of the proxy {pod} answers no questions: upgrade it")),
@@ -55,7 +54,7 @@ impl Proxies {
         }
     }
 
-    /// The connections of all proxies that answer questions, with their names; those first that are not well.
+    /// The connection IDs and names of all proxies that support queries, unhealthy ones first.
     pub(crate) fn askable(&self) -> Vec<(u64, String)> {
         let all = self.0.borrow();
         let mut askable: Vec<_> = all.iter().filter(|(id, _)| self.1.takes(**id)).collect();
@@ -64,22 +63,22 @@ impl Proxies {
         askable.into_iter().map(|(id, proxy)| (*id, name(*id, proxy))).collect()
     }
 
-    /// Puts a question to the proxy of this connection.
+    /// Sends a query to the proxy of this connection.
     pub(crate) fn ask_one(&self, id: u64, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         self.1.ask(id, ask)
     }
 
-    /// The proxy runs in a pod that it does not name itself.
+    /// Records the pod of a proxy that does not report one.
     pub(crate) fn runs_in(&self, id: u64, pod: String) {
         self.1.runs_in(id, pod);
     }
 
-    /// The proxy answers questions from now on, which go to its stream.
+    /// Registers the stream on which the proxy receives queries.
     pub(crate) fn listens(&self, id: u64, stream: &mpsc::Sender<Result<wire::ProxyReply, Refusal>>) {
         self.1.add(id, stream);
     }
 
-    /// The proxy has answered, or a part of it.
+    /// Delivers a part of the proxy's answer.
     pub(crate) fn answered(&self, id: u64, answer: Answer) {
         self.1.answered(id, answer);
     }
@@ -88,12 +87,12 @@ impl Proxies {
         self.0.send_modify(|proxies| drop(proxies.insert(id, proxy)));
     }
 
-    /// The agent has sent a version of the configuration to this proxy.
+    /// Records the configuration version sent to a proxy.
     pub(crate) fn sent(&self, id: u64, version: u64) {
         self.change(id, |proxy| proxy.sent_version = version);
     }
 
-    /// The proxy runs this version, or says why it cannot.
+    /// Records the configuration version that a proxy applied, or its error.
     pub(crate) fn applied(&self, id: u64, revision: Revision, applied: &wire::ProxyApplied) {
         let shortened = |text: &str| text.chars().take(500).collect::<String>();
         self.change(id, |proxy| {
@@ -106,12 +105,12 @@ impl Proxies {
         });
     }
 
-    /// Why no connection reaches the proxy; `None` if connections can.
+    /// Records why no connection reaches the proxy; `None` if it is reachable.
     pub(crate) fn unreached(&self, id: u64, reason: Option<String>) {
         self.change(id, |proxy| proxy.unreached = reason);
     }
 
-    /// These are the callers that policies refused, or would refuse.
+    /// Records the callers that policies denied, or would deny.
     pub(crate) fn judged(&self, id: u64, judged: Vec<Judged>) {
         self.0.send_if_modified(|proxies| match proxies.get_mut(&id) {
             Some(proxy) if proxy.judged != judged => {

@@ -1,5 +1,5 @@
-//! The admin listener, plain HTTP: `/livez`, `/readyz`, `/metrics`, and `/status` for who asks from loopback. It answers from the
-//! start on: also while the agent waits to join.
+//! The plain HTTP admin listener: `/livez`, `/readyz`, `/metrics`, and `/status` for loopback clients. It serves from
+//! startup, even while the agent waits to join.
 
 use crate::status::Reporter;
 use crate::status::metrics::Metrics;
@@ -19,29 +19,29 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Connections at a time; more wait. With [`HEAD`] it bounds how long silent ones can keep a probe waiting.
+/// Limit of concurrent connections. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can block a probe.
 const CONNECTIONS: usize = 512;
-/// How long a request's head may take, and a whole connection may last.
+/// Timeouts for reading the request headers, and for the whole connection.
 const HEAD: Duration = Duration::from_secs(2);
 const CONNECTION: Duration = Duration::from_secs(30);
 
-/// What the answers are made of.
+/// The state behind the admin endpoints.
 #[derive(Debug, Clone)]
 pub struct Admin {
     waiting: Waiting,
     running: Arc<OnceLock<Running>>,
 }
 
-/// What the answers of an agent are made of that has joined.
+/// The admin state that exists once the agent has joined.
 #[derive(Debug)]
 pub struct Running {
-    /// The status.
+    /// Builds the `/status` report.
     pub reporter: Reporter,
-    /// The metrics.
+    /// The metrics served at `/metrics`.
     pub metrics: Arc<Metrics>,
 }
 
-/// Serves until stopped.
+/// Serves the admin endpoints until `stop` is cancelled.
 pub async fn serve(listener: TcpListener, admin: Admin, stop: CancellationToken) {
     let room = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
@@ -57,7 +57,7 @@ pub async fn serve(listener: TcpListener, admin: Admin, stop: CancellationToken)
                 continue;
             }
         };
-        // Without room the connection is closed at once: nobody waits for an answer that does not come.
+        // At the limit, close the connection immediately so that the client does not hang.
         if let Ok(place) = room.clone().try_acquire_owned() {
             let admin = admin.clone();
             tokio::spawn(async move {
@@ -90,21 +90,21 @@ async fn connection(stream: TcpStream, peer: IpAddr, admin: Admin) -> Result<(),
         .await
 }
 
-/// Probes and scrapers come from elsewhere; who is whom is told on this host, or in this pod, alone.
+/// Probes and scrapers are remote, but `/status` reveals identities and is served only on loopback.
 fn is_kept_from(peer: IpAddr, path: &str) -> bool {
     path == "/status" && !peer.to_canonical().is_loopback()
 }
 
 impl Admin {
-    /// Of an agent that waits until it can run.
+    /// Creates the state of an agent that is still starting.
     #[must_use]
     pub fn new(waiting: Waiting) -> Self {
         Admin { waiting, running: Arc::default() }
     }
 
-    /// From now on the agent runs.
+    /// Marks the agent as running.
     pub fn run(&self, running: Running) {
-        // Nobody else sets it.
+        // This is the only writer.
         let _ = self.running.set(running);
     }
 

@@ -14,38 +14,38 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// What the agent counts.
+/// The agent's metrics.
 pub struct Metrics {
     registry: Registry,
     /// Certificates issued to proxies.
     pub issued: Counter,
-    /// Lane transitions.
+    /// The number of lane verdict changes.
     pub lane_transitions: Counter,
-    /// Lanes now down.
+    /// The number of lanes that are currently down.
     pub lanes_down: Gauge,
-    /// Connected proxies.
+    /// The number of connected proxies.
     pub proxies: Gauge,
     /// Whether a catalog session is open.
     pub session: Gauge,
     /// Whether the view stream is up.
     pub watching: Gauge,
-    /// Exported services.
+    /// The number of exported services.
     pub exports: Gauge,
-    /// Imports in the view.
+    /// The number of imports in the view.
     pub imports: Gauge,
-    /// Manifests that are refused now.
+    /// Manifests that are currently rejected.
     pub problems: Gauge,
-    /// When the agent's certificate ends, in seconds since 1970.
+    /// When the agent's certificate expires, in Unix seconds.
     pub certificate_end: Gauge,
-    /// The same of the one that it shows to proxies.
+    /// When the certificate that the agent presents to proxies expires, in Unix seconds.
     pub serving_end: Gauge,
-    /// The same of the cluster's root.
+    /// When the cluster's root expires, in Unix seconds.
     pub root_end: Gauge,
-    /// What DNS counts.
+    /// The DNS metrics.
     pub dns: Arc<DnsMetrics>,
-    /// What the sink of an API server counts.
+    /// The metrics of the Kubernetes sink.
     pub sink: Arc<SinkMetrics>,
-    /// What the proxies of this replica experienced, by service.
+    /// The connection stats of this replica's proxies, by service.
     services: Arc<Mutex<Totals>>,
     lease_held: Gauge,
     lease_transitions: Gauge,
@@ -54,19 +54,19 @@ pub struct Metrics {
     lane_up: Family<OfCluster, Gauge>,
     lane_rtt: Family<OfCluster, Gauge<f64, AtomicU64>>,
     behind: Gauge,
-    /// Families are emptied and filled again for each answer: by one at a time.
+    /// Serializes scrapes, because each one clears and refills the families.
     turn: Mutex<()>,
 }
 
-/// A kind of objects that can not be read.
+/// The metric labels for an object kind that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Unreadable {
-    /// Who reads it: `source` or `sink`.
+    /// The component that reads it: `source` or `sink`.
     by: &'static str,
     kind: &'static str,
 }
 
-/// A cluster of the federation.
+/// The metric labels that name a cluster of the federation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfCluster {
     cluster: String,
@@ -154,16 +154,16 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// All at zero, with what is counted elsewhere.
+    /// Creates the metrics, with the shared per-service totals.
     #[must_use]
     pub fn of(services: Arc<Mutex<Totals>>) -> Self {
         Metrics { services, ..Metrics::default() }
     }
 
-    /// All of them as text, with gauges as of the given report.
+    /// Encodes all metrics as text, with gauges set from `report`.
     ///
     /// # Errors
-    /// When a metric can not be written, which is a defect.
+    /// Fails if a metric cannot be encoded, which is a bug.
     pub fn text(
         &self,
         report: &crate::status::Report,
@@ -198,14 +198,14 @@ impl Metrics {
         self.count_lanes(report);
         let mut out = String::new();
         encode_registry(&mut out, &self.registry)?;
-        // Proxies' reports wait for this lock, so nothing is written under it.
+        // Clone instead of encoding under this lock, which blocks the proxies' reports.
         let services = self.services.lock().unwrap_or_else(PoisonError::into_inner).clone();
         out += &services.text("sealane_agent");
         encode_eof(&mut out)?;
         Ok(out)
     }
 
-    /// A lane of which nothing is known yet is neither up nor down.
+    /// A lane with an unknown verdict has no series.
     fn count_lanes(&self, report: &crate::status::Report) {
         self.lane_up.clear();
         self.lane_rtt.clear();

@@ -1,4 +1,4 @@
-//! What an agent says of itself before it runs: what it waits for.
+//! The status of an agent that is still starting: what it is waiting for.
 
 use crate::args::ProjectedArgs;
 use sealane_agent_model::timestamp::rfc3339;
@@ -9,22 +9,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The status of an agent that has not joined, or does not know its identity yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Beginning {
-    /// The cluster's name, where it was given. A join token does not tell it.
+    /// The cluster's name, if configured. A join token does not contain it.
     pub cluster: Option<String>,
-    /// The federation, where it was given.
+    /// The federation, if configured.
     pub federation: Option<String>,
-    /// What the agent waits for, and what to do about it.
+    /// The reason why the agent is not ready, and how to resolve it.
     pub not_ready: String,
-    /// Since when it waits for that.
+    /// Since when the agent has been waiting for this.
     pub since: String,
 }
 
-/// Where those who wait say for what.
+/// The shared startup status.
 #[derive(Debug, Clone)]
 pub struct Waiting(Arc<Mutex<Beginning>>);
 
 impl Waiting {
-    /// An agent that has just started.
+    /// The status of an agent that has just started.
     #[must_use]
     pub fn new(args: &ProjectedArgs) -> Self {
         Waiting(Arc::new(Mutex::new(Beginning {
@@ -35,7 +35,7 @@ impl Waiting {
         })))
     }
 
-    /// Says what is waited for; the log has it once.
+    /// Sets what the agent is waiting for, and logs it once.
     pub fn tell(&self, why: String) {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if told.not_ready != why {
@@ -44,7 +44,7 @@ impl Waiting {
         }
     }
 
-    /// What was said last.
+    /// The current startup status.
     #[must_use]
     pub fn told(&self) -> Beginning {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -38,7 +38,7 @@ fn lanes() -> Lanes {
     lanes
 }
 
-/// Everything that may be told, so that no field is left out.
+/// A reporter with every optional field set.
 fn reporter() -> Reporter {
     let directory = tempfile::tempdir().unwrap();
     let state = StateDir::create(directory.path()).unwrap();
@@ -189,7 +189,7 @@ const FIELDS: &str = "  cluster
     known
     imports";
 
-/// People and programs read it: a change here is one of a released interface.
+/// The document is a released interface that users and programs read.
 #[test]
 fn the_document_has_these_fields_in_this_order() {
     let report = reporter().report();
@@ -203,7 +203,7 @@ fn the_document_has_these_fields_in_this_order() {
 fn the_text_that_follows_is_that_of_the_whole_report() {
     let catalogs = [
         vec![],
-        // The order of names is another one than that of texts.
+        // Service keys sort differently from their string forms.
         vec![("shop/web", shard(&["web-0"])), ("shop-a/web", shard(&[])), ("shop/api", shard(&[]))],
         vec![("shop/web", shard(&[])), ("shop/api", shard(&[]))],
         vec![("shop/api", shard(&[]))],

@@ -1,5 +1,5 @@
-//! The status as text, for `status.json`. An agent may have ten thousand exports, and one change touches one of them: the others
-//! stand in the text as they did.
+//! Renders `status.json` incrementally. An agent may have ten thousand exports, and a change affects one, so the others'
+//! JSON is cached.
 
 use super::{Reporter, read};
 use sealane_agent_model::catalog::Shard;
@@ -10,23 +10,23 @@ use sealane_core::text::visible;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How the text says that there are no exports. No other line is the same, for deeper ones are indented further.
+/// The line for an empty `exports`. It is unique, because nested lines are indented further.
 const NONE: &str = "\n  \"exports\": {}";
 
-/// What the last text was made of.
+/// The inputs and cached fragments of the last rendering.
 #[derive(Debug, Default)]
 pub struct Text {
     shards: Shared<ServiceKey, Shard>,
     refused: Arc<BTreeMap<ServiceKey, Refusal>>,
-    /// Each export as it stands in the text, by its name there.
+    /// The JSON fragment of each export, by name.
     exports: BTreeMap<String, String>,
 }
 
 impl Text {
-    /// The text of the report as of now.
+    /// Renders the current report.
     ///
     /// # Errors
-    /// When it can not be written as JSON, which is a defect.
+    /// Fails if JSON serialization fails, which is a bug.
     pub fn of(&mut self, reporter: &Reporter) -> serde_json::Result<String> {
         let catalog = read(&reporter.catalog, Option::clone).unwrap_or_default();
         self.follow(&catalog.shards, read(&reporter.refused, Arc::clone))?;

@@ -1,7 +1,8 @@
-//! What AccessPolicies do to the callers of this cluster's exports, and which calls of its own pods its gateways do not lead on.
-//! The agent tells the store, so that whoever asks there why a call fails learns of it.
+//! Reports to the servers which callers of this cluster's exports AccessPolicies deny, and which calls of local pods the
+//! gateways refuse. Operators see this when they ask why a call fails.
 //!
-//! What is told is pure. It names callers and not how often they call: the store hears only of what differs.
+//! The report is computed by pure code. It names callers without call counts, so that the servers get an update only when
+//! something changes.
 
 use sealane_agent_model::catalog::{Catalog, Shard};
 use sealane_agent_model::index::policy::Mode;
@@ -19,34 +20,34 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How long a call is told of: who has put a policy right should soon read no more of the callers that it refused before.
+/// How long a denied call is reported. After a policy is fixed, old denials should disappear soon.
 const LATELY_MS: u64 = 3_600_000;
-/// How many callers of one service are told, each by a sentence: the store keeps little for each cluster.
+/// Each caller takes one line, and the servers store little per cluster.
 const CALLERS: usize = 5;
-/// How long after a look the next one is taken: proxies report all the time, and each look is at all exported endpoints.
+/// Throttles the checks: proxies report constantly, and each check scans all exported endpoints.
 const REST: Duration = Duration::from_secs(5);
-/// When a look is taken though nothing changed: what was lately is not for ever.
+/// A check also runs after this time without a change, so that old denials expire.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Sentences about services, the most important first.
+/// Report lines per service, the most important first.
 pub type AccessLines = Vec<(ServiceKey, String)>;
 
-/// What they are made of, and where they go.
+/// The inputs and output of the access report.
 #[derive(Debug)]
 pub struct AccessLoop {
-    /// The objects of the cluster.
+    /// The index of the cluster's objects.
     pub index: Arc<RwLock<Index>>,
-    /// What it exports. It changes with the policies.
+    /// The catalog. It changes when policies do.
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    /// Whom proxies report.
+    /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// Whom those of other replicas report.
+    /// The reports of other replicas' proxies.
     pub others: watch::Receiver<Vec<ProxyStatus>>,
-    /// Where the sentences go.
+    /// Publishes the report lines.
     pub told: watch::Sender<Arc<AccessLines>>,
 }
 
-/// Tells what policies do, until stopped.
+/// Publishes the access report until stopped.
 pub async fn keep_telling_access(mut access: AccessLoop, stop: CancellationToken) {
     loop {
         let lines = access.look(clock::now());
@@ -77,26 +78,26 @@ impl AccessLoop {
     }
 }
 
-/// A caller that policies do not name.
+/// A caller that matches no rule of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Caller {
-    /// Whether it was let in all the same. Those that were not come first.
+    /// Whether it was allowed in audit mode. Denied callers sort first.
     passed: bool,
-    /// Its SPIFFE ID, or the address of one that does not encrypt.
+    /// Its SPIFFE ID, or the address of a plaintext caller.
     name: String,
 }
 
-/// Callers with the policies that do not name them.
+/// Callers, each with the policies that it does not match.
 type Callers = BTreeMap<Caller, BTreeSet<String>>;
 
-/// Whom proxies reported lately.
+/// The denials that proxies reported recently.
 #[derive(Debug, Default)]
 struct Calls {
-    /// By the service that was called, as `namespace/name`.
+    /// The denied callers by target service, as `namespace/name`.
     services: BTreeMap<String, Callers>,
-    /// By the pod, where the caller named no service.
+    /// The denied callers by target pod, for calls that named no service.
     pods: BTreeMap<String, Callers>,
-    /// What gateways did not lead on for pods without a proxy: a sentence for each caller, by the import that it called.
+    /// Calls from pods without a proxy that gateways refused: one line per caller, by import.
     turned_away: BTreeMap<ServiceKey, BTreeSet<String>>,
 }
 
@@ -139,7 +140,7 @@ impl Calls {
     }
 }
 
-/// Whether a proxy serves a service, and so may speak of it: a sidecar only those of its pod's namespace.
+/// Whether a proxy may report on a service. A sidecar may only for services of its pod's namespace.
 fn serves(proxy: &ProxyStatus, service: &str) -> bool {
     match &proxy.pod {
         Some(pod) => pod.split('/').next() == service.split('/').next(),
@@ -147,7 +148,7 @@ fn serves(proxy: &ProxyStatus, service: &str) -> bool {
     }
 }
 
-/// All sentences: first the callers that were kept out, which people ask about.
+/// All report lines. Denied callers come first, since they are what operators ask about.
 fn lines(index: &Index, catalog: &Catalog, calls: &Calls) -> AccessLines {
     let (mut callers, mut policies) = (calls.turned_away(), Vec::new());
     if index.policies.is_empty() {
@@ -162,9 +163,9 @@ fn lines(index: &Index, catalog: &Catalog, calls: &Calls) -> AccessLines {
     callers
 }
 
-/// What is known of one service.
+/// The policies and denied callers of one service.
 struct Found<'a> {
-    /// The policies that apply to an endpoint of it, by their `namespace/name`.
+    /// The policies that apply to any of its endpoints, by `namespace/name`.
     applying: BTreeMap<&'a str, &'a Policy>,
     callers: Callers,
 }
@@ -188,7 +189,7 @@ impl<'a> Found<'a> {
                 callers.entry(caller.clone()).or_default().extend(policies.iter().cloned());
             }
         }
-        // Of a policy that is gone, or that never was, nobody has to read.
+        // Drop reports about policies that do not exist or no longer apply.
         callers.retain(|_, policies| {
             policies.retain(|policy| applying.contains_key(policy.as_str()));
             !policies.is_empty()
@@ -196,7 +197,7 @@ impl<'a> Found<'a> {
         Found { applying, callers }
     }
 
-    /// Whom they kept out, or would.
+    /// The lines for the callers that were denied, or would be.
     fn callers(&self) -> Vec<String> {
         let mut said: Vec<String> = self.callers.iter().take(CALLERS).map(caller).collect();
         if self.callers.len() > CALLERS {
@@ -205,14 +206,14 @@ impl<'a> Found<'a> {
         said
     }
 
-    /// Which they are; `None` where there is none.
+    /// The line that lists the policies; `None` if there are none.
     fn policies(&self) -> Option<String> {
         let all: Few = self.applying.iter().map(|(name, policy)| format!("{name}{}", mark(policy))).collect();
         (!all.is_empty()).then(|| format!("these AccessPolicies apply: {all}"))
     }
 }
 
-/// What became of a caller, and why.
+/// Describes whether a caller was denied or audited, and why.
 fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
     let Caller { passed, name } = caller;
     let policies: Few = policies.iter().collect();
@@ -224,7 +225,7 @@ fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
     }
 }
 
-/// What people should know of a policy beside its name.
+/// A remark to show after a policy's name.
 fn mark(policy: &Policy) -> &'static str {
     match (policy.flaws.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
         (false, ..) => " (not understood, so it admits nobody)",

@@ -1,4 +1,4 @@
-//! What the store should have, and the changes that bring it there. Pure.
+//! The desired catalog on the servers, and the changes that lead to it. Pure.
 
 use sealane_agent_model::catalog::{Catalog, Own, Shard};
 use sealane_agent_model::lanes::Verdicts;
@@ -15,24 +15,23 @@ use sealane_proto::{Invalid, Wire};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The most endpoints in one change.
 const CHUNK: usize = 100;
 
-/// Everything that the agent says to the store.
+/// Everything that the agent publishes to the servers.
 #[derive(Debug, Clone)]
 pub struct Upward {
-    /// Who this cluster is.
+    /// This cluster's identity and settings.
     pub own: Arc<Own>,
-    /// What it exports.
+    /// The cluster's exports.
     pub catalog: Arc<Catalog>,
-    /// What it says of its lanes.
+    /// The cluster's lane verdicts.
     pub lanes: Arc<Verdicts>,
-    /// Its gateways.
+    /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
 }
 
 impl Upward {
-    /// Digests of all of it, for the store to compare.
+    /// The digests of all parts, for the server to compare.
     #[must_use]
     pub fn digests(&self) -> wire::Digests {
         let shard = |(service, shard): (&ServiceKey, &Arc<Shard>)| wire::ShardDigest {
@@ -49,13 +48,13 @@ impl Upward {
         }
     }
 
-    /// The answer to what the store wants: the lanes, everything named, then that this is all.
+    /// The changes that answer the server's `Want`: the lanes, each requested part, then `Synced`.
     ///
     /// # Errors
-    /// When the store asks for what is no service.
+    /// Fails if the server requests an invalid service key.
     pub fn answer(&self, want: wire::Want) -> Result<Vec<CatalogChange>, Invalid> {
         let own = &self.own;
-        // The lanes first, also where there are none: those of the last session end with it.
+        // Always send the lanes first, even if empty: this clears those of the last session.
         let mut out = vec![put_lanes(self.lanes.iter())];
         if want.profile {
             out.push(self.put_profile());
@@ -89,8 +88,8 @@ impl Upward {
         CatalogChange::PutProfile { network, locality, probes }
     }
 
-    /// What brings the store from `before` to this. It has all of that, but for what it `refused` something of: when these
-    /// change they are sent whole.
+    /// The changes from `before` to this state. A service in `refused` is incomplete on the servers, so it is sent whole
+    /// when it changes.
     pub fn since(&self, before: &Upward, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
         let mut out = Vec::new();
         let (old, new) = (&before.catalog, &self.catalog);
@@ -107,7 +106,7 @@ impl Upward {
             out.push(CatalogChange::PutGateways { gateways: self.gateways.clone() });
         }
         let changed: Vec<&ServiceKey> = shared_map::changed(&old.shards, &new.shards).collect();
-        // First, so that what is gone takes no room.
+        // Removals come first, to free quota.
         for service in changed.iter().filter(|service| !new.shards.contains_key(**service)) {
             refused.remove(*service);
             out.push(CatalogChange::RemoveExport { service: (*service).clone() });
@@ -134,12 +133,12 @@ impl Upward {
         out
     }
 
-    /// All namespaces of the cluster.
+    /// The change that sets the cluster's namespaces.
     pub(super) fn put_interest(&self) -> CatalogChange {
         CatalogChange::PutInterest { namespaces: BTreeSet::clone(&self.catalog.interest) }
     }
 
-    /// Services, whole, of which something was refused that there may be room for now.
+    /// Resends in full the refused services that may fit the quota now.
     pub fn again(&self, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
         let mut out = Vec::new();
         for (service, _) in refused.extract_if(.., |_, why| may_fit(why)) {
@@ -151,7 +150,7 @@ impl Upward {
     }
 }
 
-/// Whether there may be room later for what was refused. What a cluster may not do stays so.
+/// Whether a refused change may be accepted later. A forbidden one stays forbidden.
 pub(super) fn may_fit(why: &Refusal) -> bool {
     why.code != RefusalCode::Forbidden
 }
@@ -164,7 +163,7 @@ fn put_lanes<'a>(
 
 fn whole_shard(service: &ServiceKey, shard: &Shard, out: &mut Vec<CatalogChange>) {
     out.push(CatalogChange::PutExport { service: service.clone(), export: shard.export.clone() });
-    // First, so that what is gone takes no room: a service has a most of endpoints.
+    // Remove stale endpoints first, because a service has an endpoint limit.
     out.push(CatalogChange::RetainEndpoints {
         service: service.clone(),
         ids: shard.backends.keys().cloned().collect(),
@@ -196,7 +195,7 @@ fn put_endpoints<'a>(
     }
 }
 
-/// The service whose endpoints a change takes out: what comes in their place should be in the same write.
+/// The service whose endpoints a change removes. Their replacements should be in the same write.
 pub(super) fn empties(change: &CatalogChange) -> Option<&ServiceKey> {
     match change {
         CatalogChange::RemoveEndpoints { service, .. } | CatalogChange::RetainEndpoints { service, .. } => {
@@ -206,11 +205,11 @@ pub(super) fn empties(change: &CatalogChange) -> Option<&ServiceKey> {
     }
 }
 
-/// What a change is about.
+/// What a catalog change applies to.
 #[derive(Debug, Clone)]
 pub(super) enum Subject {
     Service(ServiceKey),
-    /// A part of what the cluster says of itself.
+    /// A cluster-wide part of the catalog.
     Cluster(&'static str),
 }
 

@@ -1,7 +1,7 @@
-//! One session of the catalog stream, without its I/O.
+//! The state machine of one catalog session. No I/O.
 //!
-//! Law: one write is under way at a time, and what changes meanwhile is coalesced into the next; nothing waits for
-//! silence. A write whose fate is unknown ends with its session: the next session's digests tell what became of it.
+//! Invariant: one write is in flight at a time, and changes meanwhile are coalesced into the next, without a debounce. A
+//! write with an unknown result ends with its session; the next session's digests reveal whether it was applied.
 
 use super::catalog_diff::{Subject, Upward, empties, may_fit};
 use prost::Message;
@@ -17,25 +17,25 @@ use sealane_proto::{Invalid, Wire};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The most bytes of changes in one write; a single larger change goes alone. Heartbeats wait behind it: on a road of a
-/// megabit a second they are still answered in time.
+/// A single larger change is sent alone. Heartbeats queue behind a write, and at this size are still answered in time on a 1
+/// Mbit/s link.
 const WRITE_BYTES: usize = 128 * 1024;
-/// What is refused for good is sent again at every so many rounds.
+/// Permanently refused changes are resent once per this many rounds.
 const SELDOM: u32 = 16;
 
-/// What the store answers to a write.
+/// The server's response to a write.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Answer {
-    /// Where the store is.
+    /// The servers' revision.
     pub(super) revision: Revision,
-    /// For each service that was said to its end: refused (why) or in effect.
+    /// For each service whose changes were all sent: the refusal, or `None` if accepted.
     pub(super) services: BTreeMap<ServiceKey, Option<Refusal>>,
-    /// The same for each part of what the cluster says of itself.
+    /// For each cluster-wide part: the refusal, or `None` if accepted.
     pub(super) parts: BTreeMap<&'static str, Option<Refusal>>,
-    /// Whether the store now has the whole catalog.
+    /// Whether the servers now have the whole catalog.
     pub(super) synced: bool,
-    /// With the write that completes it: of which services something is refused. Whatever a former session was told of
-    /// others is over.
+    /// Set on the write that completes the sync: all services with a refusal. It supersedes the refusals of earlier
+    /// sessions.
     pub(super) whole: Option<BTreeSet<ServiceKey>>,
 }
 
@@ -46,34 +46,34 @@ struct InFlight {
     completes: bool,
 }
 
-/// One session, from `want` on.
+/// One catalog session, from the server's `Want` on.
 #[derive(Debug)]
 pub(super) struct Session {
     sequence: u64,
     queue: VecDeque<CatalogChange>,
     in_flight: Option<InFlight>,
-    /// What the store has once the queue is empty and nothing is in flight.
+    /// What the servers have once the queue is empty and nothing is in flight.
     sent: Upward,
     synced: bool,
-    /// Where the store was when it last took a write.
+    /// The servers' revision at the last acknowledged write.
     revision: Revision,
-    /// What was last known to be there.
+    /// The last catalog that was fully acknowledged.
     settled: Option<Arc<Catalog>>,
-    /// The services of which the store refused something since they were last sent whole, and why at first: what is refused
-    /// after it only follows from it.
+    /// The services with a refusal since they were last sent whole, each with the first reason. Later refusals only follow
+    /// from it.
     refused: BTreeMap<ServiceKey, Refusal>,
-    /// Whether there was no room for the namespaces that were last sent.
+    /// Whether the last sent namespaces exceeded the quota.
     crowded: bool,
-    /// Whether what found no room is to be sent again.
+    /// Whether changes that exceeded a quota should be resent.
     again: bool,
-    /// Whether the store refused the roots that were last sent.
+    /// Whether the servers refused the last sent bundle.
     rootless: bool,
-    /// How often it was time for that since something was refused, or went and made room.
+    /// The retry rounds since the last refusal, or since a removal freed quota.
     rounds: u32,
 }
 
 impl Session {
-    /// Answers the store's first question.
+    /// Starts the session by answering the server's `Want`.
     pub(super) fn begin(digested: Upward, want: wire::Want) -> Result<Self, Invalid> {
         let queue = digested.answer(want)?.into();
         Ok(Session {
@@ -92,8 +92,8 @@ impl Session {
         })
     }
 
-    /// Has what found no room tried again, behind what is new: every time would be too much for what is refused for good. So
-    /// it is after 1, 2, 4, 8 and 16 calls, and then after each 16, until something goes and makes room.
+    /// Counts a retry round for changes that exceeded a quota. They are resent after new changes, with backoff: after 1, 2,
+    /// 4, 8 and 16 calls, then every 16, until a removal frees quota.
     pub(super) fn again(&mut self) {
         let idle = self.in_flight.is_none() && self.queue.is_empty();
         if idle && !self.crowded && !self.refused.values().any(may_fit) {
@@ -104,7 +104,7 @@ impl Session {
         self.again |= self.rounds.is_power_of_two() || self.rounds.is_multiple_of(SELDOM);
     }
 
-    /// The next write, if there is something to say and nothing is under way.
+    /// The next write, if there are changes and none is in flight.
     pub(super) fn next(&mut self, desired: &Upward) -> Option<wire::Write> {
         if self.in_flight.is_some() {
             return None;
@@ -128,7 +128,7 @@ impl Session {
             let (message, subject) = (change.to_wire(), Subject::of(&change));
             bytes += message.encoded_len();
             let full = bytes > WRITE_BYTES && emptied.as_ref().is_none_or(|s| Some(s) != subject.service());
-            // What takes endpoints out is never the last one.
+            // A change that removes endpoints is never the last of a write.
             let most = CATALOG_CHANGES - usize::from(empties(&change).is_some());
             if !changes.is_empty() && (full || changes.len() >= most) {
                 self.queue.push_front(change);
@@ -147,7 +147,7 @@ impl Session {
         Some(wire::Write { sequence: self.sequence, changes })
     }
 
-    /// The catalog that the store has as a whole, and where it is, where that is news.
+    /// The fully acknowledged catalog and its revision, if not yet returned.
     pub(super) fn settle(&mut self) -> Option<(Arc<Catalog>, Revision)> {
         let sent = &self.sent.catalog;
         let known = self.settled.as_ref().is_some_and(|settled| Arc::ptr_eq(settled, sent));
@@ -158,13 +158,13 @@ impl Session {
         Some((sent.clone(), self.revision))
     }
 
-    /// Where the store is, if it is known to have these roots.
+    /// The servers' revision, if they are known to have this bundle.
     pub(super) fn stored(&self, bundle: &Bundle) -> Option<Revision> {
         let is_settled = self.synced && self.queue.is_empty() && self.in_flight.is_none();
         (is_settled && !self.rootless && self.sent.own.bundle == *bundle).then_some(self.revision)
     }
 
-    /// A write was applied.
+    /// Processes the acknowledgement of a write.
     pub(super) fn on_written(&mut self, written: wire::Written) -> Result<Answer, Invalid> {
         let Some(flight) = self.in_flight.take_if(|f| f.sequence == written.sequence) else {
             return Err(Invalid::new("written.sequence", "is of no write that is under way"));
@@ -179,14 +179,14 @@ impl Session {
                     self.refused.entry(service.clone()).or_insert(refusal);
                 }
                 (Subject::Service(_), None) => {}
-                // Several changes may be of one part: it is refused when one of them is.
+                // A part may have several changes, and is refused if any of them is.
                 (Subject::Cluster(part), refusal) => {
                     let said = out.parts.entry(part).or_default();
                     *said = said.take().or(refusal);
                 }
             }
         }
-        // The rest of a service may be in the next write.
+        // A service's remaining changes may be in the next write.
         let next = self.queue.front().map(Subject::of);
         let unfinished = next.as_ref().and_then(Subject::service);
         for service in flight.subjects.iter().filter_map(Subject::service).filter(|s| Some(*s) != unfinished)

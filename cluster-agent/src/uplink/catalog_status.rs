@@ -1,4 +1,4 @@
-//! What the store answers on the catalog stream. The rest of the agent follows it here.
+//! Publishes the servers' responses on the catalog stream to the rest of the agent.
 
 use super::catalog_session::Answer;
 use sealane_agent_identity::ca::rotation_plan::Holders;
@@ -17,11 +17,11 @@ use std::mem::discriminant;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// How many certificates a server may name, and how long each sentence may be.
+/// Limits on the number and length of a server's certificate expiry warnings.
 const EXPIRING: usize = 8;
 const LONGEST: usize = 500;
 
-/// Whether there is a session.
+/// The state of the catalog session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Never,
@@ -37,30 +37,30 @@ pub struct CatalogStream {
     heard: Option<Millis>,
     synced: bool,
     acknowledged: Revision,
-    /// Refused changes that are about no service, by what they are about.
+    /// Rejected changes that belong to no service, by catalog part.
     refused: BTreeMap<&'static str, String>,
 }
 
 /// The catalog stream as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct SessionReport {
-    /// `never`, `open` or `lost`.
+    /// The session's state: `never`, `open` or `lost`.
     pub state: &'static str,
-    /// The session, when one is open.
+    /// The id of the open session, if any.
     pub id: Option<String>,
-    /// Since when it is so.
+    /// When the state last changed.
     pub since: String,
-    /// When the store was last heard.
+    /// When the server last responded.
     pub last_heard: Option<String>,
-    /// Whether the store has the whole catalog of this session.
+    /// Whether the servers have the whole catalog of this session.
     pub synced: bool,
     /// The revision at which the last write was applied.
     pub acknowledged: String,
-    /// Why the last session ended.
+    /// The error that ended the last session.
     pub error: Option<String>,
 }
 
-/// The channels by which the catalog stream tells the rest of the agent.
+/// The channels on which the catalog stream publishes its state.
 #[derive(Debug, Clone, Default)]
 pub struct Answers {
     stream: watch::Sender<CatalogStream>,
@@ -91,13 +91,13 @@ impl CatalogStream {
         (self.state, self.synced) = (state, false);
     }
 
-    /// The refused changes that are about no service.
+    /// The rejected changes that belong to no service.
     #[must_use]
     pub fn refused(&self) -> Vec<String> {
         self.refused.values().cloned().collect()
     }
 
-    /// The part of the catalog stream in `/status`.
+    /// The catalog stream's section of `/status`.
     #[must_use]
     pub fn report(&self) -> SessionReport {
         let (state, id, error) = match &self.state {
@@ -118,31 +118,31 @@ impl CatalogStream {
 }
 
 impl Answers {
-    /// Follows the state of the stream.
+    /// Subscribes to the stream's state.
     #[must_use]
     pub fn stream(&self) -> watch::Receiver<CatalogStream> {
         self.stream.subscribe()
     }
 
-    /// Follows which exports the store refuses, and why.
+    /// Subscribes to the rejected exports and their reasons.
     #[must_use]
     pub fn refused(&self) -> watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>> {
         self.refused.subscribe()
     }
 
-    /// Follows which exports the store has acknowledged.
+    /// Subscribes to the acknowledged exports.
     #[must_use]
     pub fn acknowledged(&self) -> watch::Receiver<Acknowledged> {
         self.acknowledged.subscribe()
     }
 
-    /// Follows which clusters do not have the published roots yet.
+    /// Subscribes to the clusters that lack the published roots.
     #[must_use]
     pub fn holders(&self) -> watch::Receiver<Option<Holders>> {
         self.holders.subscribe()
     }
 
-    /// Which certificates of the federation expire soon, as its server said last.
+    /// Subscribes to the server's warnings about expiring federation certificates.
     #[must_use]
     pub fn expiring(&self) -> watch::Receiver<Vec<String>> {
         self.expiring.subscribe()
@@ -156,7 +156,7 @@ impl Answers {
         );
     }
 
-    /// A server said who has the roots of this number.
+    /// Publishes which clusters lack the bundle with this sequence number.
     pub(super) fn held(&self, sequence: u64, missing: Vec<String>) {
         sealane_runtime::watch_ext::tell(&self.holders, Some(Holders { sequence, missing }));
     }
@@ -174,16 +174,16 @@ impl Answers {
         self.stream.send_modify(|stream| stream.turn(State::Lost { error }));
     }
 
-    /// The store answered a heartbeat.
+    /// Records a heartbeat response.
     pub(super) fn heard(&self) {
         self.stream.send_if_modified(|stream| {
             stream.heard = Some(clock::now());
-            // Nobody needs to wake for a heartbeat.
+            // A heartbeat does not wake subscribers.
             false
         });
     }
 
-    /// The store answered a write.
+    /// Records the response to a write.
     pub(super) fn written(&self, answer: Answer) {
         let Answer { revision, services, parts, synced, whole } = answer;
         self.stream.send_modify(|stream| {
@@ -207,7 +207,7 @@ impl Answers {
         sealane_runtime::watch_ext::tell(&self.refused, Arc::new(refused));
     }
 
-    /// The store knows these exports, whether it takes or refuses them, and has reached this revision.
+    /// Records that the servers have accepted or rejected these exports at this revision.
     pub(super) fn settled(&self, shards: &Shared<ServiceKey, Shard>, revision: Revision) {
         self.acknowledged.send_if_modified(|acknowledged| acknowledged.follow(shards, revision));
     }

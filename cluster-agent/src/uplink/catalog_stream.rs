@@ -1,4 +1,4 @@
-//! The catalog stream: one session after another.
+//! The catalog stream, which publishes this cluster's catalog in successive sessions.
 
 use super::catalog_diff::Upward;
 use super::catalog_session::Session;
@@ -31,56 +31,55 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-/// How often the store hears from us.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How long a server may be silent before another one is tried: it answers heartbeats at once, whatever a write waits for.
-/// The leader may not have heard of the last one that was answered. So of a lease, less this and a heartbeat, what is left
-/// must do for the way to another server.
+/// How long a server may be silent before the agent fails over. It answers heartbeats immediately, even while a write is
+/// pending. The raft leader may have missed the last answered heartbeat, so the lease minus this timeout and one heartbeat
+/// must suffice to reach another server.
 const SILENCE: Duration = Duration::from_millis(2_500);
-/// How long after its refusal what found no room in the store is tried again at the soonest.
+/// The minimum time before a change that exceeded a quota is retried.
 const AGAIN: Duration = Duration::from_secs(60);
-/// At one of so many signs of life it is asked who has the roots, where that matters.
+/// While it matters, one in this many heartbeats asks which clusters have the roots.
 const ROOTS: u64 = 2;
-/// Where a term's number stands in its sessions' numbers.
+/// The bit position of the leader term within a session number.
 const TERM: u32 = 32;
-/// How long to stay away where another cluster is the member: only a person ends that.
+/// The retry delay while another Kubernetes cluster is the member of this name. Only an operator can resolve that.
 const OTHER: Duration = Duration::from_secs(30);
-/// Messages that may wait for the connection: one write and heartbeats, which are worthless when late.
+/// Fits one write and a few heartbeats. Late heartbeats are useless.
 const OUTGOING: usize = 4;
 
-/// What the loop needs.
+/// The inputs and outputs of the catalog stream.
 #[derive(Debug, Clone)]
 pub struct ExportLoop {
-    /// The way to the store.
+    /// The federation client.
     pub store: Arc<Store>,
-    /// This process.
+    /// The instance id of this agent process.
     pub instance: InstanceId,
-    /// The number of the session that it opened last: those of a later term have higher ones.
+    /// The number of the last opened session. Sessions of a later term have higher numbers.
     pub opened: u64,
-    /// Of several replicas one exports.
+    /// Only the leader exports.
     pub leadership: Leadership,
-    /// Who this cluster is.
+    /// This cluster's identity and settings.
     pub own: Arc<Own>,
-    /// Which Kubernetes cluster it is.
+    /// The UID of the Kubernetes cluster.
     pub uid: Option<ClusterUid>,
-    /// What it exports; `None` until its source was read whole.
+    /// The catalog; `None` until the initial sync.
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    /// Its lanes.
+    /// The lane verdicts.
     pub lanes: watch::Receiver<Arc<Verdicts>>,
-    /// Where others reach its gateways.
+    /// The gateways' external addresses.
     pub outside: watch::Receiver<Outside>,
-    /// Which of its gateways live.
+    /// The gateways' liveness.
     pub gateways: watch::Receiver<Living>,
-    /// Its roots.
+    /// The cluster's roots.
     pub roots: watch::Receiver<Published>,
-    /// Where the loop tells what the store answers.
+    /// Publishes the server's responses.
     pub answers: Answers,
-    /// Where it tells whether the store has removed this cluster.
+    /// Publishes whether this cluster was removed.
     pub removal: Removal,
 }
 
-/// Keeps a session open until stopped. It begins once the catalog is known as a whole: a session without one would
-/// have the store drop everything.
+/// Keeps a session open until stopped. It waits for the complete catalog first, because an incomplete one would make the
+/// servers drop exports.
 pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
     let mut backoff = Backoff::new(FIRST, MOST);
     tokio::select! {
@@ -98,7 +97,7 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
             () = stop.cancelled() => return,
             term = leadership.begun() => term,
         };
-        // The replicas are one instance to the store, in which the sessions of a later term follow those of a former one.
+        // To the servers all replicas are one instance, whose sessions are ordered by term.
         inner.instance = leadership.agent().unwrap_or(inner.instance);
         inner.opened = inner.opened.max(u64::from(term) << TERM);
         let began = Instant::now();
@@ -156,13 +155,13 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
     }
 }
 
-/// Since when the store refuses this agent because of a later session of its own, though no other replica may write.
+/// Tracks since when the servers have rejected this leader in favor of a higher-numbered session of the same instance.
 #[derive(Debug, Default)]
 struct Late(Option<Instant>);
 
 impl Late {
-    /// Whether that lasts longer than another replica could have held the Lease. Then the Lease went back, and the numbers
-    /// of its terms with it: its cluster was restored from a backup.
+    /// Whether the rejection has lasted longer than another replica could have held the Lease. Then the Lease's terms went
+    /// backwards, because the cluster was restored from a backup.
     fn told(&mut self, error: &StreamError, own: InstanceId, may_write: bool, now: Instant) -> bool {
         let late = may_write && matches!(error, StreamError::Held(by) if by.contains(&own.to_string()));
         self.0 = late.then(|| self.0.unwrap_or(now));
@@ -170,8 +169,8 @@ impl Late {
     }
 }
 
-/// How long to stay away: a whole lease after another instance shut us out. One that holds the session may be what is
-/// left of this agent's former process: that passes soon.
+/// The delay before reconnecting. After being fenced it is a whole lease. A held session may be a leftover of this agent's
+/// previous process, which ends soon.
 fn pause(error: &StreamError, backoff: &mut Backoff) -> Duration {
     match error {
         StreamError::Fenced(_) => TTL + backoff.pause(),
@@ -240,7 +239,7 @@ impl ExportLoop {
         let mut heard = Instant::now();
         loop {
             let desired = self.upward(&server);
-            // Before more is sent, and again: what changed may be nothing to the store.
+            // Acknowledge both before and after the next write: a change may need no write at all.
             self.acknowledge(&mut session);
             stored.follow(&session, &desired.own.bundle);
             if let Some(mut write) = session.next(&desired) {
@@ -251,8 +250,8 @@ impl ExportLoop {
             }
             self.acknowledge(&mut session);
             tokio::select! {
-                // What was answered while this process stood still is heard first; what changes all the time holds up no sign
-                // of life.
+                // Handle replies first, in case this process was paused. Heartbeats precede changes, so constant changes
+                // cannot starve them.
                 biased;
                 reply = next(&mut replies) => {
                     heard = Instant::now();
@@ -310,7 +309,7 @@ impl ExportLoop {
     }
 }
 
-/// The number of the roots that the store has, and a revision at which it had them.
+/// The sequence number of the bundle that the servers have, and a revision at which they had it.
 #[derive(Debug, Default)]
 struct Stored(Option<(u64, Revision)>);
 
@@ -321,7 +320,7 @@ impl Stored {
         }
     }
 
-    /// What a server says of who has these roots.
+    /// The server's report of which clusters lack this bundle.
     fn holders(&self, reply: &Reply) -> Option<(u64, Vec<String>)> {
         let Reply::Heartbeat(wire::HeartbeatAck { holders: Some(holders), .. }) = reply else { return None };
         let (sequence, revision) = self.0?;
@@ -329,7 +328,7 @@ impl Stored {
     }
 }
 
-/// The server's hello, checked.
+/// Validates the server's hello.
 fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamError> {
     let Reply::Opened(opened) = reply else {
         return Err(StreamError::Protocol("something else than an opening".to_owned()));
@@ -348,7 +347,7 @@ fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamE
 
 async fn send(sender: &mpsc::Sender<wire::ExportRequest>, kind: Request) -> Result<(), StreamError> {
     let message = wire::ExportRequest { kind: Some(kind) };
-    // A connection that takes nothing for so long is as good as gone.
+    // A connection that accepts nothing for this long counts as dead.
     match timeout(SILENCE, sender.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(StreamError::Ended),
@@ -393,7 +392,7 @@ mod tests {
         assert!(!late.told(&held(own), own, true, begun));
         assert!(!late.told(&held(own), own, true, after(leader_election::DURATION)));
         assert!(late.told(&held(own), own, true, after(leader_election::DURATION + FIRST)));
-        // Whoever may not write may have been replaced, and a copy of this agent is not this agent.
+        // A replica that may not write may have been replaced, and a copy of this agent is a different instance.
         assert!(!late.told(&held(own), own, false, after(2 * leader_election::DURATION)));
         assert!(!late.told(&held(other), own, true, after(3 * leader_election::DURATION)));
         assert!(!late.told(&held(other), own, true, after(5 * leader_election::DURATION)));

@@ -1,9 +1,8 @@
-//! Questions that a person puts to this cluster, by way of the federation's servers: logs, and calls that show how far callers
-//! come.
+//! Handles diagnostic queries that operators send through the federation servers: logs and test calls.
 //!
-//! The agent gives its own log, and passes the rest on to its proxies.
+//! The agent returns its own log and forwards other queries to its proxies.
 //!
-//! Law: whoever asks gets an answer, or the reason why there is none, in time. Few questions are answered at once.
+//! Invariant: every query gets an answer or an error within the timeout. Concurrency is limited.
 
 use crate::proxy_api::registry::Proxies;
 use futures::stream::{self, StreamExt};
@@ -19,26 +18,24 @@ use tokio::time::{Instant, timeout_at};
 
 /// The name of the agent's own log.
 pub const AGENT: &str = "agent";
-/// All logs of the cluster.
+/// Selects all logs of the cluster.
 pub const ALL: &str = "*";
 
-/// Questions at a time.
 const AT_ONCE: usize = 8;
-/// How long a proxy may take: a little longer than it gives itself.
+/// Slightly longer than the proxy's own timeout.
 const PATIENCE: Duration = Duration::from_secs(22);
-/// How long all proxies together may take to give their logs.
+/// Total timeout for collecting the logs of all proxies.
 const ALL_LOGS: Duration = Duration::from_secs(15);
-/// The most proxies that are asked for all logs: those first that are not well.
+/// How many proxies a query for all logs covers. Unhealthy proxies come first.
 const MOST: usize = 48;
-/// Of them so many at a time.
 const BESIDE: usize = 8;
-/// The bytes that one program has among all logs. Servers pass on 8 MiB, in 256 parts at most.
+/// Byte limit per program in a query for all logs. Servers forward at most 8 MiB in 256 parts.
 const SHARE: usize = 64 * 1024;
 
-/// Why an answer is not whole.
+/// The error for an incomplete answer.
 const BROKE_OFF: &str = "the proxy disconnected before it had answered, or answered too much";
 
-/// Answers them. A clone shares its turns.
+/// Answers diagnostic queries. Clones share the concurrency limit.
 #[derive(Debug, Clone)]
 pub struct Answers {
     proxies: Proxies,
@@ -46,24 +43,24 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Those of the agent that has these proxies.
+    /// Creates a handler that forwards queries to `proxies`.
     #[must_use]
     pub fn new(proxies: Proxies) -> Self {
         Answers { proxies, turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// Takes a question. The answer comes in one part or several; nobody is told when its reader is gone.
+    /// Handles a query. The answer has one or more parts, and is dropped silently if the receiver is closed.
     pub fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
             let busy = format!("the agent answers {AT_ONCE} questions at a time: try again");
-            // Whoever asks that often, and reads nothing, is not told.
+            // Drop the rejection if the client's queue is full.
             let _ = reply.try_send(refused(ask.number, busy));
             return;
         };
         let answers = self.clone();
         tokio::spawn(async move {
             let _turn = turn;
-            // A reader that is gone needs no answer.
+            // A closed receiver needs no answer.
             let _ = answers.answer(ask, &reply).await;
         });
     }
@@ -103,7 +100,7 @@ impl Answers {
         }
     }
 
-    /// Has a proxy answer.
+    /// Forwards the query to a proxy and relays its answer.
     async fn pass(&self, proxy: Option<&str>, ask: Ask, reply: &mpsc::Sender<Answer>) -> Result<(), Gone> {
         let number = ask.number;
         let why = match self.proxies.ask(proxy, ask) {
@@ -116,12 +113,12 @@ impl Answers {
         send(reply, refused(number, why)).await
     }
 
-    /// The logs of proxies, as they come. One that does not answer is named.
+    /// Streams the proxies' logs as they arrive, and names each proxy that does not respond.
     async fn all_logs(&self, ask: &Ask, lines: u32, reply: &mpsc::Sender<Answer>) -> Result<(), Gone> {
         let (mut proxies, end) = (self.proxies.askable(), Instant::now() + ALL_LOGS);
         let unasked = proxies.len().saturating_sub(MOST);
         proxies.truncate(MOST);
-        // Collected first: the compiler cannot prove that a stream with this closure is `Send`.
+        // Collect the futures first: the compiler cannot prove that a stream with this closure is `Send`.
         let logs: Vec<_> =
             proxies.into_iter().map(|proxy| self.one_log(proxy, ask, lines, end, reply)).collect();
         let mut asking = stream::iter(logs).buffer_unordered(BESIDE);
@@ -161,13 +158,13 @@ impl Answers {
     }
 }
 
-/// The place of a log that did not come.
+/// A placeholder for a log that could not be fetched.
 fn unlogged(number: u64, program: String, silent: String) -> Answer {
     let kind = Said::Logs(LogLines { lines: Vec::new(), program, silent });
     Answer { number, more: false, kind: Some(kind) }
 }
 
-/// Nobody reads the answer any more.
+/// The receiver of the answer was closed.
 #[derive(Debug)]
 struct Gone;
 
@@ -179,7 +176,7 @@ fn own_log(lines: u32) -> Vec<String> {
     sealane_log::last(usize::try_from(lines).unwrap_or(usize::MAX))
 }
 
-/// Of these lines the last that fit into one program's share.
+/// The newest lines that fit the byte limit of one program.
 fn newest(mut lines: Vec<String>) -> Vec<String> {
     let mut left = SHARE;
     let fits = |line: &&String| {
@@ -191,7 +188,7 @@ fn newest(mut lines: Vec<String>) -> Vec<String> {
     lines.split_off(lines.len() - kept)
 }
 
-/// Gives the log of a program. `more` says that others follow.
+/// Sends one program's log. `more` means that other logs follow.
 async fn give(
     program: &str,
     lines: Vec<String>,
@@ -209,7 +206,7 @@ async fn give(
     Ok(())
 }
 
-/// The next part of what a proxy answers, or why none comes.
+/// The next part of a proxy's answer, or the error.
 async fn next(answers: &mut mpsc::Receiver<Answer>, end: Instant) -> Result<Answer, String> {
     match timeout_at(end, answers.recv()).await {
         Ok(Some(Answer { kind: Some(Said::Refused(why)), .. })) => Err(why),
@@ -219,7 +216,7 @@ async fn next(answers: &mut mpsc::Receiver<Answer>, end: Instant) -> Result<Answ
     }
 }
 
-/// Passes on what a proxy answers, part by part. Gives the reason where the answer is not whole.
+/// Relays a proxy's answer part by part. Returns the reason if the answer is incomplete.
 async fn relay(
     answers: &mut mpsc::Receiver<Answer>,
     end: Instant,
@@ -238,14 +235,14 @@ async fn relay(
     }
 }
 
-/// The whole log of a proxy.
+/// Collects the whole log of a proxy.
 async fn gather(answers: &mut mpsc::Receiver<Answer>, end: Instant) -> Result<Vec<String>, String> {
     let mut lines = Vec::new();
     loop {
         let part = next(answers, end).await?;
         if let Some(Said::Logs(said)) = part.kind {
             lines.extend(said.lines);
-            // Whoever owns a pod could have its proxy go on for ever.
+            // Bound the memory: a pod's owner could make its proxy send lines forever.
             let surplus = lines.len().saturating_sub(sealane_log::KEPT);
             lines.drain(..surplus);
         }

@@ -1,8 +1,8 @@
-//! The agent's replicas tell each other what their proxies report of callers. The one that holds the Lease speaks for the
-//! cluster, at the servers and in the conditions of AccessPolicies. The others listen too: one of them may take the Lease over.
+//! Shares the proxies' reports of denied callers between agent replicas. The leader reports for the whole cluster, to the
+//! servers and in AccessPolicy conditions. Followers read too, since one may become the leader.
 //!
-//! They do so in a ConfigMap that the chart makes, so that the agent needs no right to make any. Law: each replica writes the
-//! key of its own name alone, and only when the ConfigMap says something else there.
+//! The reports go through a ConfigMap that the chart creates, so the agent needs no permission to create it. Invariant: each
+//! replica writes only the key with its own name, and only if the value differs.
 
 mod encoding;
 
@@ -22,27 +22,26 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// What the ConfigMap is called.
 const NAME: &str = "sealane-agent-reports";
-/// How long after a round the next one begins.
+/// The pause between two exchanges.
 const REST: Duration = Duration::from_secs(5);
-/// The same, after one that failed.
+/// The pause after a failed exchange.
 const AGAIN: Duration = Duration::from_secs(30);
 
-/// Between whom reports go.
+/// The inputs and output of the report exchange.
 #[derive(Debug)]
 pub struct Exchange {
-    /// Where the agent runs.
+    /// The agent's namespace.
     pub namespace: Namespace,
-    /// This replica.
+    /// The name of this agent replica.
     pub replica: String,
-    /// What its own proxies report.
+    /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// Where it tells what those of the others do.
+    /// Publishes the reports of the other replicas' proxies.
     pub others: watch::Sender<Vec<ProxyStatus>>,
 }
 
-/// Exchanges reports until stopped.
+/// Exchanges caller reports with the other replicas until stopped.
 pub async fn keep(client: Client, exchange: Exchange, stop: CancellationToken) {
     let maps: Api<ConfigMap> = Api::namespaced(client, exchange.namespace.as_str());
     let mut told = String::new();
@@ -66,7 +65,7 @@ pub async fn keep(client: Client, exchange: Exchange, stop: CancellationToken) {
 }
 
 impl Exchange {
-    /// Reads what the others say, and writes what this replica has to say, if the ConfigMap does not say so yet.
+    /// Reads the other replicas' reports, and writes this replica's if it changed.
     async fn round(&self, maps: &Api<ConfigMap>) -> Result<(), String> {
         let found = ask_in_term(&format!("read the ConfigMap {NAME}"), maps.get_opt(NAME)).await?.flatten();
         let is_there = found.is_some();
@@ -83,15 +82,14 @@ impl Exchange {
             }
             let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
             let patch = Patch::Merge(change);
-            // The next round writes again where somebody else was faster.
+            // After a write conflict, the next round writes again.
             ask_in_term(&format!("write the ConfigMap {NAME}"), maps.patch(NAME, &params, &patch)).await?;
         }
         flaw.map_or(Ok(()), Err)
     }
 }
 
-/// The change by which a replica says this in a ConfigMap with these texts; `None` where it says so already. Who has nothing
-/// to say has no key.
+/// The merge patch that sets a replica's report; `None` if it is current. An empty report removes the key.
 fn change(texts: &BTreeMap<String, String>, replica: &str, text: &str) -> Option<Value> {
     let text = (!text.is_empty()).then_some(text);
     let is_said = texts.get(replica).map(String::as_str) == text;
@@ -116,7 +114,7 @@ mod tests {
         assert_eq!((change("agent-1", "said"), change("agent-2", "")), (None, None));
     }
 
-    /// What the API server has of the ConfigMap, and what it answers to the next write instead of taking it.
+    /// A mock API server with the ConfigMap's data, and an optional error for the next write.
     #[derive(Default)]
     struct Server {
         data: Option<Value>,

@@ -1,5 +1,4 @@
-//! What is wrong with the services of this cluster, and what policies do to their callers. The agent tells the store, because
-//! nobody outside the cluster sees it.
+//! Reports this cluster's service errors and policy denials to the servers, since they are not visible outside the cluster.
 
 use super::access_report::AccessLines;
 use sealane_agent_model::desired::refusal;
@@ -12,23 +11,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What is wrong with services in this cluster.
+/// The channels with this cluster's service errors.
 #[derive(Debug, Clone)]
 pub struct Troubles {
-    /// Mistakes in their objects.
+    /// Errors in the services' objects.
     pub mistakes: watch::Receiver<Arc<Mistakes>>,
-    /// What is wrong with what it exports, that included.
+    /// Errors of exported services, including those in their objects.
     pub exports: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
-    /// What stands in the way of imports, as the objects in the cluster show it.
+    /// Errors that block imports, from the cluster's objects.
     pub shown: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
-    /// Exports that the store refuses.
+    /// Exports that the servers reject.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    /// What policies do to the callers of its exports.
+    /// The effect of policies on the callers of exports.
     pub access: watch::Receiver<Arc<AccessLines>>,
 }
 
 impl Troubles {
-    /// Begins anew for a new stream: its server has heard of no trouble yet, so all of them are news.
+    /// A copy for a new stream. Its server knows no errors yet, so all existing ones count as changed.
     pub(super) fn anew(&self) -> Self {
         let mut troubles = self.clone();
         begin(&mut troubles.mistakes);
@@ -39,7 +38,7 @@ impl Troubles {
         troubles
     }
 
-    /// Waits until something else is wrong, or nothing is. Cancel-safe.
+    /// Waits until any of the errors changes. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
             () = watch_ext::next(&mut self.mistakes) => {}
@@ -50,7 +49,7 @@ impl Troubles {
         }
     }
 
-    /// Puts all of them into the text that the store takes.
+    /// Renders all errors as the text that the servers expect.
     pub(super) fn say(&mut self) -> String {
         let mistakes = self.mistakes.borrow_and_update().clone();
         let mut all = mistakes.services.clone();
@@ -59,7 +58,7 @@ impl Troubles {
         let refused = refused.iter().map(|(service, why)| (service.clone(), refusal(&why.message)));
         let shown = BTreeMap::clone(&self.shown.borrow_and_update());
         for (service, why) in refused.chain(shown) {
-            // What keeps the service from working comes first.
+            // Errors that block the service come first.
             let said = all.entry(service).or_default();
             *said = if said.is_empty() { why } else { format!("{why}; {said}") };
         }

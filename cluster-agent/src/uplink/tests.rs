@@ -1,4 +1,4 @@
-//! The streams against a server that follows a script: what the real one does seldom.
+//! Tests the streams against a scripted server, for cases that a real one rarely produces.
 
 use super::catalog_session::Answer;
 use super::*;
@@ -47,7 +47,7 @@ use tonic::{Request, Response, Status as Refused, Streaming};
 
 const FEDERATION: FederationId = FederationId([7; 16]);
 
-/// One stream as the script sees it.
+/// The server's end of one stream.
 struct Turn<Q, A> {
     requests: Streaming<Q>,
     answers: mpsc::Sender<Result<A, Refused>>,
@@ -142,7 +142,7 @@ fn agent_certificate(authority: &Authority, key: &PublicKey, ttl: Duration) -> I
         .unwrap()
 }
 
-/// A store that does what the test says, and an agent's way to it.
+/// A scripted server, and an agent's client for it.
 struct Script {
     store: Arc<Store>,
     answers: Answers,
@@ -219,7 +219,7 @@ impl Script {
         }
     }
 
-    /// An agent that exports this, for as long as what it gives is kept.
+    /// Runs the catalog stream with this catalog for as long as the returned senders live.
     fn exporting(
         &self,
         catalog: Catalogued,
@@ -244,7 +244,7 @@ impl Script {
         (published, lanes)
     }
 
-    /// An agent that holds this, and watches.
+    /// Runs the view stream, starting from this view.
     fn watching(&self, held: &watch::Sender<Arc<Held>>, leadership: Leadership) {
         let watch = WatchLoop {
             store: self.store.clone(),
@@ -280,13 +280,13 @@ impl Script {
         tokio::time::timeout(Duration::from_secs(10), self.watches.recv()).await.unwrap().unwrap()
     }
 
-    /// The store answers a write about `shop/a`.
+    /// Acknowledges a write for `shop/a`.
     fn answered(&self, revision: Revision, refusal: Option<Refusal>) {
         let services = BTreeMap::from([(name("shop/a"), refusal)]);
         self.answers.written(Answer { revision, services, synced: true, ..Answer::default() });
     }
 
-    /// Why the view stream is down.
+    /// The error that ended the view stream, if any.
     fn stream_error(&self) -> Option<String> {
         self.view_stream.borrow().report(&Held::nothing(), &OnDisk::default()).error
     }
@@ -384,7 +384,7 @@ async fn a_silent_server_is_left_while_the_lease_still_lives() {
     let last = tokio::time::Instant::now();
     script.export().await;
     assert_eq!(*script.answers.expiring().borrow(), ["its certificate expires"], "it stays as said last");
-    // The leader may know of the heartbeat before the last one that was answered, and of none after it.
+    // The raft leader may know only the heartbeat before the last answered one.
     let left = TTL.saturating_sub(Duration::from_secs(1)).checked_sub(last.elapsed());
     assert!(left.is_some(), "the lease lapsed: it took {:?}", last.elapsed());
 }
@@ -520,7 +520,7 @@ async fn a_server_that_takes_summaries_hears_them_and_a_released_one_hears_nothi
     assert_eq!(answer.number, 7);
 }
 
-/// Goes on until this is told.
+/// Reads the stream until the agent reports `expected`.
 async fn until_told(turn: &mut WatchTurn, expected: &str) {
     loop {
         match turn.next().await.kind {

@@ -1,5 +1,5 @@
-//! The view's way to disk: what changes is added to what is there, and while nothing changes, how far the store has gone on. The
-//! view is saved whole at first, and when its changes are as large as itself.
+//! Persists the view. Changes are appended to a log, and while nothing changes only the revision is advanced. A full
+//! snapshot is written at first, and when the log is as large as the snapshot.
 
 use sealane_agent_model::view::{self, Changes, Held, Origin, ViewFileError};
 use sealane_core::identity::FederationId;
@@ -10,23 +10,22 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How long to rest after a write: a view that changes all the time costs one a second, and its syncs leave the disk to those
-/// for whom others wait.
+/// Limits a constantly changing view to one write a second, so that its fsyncs do not delay more urgent disk I/O.
 const REST: Duration = Duration::from_secs(1);
 
-/// The view on disk, for `/status`.
+/// The state of the cached view on disk, for `/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OnDisk {
-    /// The revision that the agent has saved last.
+    /// The last saved revision.
     pub revision: Option<Revision>,
-    /// Whether the disk is lost with this pod.
+    /// Whether the storage is ephemeral and lost with this pod.
     pub ephemeral: bool,
-    /// Why the agent cannot save the view.
+    /// The error that prevents saving the view.
     pub error: Option<String>,
 }
 
 impl OnDisk {
-    /// The revision on disk. Until the agent has saved a view, that is the one which it has read from there.
+    /// The revision on disk. Until the first save, it is the one that was loaded.
     pub(super) fn revision_of(&self, held: &Held) -> Revision {
         let read = (held.origin == Origin::Disk).then_some(held.revision);
         self.revision.or(read).unwrap_or_default()
@@ -40,26 +39,26 @@ impl OnDisk {
     }
 }
 
-/// What is on disk.
+/// The state of the view's files.
 #[derive(Debug, Clone)]
 struct Kept {
     path: PathBuf,
     federation: FederationId,
-    /// The view that the files hold.
+    /// The view that is stored on disk.
     view: Arc<Held>,
-    /// How far it holds.
+    /// The revision up to which that view is known to be valid.
     seen: Revision,
-    /// What this process has added to the view that was saved whole. `None` where it must be saved whole before that.
+    /// The change log that this process appended to the snapshot; `None` if a new snapshot is needed first.
     changes: Option<Changes>,
 }
 
 impl Kept {
-    /// Whether there is nothing to write.
+    /// Whether the disk already holds this view, so that nothing needs writing.
     fn has(&self, now: &Held) -> bool {
         now.origin != Origin::Store || (self.is_about(now) && now.revision == self.seen)
     }
 
-    /// Whether a view is the one that the files hold, at whatever revision.
+    /// Whether a view has the same content as the files, at any revision.
     fn is_about(&self, now: &Held) -> bool {
         self.view.origin != Origin::Nothing
             && now.items.ptr_eq(&self.view.items)
@@ -69,7 +68,7 @@ impl Kept {
 
     fn keep(mut self, now: Arc<Held>) -> Result<Self, ViewFileError> {
         let few = self.changes.filter(|changes| changes.are_few(&self.path));
-        // What can not be added is saved whole: somebody may have taken the files away.
+        // Fall back to a snapshot if appending fails, for example because the files were deleted.
         let changes = match few.and_then(|changes| self.add(changes, &now).ok()) {
             Some(changes) => changes,
             None => {
@@ -82,7 +81,7 @@ impl Kept {
         Ok(self)
     }
 
-    /// Adds to the files what leads to this view.
+    /// Appends the changes that lead to this view.
     fn add(&self, changes: Changes, now: &Held) -> Result<Changes, ViewFileError> {
         if changes.is_empty() && self.is_about(now) {
             view::prolong(&self.path, now.revision)?;
@@ -92,7 +91,7 @@ impl Kept {
     }
 }
 
-/// Keeps the view on disk as it changes, and once more when stopped.
+/// Saves the view whenever it changes, and once more when stopped.
 pub async fn persist(
     path: PathBuf,
     federation: FederationId,
@@ -101,7 +100,7 @@ pub async fn persist(
     stop: CancellationToken,
 ) {
     let found = held.borrow_and_update().clone();
-    // What came from the store meanwhile is on no disk yet.
+    // A view that arrived meanwhile is not saved yet.
     held.mark_changed();
     let is_on_disk = found.origin == Origin::Disk;
     let changes = if is_on_disk { Changes::after_start(&path) } else { None };
@@ -122,7 +121,7 @@ pub async fn persist(
                     error,
                     "cannot save the view to disk: a restart while the federation is away would use an older one"
                 );
-                // Nobody knows what is there now.
+                // The files' state is now unknown.
                 kept.changes = None;
             }
             let seen = saved.map(|saved| {
@@ -130,7 +129,7 @@ pub async fn persist(
                 kept.seen
             });
             told.send_modify(|on_disk| on_disk.kept(seen));
-            // Who is to stop comes back once more.
+            // On shutdown, skip the wait and loop once more.
             let _ = tokio::time::timeout(REST, stop.cancelled()).await;
         }
         if stopped {
@@ -148,13 +147,13 @@ mod tests {
 
     const FEDERATION: FederationId = FederationId([7; 16]);
 
-    /// Keeps one view after the other, and gives which of them were written whole.
+    /// Saves the views in order, and returns which were written as snapshots.
     async fn keeps(path: &Path, start: Held, views: &[Held]) -> Vec<bool> {
         let (sender, on_disk) = (watch::Sender::new(Arc::new(start)), watch::Sender::<OnDisk>::default());
         let (mut told, stop) = (on_disk.subscribe(), CancellationToken::new());
         let keeper =
             tokio::spawn(persist(path.to_owned(), FEDERATION, sender.subscribe(), on_disk, stop.clone()));
-        // It begins by what was found on disk.
+        // Let the task start from the view found on disk.
         tokio::task::yield_now().await;
         let mut whole = Vec::new();
         for view in views {
@@ -180,14 +179,14 @@ mod tests {
         let found = view::load(&state.view(), FEDERATION).unwrap().unwrap();
         assert_eq!(found, Held { origin: Origin::Disk, ..later(&first, 9) });
 
-        // The store answers the next process; then the view changes, and the change is added to it.
+        // The next process gets the view confirmed; then it changes, and the change is appended.
         let second = held(12, vec![exported("shop/b", &["west"])]);
         let views = [Held { origin: Origin::Store, ..later(&found, 11) }, second.clone()];
         assert_eq!(keeps(&state.view(), found, &views).await, [false, false]);
         let found = view::load(&state.view(), FEDERATION).unwrap().unwrap();
         assert_eq!(found, Held { origin: Origin::Disk, ..second });
 
-        // Another process does not go on from changes that it did not write.
+        // A new process does not append to a log that it did not write.
         let third = held(15, vec![exported("shop/a", &["west"]), exported("shop/b", &["west"])]);
         let views = [third.clone(), later(&third, 16)];
         assert_eq!(keeps(&state.view(), found, &views).await, [true, false]);

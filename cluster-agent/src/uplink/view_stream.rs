@@ -1,4 +1,4 @@
-//! The view stream.
+//! The view stream, which receives this cluster's view from a federation server.
 
 use super::service_problems::Troubles;
 use super::view_persist::OnDisk;
@@ -30,31 +30,30 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// Messages that may wait for the connection.
 const OUTGOING: usize = 4;
-/// Parts of answers that may wait for room among those.
+/// Query answer parts that may wait for the outgoing queue.
 const ANSWERS: usize = 2;
-/// The store is told at most this often what is applied: the latest says all that came before it.
+/// The minimum interval between `Applied` messages. The latest one supersedes all earlier ones.
 const TELL: Duration = Duration::from_millis(50);
 
-/// What the loop needs.
+/// The inputs and outputs of the view stream.
 #[derive(Debug)]
 pub struct WatchLoop {
-    /// The way to the store.
+    /// The federation client.
     pub store: Arc<Store>,
-    /// Where the view goes, and what is held at the start.
+    /// Publishes the view, and holds the initial one.
     pub held: watch::Sender<Arc<Held>>,
-    /// Of several replicas one says what became of the view: only it writes, and sees what is in its way.
+    /// Only the leader reports how the view was applied, since only it writes and sees conflicts.
     pub leadership: Leadership,
-    /// What is wrong with this cluster's services, which the store needs to know.
+    /// This cluster's service errors, to report to the servers.
     pub troubles: Troubles,
-    /// Where the loop tells the state of the stream.
+    /// Publishes the state of the stream.
     pub told: watch::Sender<ViewStream>,
-    /// Where it tells whether the store has removed this cluster.
+    /// Publishes whether this cluster was removed.
     pub removal: Removal,
-    /// What people of the federation are told of this cluster's proxies.
+    /// The inputs of the summaries about this cluster's proxies.
     pub summaries: Sources,
-    /// Who answers what they ask.
+    /// Answers operators' diagnostic queries.
     pub answers: Answers,
 }
 
@@ -69,25 +68,25 @@ pub struct ViewStream {
 /// The view, its stream and its copy on disk, as `/status` shows them.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ViewReport {
-    /// `nothing`, `disk` (the store has not been heard since the start) or `store`.
+    /// `nothing`, `disk` (no server has answered since the start) or `store`.
     pub origin: Origin,
-    /// Whether the stream is up.
+    /// Whether the view stream is connected.
     pub connected: bool,
-    /// Since when it is so.
+    /// When the stream last went up or down.
     pub since: String,
-    /// The revision that is served.
+    /// The revision of the view that the agent serves.
     pub revision: String,
-    /// The revision on disk, which a restart without the store would serve.
+    /// The revision on disk, which a restart without the servers would serve.
     pub kept_revision: String,
-    /// Whether that is lost with this pod: its successor knows nothing before the store answers.
+    /// Whether the disk is lost with this pod, so that its successor has no view until a server answers.
     pub ephemeral: bool,
-    /// How many imports it has.
+    /// The number of imports.
     pub imports: usize,
-    /// How many peers it has.
+    /// The number of peers.
     pub peers: usize,
-    /// Why the stream is down.
+    /// The error that ended the view stream, if any.
     pub error: Option<String>,
-    /// Why the view could not be kept on disk.
+    /// Why the view could not be saved.
     pub disk_error: Option<String>,
 }
 
@@ -98,7 +97,7 @@ impl Default for ViewStream {
 }
 
 impl ViewStream {
-    /// The store has sent a view. The result says whether the stream was down before.
+    /// Records that a view arrived. Returns whether the stream was down before.
     fn came(&mut self) -> bool {
         let news = !self.connected;
         if news {
@@ -114,13 +113,13 @@ impl ViewStream {
         (self.connected, self.error) = (false, Some(error));
     }
 
-    /// Why the stream is down, where that is known.
+    /// Why the stream is down, if known.
     #[must_use]
     pub fn why_down(&self) -> Option<String> {
         self.error.clone()
     }
 
-    /// The part of the view in `/status`.
+    /// The view's section of `/status`.
     #[must_use]
     pub fn report(&self, held: &Held, on_disk: &OnDisk) -> ViewReport {
         ViewReport {
@@ -138,7 +137,7 @@ impl ViewStream {
     }
 }
 
-/// Keeps watching until stopped.
+/// Runs the view stream until stopped.
 pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
     let mut backoff = Backoff::new(FIRST, MOST);
     loop {
@@ -198,7 +197,7 @@ impl WatchLoop {
         let mut passing = pin!(pass_on(answers, sender.clone()));
         loop {
             if untold && Instant::now() >= next {
-                // What finds no room is told the next time.
+                // If the queue is full, retry next time.
                 untold = term.is_some() && !applied(&sender, self.held.borrow().revision, troubles.say());
                 next = Instant::now() + TELL;
             }
@@ -256,7 +255,7 @@ impl WatchLoop {
         }
     }
 
-    /// Tells the server what proxies experience. Where there is no room for it, the next summary says it.
+    /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.
     fn sum_up(&self, sender: &mpsc::Sender<wire::WatchRequest>, leads: bool) {
         let held = self.held.borrow().clone();
         let summary = self.summaries.summary(&held, leads);
@@ -266,7 +265,7 @@ impl WatchLoop {
     }
 }
 
-/// Passes on what is answered, as the server takes it, until that fails.
+/// Forwards query answers to the server, with backpressure, until sending fails.
 async fn pass_on(
     mut answers: mpsc::Receiver<Answer>,
     sender: mpsc::Sender<wire::WatchRequest>,
@@ -279,7 +278,7 @@ async fn pass_on(
     std::future::pending().await
 }
 
-/// Says what was applied, where there is room for it: there is none while the server has not read the last ones.
+/// Sends an `Applied` message. Returns false if the queue is full because the server is not reading.
 fn applied(sender: &mpsc::Sender<wire::WatchRequest>, revision: Revision, error: String) -> bool {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let applied = wire::Applied { revision: Some(revision.to_wire()), error, version };

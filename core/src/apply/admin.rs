@@ -1,5 +1,5 @@
-//! Administrators' commands: tokens and removal. Each runs once under its key, whatever is retried, and however late:
-//! the answers of the latest are kept, and what was issued before those is not run.
+//! Admin commands: tokens and cluster removal. Each runs at most once per idempotency key, however late the retry: the
+//! latest replies are cached, and commands issued before the oldest cached one are refused.
 
 use super::draft::Draft;
 use super::{issuer, join, readmit};
@@ -12,12 +12,12 @@ use crate::state::{ADMIN_RESULTS, AdminKey, AdminResult, Grant, Hash, RecordKey,
 use crate::time::Millis;
 use std::sync::Arc;
 
-/// The most tokens kept at once, consumed ones included.
+/// Maximum number of stored tokens, including consumed ones.
 const MAX_TOKENS: usize = 10_000;
-/// How long a token is kept after its expiry, so that its consumer may retry and others learn that it ran out.
+/// How long an expired token is retained, so that its consumer can retry and other callers get an "expired" error.
 const TOKEN_KEPT_MS: u64 = 24 * 3600 * 1000;
 
-/// Runs the action, or answers again what this key was answered.
+/// Runs the action, or returns the cached reply for this idempotency key.
 pub(super) fn once(draft: &mut Draft, by: &ServiceAccount, key: [u8; 16], action: &AdminAction) -> Reply {
     let own = |kept: &&Arc<AdminResult>| kept.key == key && kept.by == *by;
     if let Some(kept) = draft.state.admin_results.values().find(own) {
@@ -43,7 +43,7 @@ fn keep(draft: &mut Draft, result: AdminResult) {
     while draft.state.admin_results.len() > ADMIN_RESULTS {
         let Some(oldest) = draft.state.admin_results.get_min().map(|(key, _)| *key) else { return };
         if let Some(evicted) = draft.state.admin_results.remove(&oldest) {
-            // A clock that is far ahead must not shut everybody else out.
+            // A client clock that is far ahead must not lock out other administrators.
             let issued = issued(&evicted.key).min(draft.now().plus(ADMIN_SKEW_MS));
             let floor = draft.state.meta.admin_floor.max(issued.plus(1));
             draft.state.meta.admin_floor = floor;
@@ -113,7 +113,7 @@ pub(super) fn sound_grant(grant: &Grant) -> Result<(), Refusal> {
     grant.flaw().map_or(Ok(()), |flaw| Err(Refusal::new(RefusalCode::Invalid, flaw)))
 }
 
-/// The id of the server to be: the next one, or the wanted one when no server ever had it.
+/// Allocates a new server's id: the next one, or `wanted` if it was never used.
 fn server_id(draft: &mut Draft, wanted: ServerId) -> Result<ServerId, Refusal> {
     let next = draft.state.meta.next_server;
     let id = if wanted.0 == 0 { next } else { wanted.0 };
@@ -132,7 +132,7 @@ fn forget_tokens(draft: &mut Draft) {
     drop_tokens(draft, |token| token.expires.plus(TOKEN_KEPT_MS) < now);
 }
 
-/// Says how many there were.
+/// Deletes the matching tokens and returns their count.
 pub(super) fn drop_tokens(draft: &mut Draft, gone: impl Fn(&Token) -> bool) -> usize {
     let hashes: Vec<Hash> = draft.state.tokens.values().filter(|t| gone(t)).map(|t| t.hash).collect();
     for hash in &hashes {
@@ -144,7 +144,7 @@ pub(super) fn drop_tokens(draft: &mut Draft, gone: impl Fn(&Token) -> bool) -> u
 
 fn remove_cluster(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusal> {
     let added = issuer::forget(draft, name);
-    // Whoever was removed can not come back by a token that it has left.
+    // A removed cluster must not rejoin with a leftover token.
     let to_it = |token: &Token| matches!(&token.scope, TokenScope::Cluster { name: to, .. } if to == name);
     let left = if draft.state.meta.cluster_version < 3 { 0 } else { drop_tokens(draft, to_it) };
     let Some(id) = draft.state.by_name.get(name).copied() else {

@@ -1,11 +1,11 @@
-//! Who may do what. The principal is the one that the receiving server authenticated.
+//! Authorization of commands. The principal is the one that the receiving server authenticated.
 
 use crate::identity::{Principal, ServerId};
 use crate::name::ServiceAccount;
 use crate::reply::{Refusal, RefusalCode};
 use crate::state::Cluster;
 
-/// A decision of the servers themselves (also: on behalf of somebody who has no certificate yet).
+/// Allows only servers, which may also act for a client that has no certificate yet.
 pub(super) fn server(by: Option<&Principal>) -> Result<(), Refusal> {
     match by {
         None | Some(Principal::Server(_)) => Ok(()),
@@ -45,8 +45,8 @@ pub(super) fn agent(by: Option<&Principal>) -> Result<(), Refusal> {
     }
 }
 
-/// The agent of this very cluster. The name is enough beside the id: a name is bound to one id at a time, and the
-/// server took both from one certificate.
+/// Allows only this cluster's agent. Comparing names suffices: a name is bound to one id at a time, and the server read both
+/// from one certificate.
 pub(super) fn agent_of(by: Option<&Principal>, cluster: &Cluster) -> Result<(), Refusal> {
     match by {
         Some(Principal::Agent(name)) if *name == cluster.name => Ok(()),

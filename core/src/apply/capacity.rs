@@ -1,5 +1,5 @@
-//! How much state every server can hold. Above that additions are refused, and nothing else: what takes room away, renews or
-//! replaces passes.
+//! State size limits. Above the capacity of any server, only additions are refused; removals, renewals and replacements
+//! pass.
 
 use super::draft::Draft;
 use super::exports::invalid;
@@ -8,7 +8,7 @@ use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{RecordKey, Server, State};
 use std::sync::Arc;
 
-/// A server says how much it can hold. Nothing that is there goes when it is less.
+/// Records a server's capacity. Lowering it evicts nothing.
 pub(super) fn put(draft: &mut Draft, id: ServerId, bytes: u64) -> Result<Reply, Refusal> {
     let Some(known) = draft.state.servers.get(&id).cloned() else {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));
@@ -20,7 +20,7 @@ pub(super) fn put(draft: &mut Draft, id: ServerId, bytes: u64) -> Result<Reply, 
     Ok(Reply::Done)
 }
 
-/// Refuses an addition of so many bytes that some server could not hold.
+/// Refuses to add `more` bytes if that would exceed any server's capacity.
 pub(super) fn room(state: &State, more: u64) -> Result<(), Refusal> {
     let Some((server, capacity)) = state.capacity() else { return Ok(()) };
     if more == 0 || state.weight().saturating_add(more) <= capacity {

@@ -1,4 +1,4 @@
-//! Catalog writes: one cluster's own facts, under its session, once each.
+//! Catalog writes: a cluster changes its own catalog within its session, and each write applies once.
 
 use super::draft::Draft;
 use super::{authorization, endpoints, exports, profile};
@@ -38,7 +38,7 @@ pub(super) fn write(
     }
 }
 
-/// Whether a write is due (`None`), was answered already, or does not follow.
+/// Returns `None` for the next expected write, the cached result for a retry, and an error for any other sequence number.
 fn due(session: &Session, sequence: u64) -> Result<Option<CatalogResult>, CatalogError> {
     let expected = session.sequence.saturating_add(1);
     match sequence {
@@ -59,7 +59,8 @@ fn run(draft: &mut Draft, id: ClusterId, changes: &[CatalogChange]) -> CatalogRe
     result
 }
 
-/// One change. Each checks all before it changes anything (lanes alone keep what is sound; see there).
+/// Applies one change. Each change is validated fully before it mutates anything, except in `put_lanes`, which keeps the
+/// valid lanes.
 fn one(draft: &mut Draft, id: ClusterId, change: &CatalogChange) -> Result<(), Refusal> {
     match change {
         CatalogChange::PutProfile { network, locality, probes } => {

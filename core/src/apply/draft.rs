@@ -1,4 +1,4 @@
-//! The draft of a change: a copy of the state that shares its structure, what must be written, what happened.
+//! An uncommitted change: a structurally shared copy of the state, its dirty records and its events.
 
 use crate::apply::events::{ClusterFact, Events, ShardEvent};
 use crate::identity::ClusterId;
@@ -25,7 +25,7 @@ impl Draft {
         self.state.meta.now
     }
 
-    /// Runs a step whole or not at all.
+    /// Runs a step atomically.
     pub(super) fn attempt<T>(
         &mut self,
         step: impl FnOnce(&mut Draft) -> Result<T, Refusal>,
@@ -40,7 +40,7 @@ impl Draft {
         self.state.clusters.get(&id).cloned()
     }
 
-    /// Adds a member or replaces its record. Name and trust domain never change in the life of an id.
+    /// Adds a member cluster or replaces its record. The name and trust domain of a cluster ID never change.
     pub(super) fn put_cluster(&mut self, cluster: Cluster) {
         let id = cluster.id;
         self.dirty.insert(RecordKey::Cluster(id));
@@ -49,7 +49,7 @@ impl Draft {
         self.state.clusters.insert(id, Arc::new(cluster));
     }
 
-    /// Changes a member's record, and says which fact changed where a view depends on it.
+    /// Edits a member's record and emits an event for `fact` if views depend on the change.
     pub(super) fn edit(
         &mut self,
         id: ClusterId,

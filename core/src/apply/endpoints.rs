@@ -1,4 +1,4 @@
-//! Endpoints: in chunks, each consistent with its cluster.
+//! Endpoint writes. Endpoints arrive in chunks and are validated against their cluster.
 
 use super::draft::Draft;
 use super::exports::{bearable, gone, invalid};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The most endpoints that one change carries.
+/// Maximum number of endpoints in one change.
 pub(super) const CHUNK: usize = 100;
 
 pub(super) fn put(
@@ -42,7 +42,7 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Drops these endpoints, at no more cost than that; of a service that is not exported there are none.
+/// Removes these endpoints, at a cost proportional to their number. A no-op if the service is not exported.
 pub(super) fn remove(draft: &mut Draft, id: ClusterId, service: &ServiceKey, gone: &BTreeSet<EndpointId>) {
     let Some(shard) = draft.state.shard(service, id).cloned() else { return };
     let mut endpoints = shard.endpoints.clone();
@@ -54,7 +54,7 @@ pub(super) fn remove(draft: &mut Draft, id: ClusterId, service: &ServiceKey, gon
     }
 }
 
-/// Drops every endpoint but these.
+/// Removes all endpoints of the service except the given ones.
 pub(super) fn retain(draft: &mut Draft, id: ClusterId, service: &ServiceKey, stay: &BTreeSet<EndpointId>) {
     let Some(shard) = draft.state.shard(service, id) else { return };
     let gone = shard.endpoints.keys().filter(|endpoint| !stay.contains(*endpoint));

@@ -1,49 +1,49 @@
-//! What one command changed, finely enough to recompute nothing but what it can affect.
+//! Change events of a command, fine-grained enough to recompute only the affected view items.
 
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one command (or a batch of them, see [`Events::merge`]) changed in meaning.
+/// The semantic changes made by one command, or by a batch (see [`StateEvents::merge`]).
 ///
-/// A write that says again what the state already says is no event.
+/// A write that repeats the current state produces no event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Events {
     /// The shards that were created, changed or removed.
     pub shards: BTreeMap<(ServiceKey, ClusterId), ShardEvent>,
-    /// The facts of clusters that changed.
+    /// The cluster properties that changed, by cluster.
     pub clusters: BTreeMap<ClusterId, BTreeSet<ClusterFact>>,
-    /// Lanes whose verdict was first heard, changed or was dropped: (who reports, on whom).
+    /// Lanes whose verdict was added, changed or removed, as (reporter, target).
     pub lanes: BTreeSet<(ClusterId, ClusterId)>,
 }
 
-/// What happened to a shard.
+/// A change to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShardEvent {
-    /// Whether it existed before.
+    /// Whether the shard existed before the change.
     pub existed: bool,
-    /// Whether the export itself changed (also: appeared, went); else only its endpoints did.
+    /// Whether the export itself was added, changed or removed. If false, only its endpoints changed.
     pub export: bool,
 }
 
-/// A fact of a cluster on which views depend.
+/// A cluster property that views depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClusterFact {
-    /// It joined or was removed.
+    /// The cluster joined or was removed.
     Membership,
-    /// Its default network.
+    /// The cluster's default network.
     Network,
-    /// Its default locality.
+    /// The cluster's default locality.
     Locality,
-    /// Its probe endpoints.
+    /// The cluster's probe endpoints.
     Probes,
-    /// Its gateways.
+    /// The cluster's gateways.
     Gateways,
-    /// Its trust bundle.
+    /// The cluster's trust bundle.
     Bundle,
-    /// The namespaces that it imports into.
+    /// The namespaces that the cluster imports into.
     Interest,
-    /// Its lease.
+    /// The cluster's lease state.
     Lease,
 }
 
@@ -54,7 +54,7 @@ impl Events {
         self.shards.is_empty() && self.clusters.is_empty() && self.lanes.is_empty()
     }
 
-    /// Takes up the events of the next command, so that a batch is recomputed once.
+    /// Merges in the events of the next command, so that a batch is recomputed once.
     pub fn merge(&mut self, next: Events) {
         for ((service, cluster), event) in next.shards {
             self.shard(service, cluster, event);

@@ -1,4 +1,4 @@
-//! Exports: what a cluster's catalog may say of a service.
+//! Validates and applies the exports in a cluster's catalog.
 
 use super::capacity;
 use super::draft::Draft;
@@ -12,12 +12,12 @@ use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The longest free text of one property (application protocol, traffic distribution).
+/// Maximum length of a free-text property (application protocol, traffic distribution).
 const MAX_TEXT: usize = 253;
-/// The most clusters that one export may name as its importers.
+/// Maximum number of importers that one export may list.
 const MAX_IMPORTERS: usize = 10_000;
-/// About how many bytes all exports of one cluster may take in every server's memory: ten thousand services of ten endpoints
-/// each take less than half of it.
+/// Approximate limit on the server memory used by one cluster's exports. 10,000 services with ten endpoints each use less
+/// than half of it.
 const MAX_BYTES: u64 = 128 * 1024 * 1024;
 
 pub(super) fn put(
@@ -48,7 +48,7 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Refuses what would make a cluster's exports, or all together, larger than every server can bear.
+/// Refuses a change that would exceed the cluster's export size limit or any server's capacity.
 pub(super) fn bearable(
     draft: &Draft,
     cluster: &Cluster,
@@ -72,7 +72,7 @@ pub(super) fn bearable(
     )))
 }
 
-/// Drops every export but these.
+/// Removes all exports of the cluster except the given ones.
 pub(super) fn retain(draft: &mut Draft, id: ClusterId, services: &BTreeSet<ServiceKey>) {
     let stale: Vec<ServiceKey> =
         draft.state.services_of(id).filter(|s| !services.contains(*s)).cloned().collect();
@@ -162,7 +162,7 @@ pub(super) fn invalid(message: String) -> Refusal {
     Refusal::new(RefusalCode::Invalid, message)
 }
 
-/// The cluster of a write went while the write ran; `write` checked it, so this names a defect rather than a guess.
+/// The cluster vanished during a write. `write` checks membership first, so this error indicates a bug.
 pub(super) fn gone() -> Refusal {
     Refusal::new(RefusalCode::NotFound, "the cluster is not a member of this federation")
 }

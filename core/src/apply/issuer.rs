@@ -1,8 +1,8 @@
-//! Clusters that join by tokens of their own issuers, and which Kubernetes cluster a member is.
+//! Joining with ServiceAccount tokens of the cluster's own issuer, and tracking each member's Kubernetes cluster UID.
 //!
-//! The server that was shown a token verified it by the cluster's admission; here it is known whether that admission still
-//! holds, and whether the token was used. A token is used by one key, which may retry: who copied it from the wire or out
-//! of a log gets nothing by it.
+//! The receiving server verifies the token against the cluster's admission. This code checks that the admission is still
+//! current and that the token is unused. A token is bound to the first key that uses it, which may retry, so a token copied
+//! from the wire or a log is useless.
 
 use super::admin::sound_grant;
 use super::capacity;
@@ -19,12 +19,12 @@ use crate::state::{
 use crate::time::Millis;
 use std::sync::Arc;
 
-/// The most admissions kept at once.
+/// Maximum number of stored admissions.
 const MAX_ADMISSIONS: usize = 10_000;
-/// The most tokens of one cluster that were used and have not run out.
+/// Maximum number of used, unexpired tokens per cluster.
 const MAX_USED: usize = 64;
 
-/// Lets a cluster join, or changes by which tokens it may.
+/// Creates or updates a cluster's admission.
 pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal> {
     if let Some(flaw) = add.issuer.flaw() {
         return Err(Refusal::new(RefusalCode::Invalid, flaw));
@@ -59,7 +59,7 @@ pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal>
     Ok(Reply::Done)
 }
 
-/// What a member is was fixed when it joined.
+/// Returns a member's trust domain and grants, which are immutable after it joins.
 fn as_it_is(member: &Cluster, add: &AddCluster) -> Result<(TrustDomain, Grant, Grant), Refusal> {
     let differs = add.trust_domain.as_ref().is_some_and(|d| *d != member.trust_domain)
         || add.exports.as_ref().is_some_and(|g| *g != member.exports)
@@ -102,7 +102,7 @@ fn put(draft: &mut Draft, admission: Admission) {
     draft.state.admissions.insert(admission.cluster.clone(), Arc::new(admission));
 }
 
-/// Takes back that a cluster may join. Says whether it might.
+/// Removes a cluster's admission. Returns whether it existed.
 pub(super) fn forget(draft: &mut Draft, name: &ClusterName) -> bool {
     let known = draft.state.admissions.remove(name).is_some();
     if known {
@@ -111,7 +111,7 @@ pub(super) fn forget(draft: &mut Draft, name: &ClusterName) -> bool {
     known
 }
 
-/// Takes it back where it followed an object. What somebody added by hand stays, and so does the member.
+/// Removes an admission that an Admission object declared. Manually added admissions and the member itself stay.
 pub(super) fn end(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusal> {
     if draft.state.admissions.get(name).is_some_and(|admission| admission.declared) {
         forget(draft, name);
@@ -120,7 +120,7 @@ pub(super) fn end(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusa
     Err(Refusal::new(RefusalCode::NotFound, format!("no object has let cluster {name} join")))
 }
 
-/// A cluster has one way in.
+/// Refuses a cluster that has an admission: a cluster joins by issuer or by join token, never both.
 pub(super) fn not_added(state: &State, name: &ClusterName) -> Result<(), Refusal> {
     if !state.admissions.contains_key(name) {
         return Ok(());
@@ -132,7 +132,7 @@ pub(super) fn not_added(state: &State, name: &ClusterName) -> Result<(), Refusal
     Err(Refusal::new(RefusalCode::Exists, rule))
 }
 
-/// Takes a cluster in, or in again: a member gets another certificate and stays what it is.
+/// Joins or rejoins a cluster. An existing member gets a new certificate and is otherwise unchanged.
 pub(super) fn join(draft: &mut Draft, proof: &Proof, key: Hash, not_after: Millis) -> Result<Reply, Refusal> {
     let admission = admitted(draft, proof, &key)?;
     let certificate = CertificateRecord { key, not_after };
@@ -178,7 +178,7 @@ fn note_use(draft: &mut Draft, mut admission: Admission, proof: &Proof, key: Has
     Ok(())
 }
 
-/// The admission of a proof, if it still admits and the token is no other key's.
+/// Returns the admission for a proof, if it is still current and no other key has used the token.
 fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, Refusal> {
     let name = &proof.cluster;
     let known = draft.state.admissions.get(name).filter(|admission| admission.put == proof.admission);
@@ -202,7 +202,7 @@ fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, 
     }
 }
 
-/// Whether whoever states this UID can be the member. Where either does not say, nothing is known.
+/// Checks that the stated cluster UID matches the member's. Passes if either UID is unknown.
 pub(super) fn same_cluster(member: &Cluster, stated: Option<&ClusterUid>) -> Result<(), OtherCluster> {
     match (&member.uid, stated) {
         (Some(known), Some(stated)) if known != stated => {
@@ -212,11 +212,11 @@ pub(super) fn same_cluster(member: &Cluster, stated: Option<&ClusterUid>) -> Res
     }
 }
 
-/// Records which Kubernetes cluster a member is, where that was not known yet.
+/// Records a member's Kubernetes cluster UID if it is not yet known.
 pub(super) fn state_uid(draft: &mut Draft, id: ClusterId, stated: Option<&ClusterUid>) {
     let unknown = draft.state.clusters.get(&id).is_some_and(|cluster| cluster.uid.is_none());
     if let Some(stated) = stated.filter(|_| unknown) {
-        // On Kubernetes it has no use for some addresses of others.
+        // The view changes: a Kubernetes cluster cannot use some addresses of other clusters.
         draft.edit(id, Some(ClusterFact::Membership), |cluster| cluster.uid = Some(stated.clone()));
     }
 }

@@ -1,4 +1,4 @@
-//! Joining and renewing: how a key becomes a member's.
+//! Joining with a join token, and certificate renewal.
 
 use super::draft::Draft;
 use super::{authorization, capacity, issuer, readmit};
@@ -61,7 +61,7 @@ pub(super) fn consume(draft: &mut Draft, token: &Token, consumed: Consumed) {
     draft.dirty.insert(RecordKey::Token(token.hash));
 }
 
-/// The consumer of a token asks again (its answer was lost): it gets the same answer.
+/// Handles a retry by the token's consumer after a lost reply, and returns the same reply.
 fn retry(
     draft: &mut Draft,
     token: &Token,
@@ -76,13 +76,13 @@ fn retry(
     }
     match (&token.scope, consumed.cluster) {
         (TokenScope::Cluster { name, trust_domain, .. }, Some(id)) => {
-            // The certificate that this retry gets has its own expiry, unless the agent renewed since.
+            // The certificate issued for this retry has its own expiry. Record it, unless the agent has renewed since.
             let certificate = CertificateRecord { key, not_after };
             let current = draft.cluster(id).filter(|cluster| cluster.certificate.key == key);
             if current.as_ref().is_some_and(|cluster| cluster.certificate != certificate) {
                 draft.edit(id, None, |cluster| cluster.certificate = certificate);
             }
-            // A former key does not get the generation of the one that came after it.
+            // A superseded key must not get its successor's generation.
             let generation = current.map_or(0, |cluster| cluster.generation);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
             Ok(Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }))
@@ -95,7 +95,7 @@ fn retry(
     }
 }
 
-/// Whether a name and a trust domain may be given to a new member.
+/// Checks that a name and a trust domain are available for a new member.
 pub(super) fn free(state: &State, name: &ClusterName, trust_domain: &TrustDomain) -> Result<(), Refusal> {
     if state.by_name.contains_key(name) {
         let rule = format!(
@@ -113,8 +113,8 @@ pub(super) fn free(state: &State, name: &ClusterName, trust_domain: &TrustDomain
     Err(Refusal::new(RefusalCode::Exists, rule))
 }
 
-/// The generation with which the keys of a new member begin. Where servers went on from a state that did not know all, an id may
-/// be given again: the keys of who had it before are of an older generation, and count no more.
+/// The initial key generation of a new member. After a restore from an incomplete state, an id may be reused. The previous
+/// owner's keys then have an older generation and are rejected.
 fn first_generation(state: &State) -> u32 {
     let generation = state.meta.revision.generation;
     if generation <= 1 || state.meta.cluster_version < ANEW {
@@ -123,7 +123,7 @@ fn first_generation(state: &State) -> u32 {
     u32::try_from(generation).unwrap_or(u32::MAX)
 }
 
-/// Takes a new member in; gives its id, and the generation of its keys.
+/// Adds a new member. Returns its id and key generation.
 pub(super) fn add_cluster(
     draft: &mut Draft,
     name: &ClusterName,

@@ -1,4 +1,4 @@
-//! A cluster's facts beside its exports: profile, gateways, bundle, interest, lanes.
+//! The parts of a catalog other than exports: profile, gateways, bundle, interest and lanes.
 
 use super::capacity;
 use super::draft::Draft;
@@ -13,12 +13,12 @@ use crate::state::{Cluster, Lane, LaneVerdict, NAME};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The most probe endpoints of a cluster.
+/// Maximum number of probe endpoints per cluster.
 pub const MAX_PROBES: usize = 8;
-/// The most roots of a bundle, and the most bytes of each.
+/// Maximum number of roots in a bundle, and maximum size of each root.
 const MAX_ROOTS: usize = 8;
 const MAX_ROOT_BYTES: usize = 8 * 1024;
-/// So many milliseconds may a bundle's number be ahead of the log's time: clocks differ.
+/// How far a bundle's sequence number may be ahead of the log time, to allow for clock skew.
 const AHEAD: u64 = 86_400_000;
 
 pub(super) fn put(
@@ -94,8 +94,8 @@ pub(super) fn put_bundle(draft: &mut Draft, id: ClusterId, bundle: &Bundle) -> R
     }
 }
 
-/// Whether a bundle that is published keeps another one out. Its number is the time when it was made. Where a clock that was far
-/// ahead gave it, a cluster that has lost its roots could give no higher one for years.
+/// Whether the published bundle blocks `bundle`. A sequence number is the creation time. One from a clock far in the future
+/// blocks no lower number; otherwise a cluster that lost its roots could not publish for years.
 fn bars(draft: &Draft, known: &Bundle, bundle: &Bundle) -> bool {
     let is_ahead =
         draft.state.meta.cluster_version >= 4 && known.sequence > draft.now().0.saturating_add(AHEAD);
@@ -148,8 +148,8 @@ pub(super) fn put_interest(
     Ok(())
 }
 
-/// Takes the lanes to members: the first of a session are all that there are. A lane to a stranger (often: to a cluster that was just removed) is named in a refusal
-/// and does not spoil the others.
+/// Stores lanes to members. The first lanes of a session replace all earlier ones. A lane to a non-member (often a cluster
+/// just removed) is named in the refusal, and the other lanes still apply.
 pub(super) fn put_lanes(
     draft: &mut Draft,
     id: ClusterId,
@@ -182,7 +182,7 @@ pub(super) fn put_lanes(
     Err(Refusal::new(RefusalCode::NotFound, rule))
 }
 
-/// Forgets lanes; one that is not there, or leads to a cluster that was removed, is forgotten already.
+/// Removes lanes. Unknown lanes and lanes to removed clusters are ignored.
 pub(super) fn remove_lanes(draft: &mut Draft, id: ClusterId, targets: &BTreeSet<ClusterName>) {
     for name in targets {
         let target = draft.state.by_name.get(name).copied();

@@ -1,8 +1,8 @@
-//! Admitting a member again by a join token: the way back of a cluster whose certificate can not be renewed any more.
+//! Readmits a member with a join token, when its certificate can no longer be renewed.
 //!
-//! Law: neither the token nor a former key opens anything alone. The server that was asked verified the signature of the
-//! former key; here it is known whether the token is for that member, and whether the key still counts. The member stays what
-//! it is, with its id, its trust domain and its exports; all its former keys end.
+//! Invariant: readmission needs both the token and a previous key. The receiving server verifies the previous key's
+//! signature. This code checks that the token is for that member and that the key is not revoked. The member keeps its id,
+//! trust domain and exports; all its previous keys are revoked.
 
 use super::draft::Draft;
 use super::join;
@@ -12,7 +12,7 @@ use crate::reply::{Joined, Refusal, RefusalCode, Reply};
 use crate::state::{CertificateRecord, Cluster, Consumed, Hash, Session, State, TokenScope};
 use std::sync::Arc;
 
-/// The member of an id.
+/// Looks up a member by id.
 pub(super) fn member(state: &State, id: ClusterId) -> Result<Arc<Cluster>, Refusal> {
     state.clusters.get(&id).cloned().ok_or_else(|| {
         let rule =
@@ -21,7 +21,7 @@ pub(super) fn member(state: &State, id: ClusterId) -> Result<Arc<Cluster>, Refus
     })
 }
 
-/// Why a token for a member is not taken from a stranger.
+/// The refusal for a readmission token presented without the member's previous key.
 pub(super) fn needs_former_key(state: &State, id: ClusterId) -> Refusal {
     let name = match member(state, id) {
         Ok(member) => member.name.clone(),
@@ -43,7 +43,8 @@ pub(super) fn readmit(
 ) -> Result<Reply, Refusal> {
     let token = join::known(&draft.state, token)?;
     let TokenScope::Member { id } = token.scope else {
-        // No advice to leave the identity: who comes back needs it, and the first token may just have stayed in its place.
+        // Do not advise deleting the identity: readmission needs it, and the original join token may simply still be
+        // configured.
         let rule = "this join token is not for a cluster that is a member already, but this agent has the identity of one";
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     };
@@ -57,7 +58,7 @@ pub(super) fn readmit(
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     }
     match &token.consumed {
-        // Its answer was lost: the same one again.
+        // A retry after a lost reply: return the same reply.
         Some(consumed) if consumed.key == certificate.key && member.certificate.key == certificate.key => {
             draft.edit(id, None, |cluster| cluster.certificate = certificate);
             return Ok(joined(&member, member.generation));
@@ -72,12 +73,12 @@ pub(super) fn readmit(
         None => join::not_expired(draft, &token)?,
     }
     holds(&member, former.generation)?;
-    // A state that was recovered from an old disk may know of fewer.
+    // A state recovered from an old disk may have a lower generation than the key.
     let generation = member.generation.max(former.generation).saturating_add(1);
     draft.edit(id, None, |cluster| {
         cluster.certificate = certificate;
         cluster.generation = generation;
-        // Whoever has it shows a key that ended.
+        // Close the session, because its holder uses a revoked key.
         cluster.session = cluster.session.take().map(|session| Session { closed: true, ..session });
     });
     join::consume(draft, &token, Consumed { key: certificate.key, cluster: Some(id) });

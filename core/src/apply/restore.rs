@@ -1,5 +1,4 @@
-//! What becomes of a state when servers go on from it that may not know all that was agreed on since: from a backup, or from
-//! one surviving disk.
+//! Prepares a state for servers that resume from a possibly incomplete copy: a backup, or one surviving disk.
 
 use crate::command::VERSION;
 use crate::identity::ServerId;
@@ -8,11 +7,12 @@ use crate::time::Millis;
 use std::sync::Arc;
 
 impl State {
-    /// Begins a generation: what was told under the former one is older than all that comes, whatever its index. By the clock,
-    /// because another copy of this state may be taken up after this one, and knows nothing of its generation.
+    /// Starts a new generation, so that every earlier revision is older than all later ones, whatever its index. The
+    /// generation comes from the clock, because another copy of this state may be restored later without knowing this one's
+    /// generation.
     ///
-    /// The ids of servers go on from there too, for those that follow here may have been given. Those of clusters are given
-    /// again, with keys of this generation: an id that this state does not know yet is not taken for that of a removed cluster.
+    /// Server ids continue from the generation too, because the next ones in this state may already be in use. Cluster ids
+    /// are reused, with keys of this generation, so an id unknown to this state is not mistaken for a removed cluster's.
     pub fn part(&mut self, now: Millis) {
         let meta = &mut self.meta;
         let generation = (now.0 / 1000).max(meta.revision.generation.saturating_add(1));
@@ -20,12 +20,12 @@ impl State {
         meta.next_server = meta.next_server.max(generation);
     }
 
-    /// Parts from the servers that are lost, and takes in the one that begins with this state; gives its id.
+    /// Replaces the lost servers with the one that starts from this state. Returns its id.
     ///
-    /// Join tokens that nobody had used by then go with them: somebody may have used them since, and none admits twice.
+    /// Unused join tokens are dropped: they may have been used since the backup, and a token must not admit twice.
     pub fn begin_anew(&mut self, now: Millis, address: String, status_address: String) -> ServerId {
         self.part(now);
-        // No older server is left that would have to understand it.
+        // No older server remains, so the newest command version is safe.
         self.meta.cluster_version = VERSION;
         let id = ServerId(self.meta.next_server);
         self.meta.next_server = id.0.saturating_add(1);
@@ -37,7 +37,7 @@ impl State {
     }
 }
 
-/// Whether a cluster joined by this token, and may ask for its certificate once more.
+/// Whether a cluster joined with this token and may still retry to get its certificate.
 fn may_be_repeated(token: &Token) -> bool {
     token.consumed.is_some() && !matches!(token.scope, TokenScope::Server { .. })
 }
@@ -57,7 +57,7 @@ mod tests {
         let backup = World::of(&["east"]).state;
         let begun = |now| backup.clone().begin_anew(now, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!((begun(NOW), begun(NOW.plus(60_000))), (ServerId(1_797_000_000), ServerId(1_797_000_060)));
-        // With a clock that went back.
+        // The same with a clock that jumped backwards.
         let mut later = backup.clone();
         later.begin_anew(NOW, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!(later.begin_anew(Millis(5), "a:1".to_owned(), "a:2".to_owned()), ServerId(1_797_000_001));

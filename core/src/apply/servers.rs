@@ -1,4 +1,4 @@
-//! Federation servers: where they are.
+//! Registers and removes federation servers and their addresses.
 
 use super::admin;
 use super::draft::Draft;
@@ -7,7 +7,7 @@ use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{RecordKey, Server, TokenScope};
 use std::sync::Arc;
 
-/// The longest `host:port`.
+/// The maximum length of a `host:port` address.
 const MAX_ADDRESS: usize = 300;
 
 pub(super) fn put(draft: &mut Draft, id: ServerId, address: &str, status: &str) -> Result<Reply, Refusal> {
@@ -33,7 +33,8 @@ pub(super) fn put(draft: &mut Draft, id: ServerId, address: &str, status: &str) 
 }
 
 pub(super) fn remove(draft: &mut Draft, id: ServerId) -> Result<Reply, Refusal> {
-    // What admitted it would admit it again, and its certificate is good for years, even if it never ran.
+    // Drop the server's join tokens, even if it never ran: they would admit it again, and its certificate is valid for
+    // years.
     let dropped = admin::drop_tokens(draft, |token| token.scope == TokenScope::Server { id });
     if draft.state.servers.remove(&id).is_none() && dropped == 0 {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));

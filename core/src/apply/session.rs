@@ -1,4 +1,4 @@
-//! Sessions and leases: who writes a catalog now, and whether it was heard from.
+//! Sessions and leases: which agent instance may write a catalog, and whether it is alive.
 
 use super::draft::Draft;
 use super::{authorization, issuer};
@@ -10,7 +10,7 @@ use crate::state::{Cluster, Lease, Session};
 use crate::time::Millis;
 use std::sync::Arc;
 
-/// How long a fenced instance may not reopen: one lease TTL.
+/// How long a fenced agent instance must wait before it can open a session again: one lease TTL.
 pub const FENCE_MS: u64 = 5_000;
 
 pub(super) fn open(
@@ -32,7 +32,7 @@ pub(super) fn open(
     }
     let now = draft.now();
     if let Some(current) = cluster.session.as_ref().filter(|c| c.instance == instance && session < c.id) {
-        // A late copy of what opened an older session of this process: nobody waits for its answer.
+        // A delayed duplicate of this process's request for an older session. No client waits for the reply.
         let since_ms = now.since(current.opened);
         return Ok(Reply::Session(Err(SessionError::Fenced { by: instance, since_ms })));
     }
@@ -63,10 +63,10 @@ pub(super) fn open(
     Ok(Reply::Session(Ok(())))
 }
 
-/// Whom the new session shuts out, or why it is shut out itself.
+/// Returns the instance that the new session fences, or an error if the new session is fenced itself.
 ///
-/// Two agents with a cloned disk would fence each other for ever if the newer one always won. So the holder stays: it is
-/// replaced only when its stream ended (a restarted agent) or its lease lapsed.
+/// If the newer agent always won, two agents with a cloned disk would fence each other forever. So the session holder is
+/// replaced only after its stream ends (an agent restart) or its lease expires.
 fn fence(
     cluster: &Cluster,
     instance: InstanceId,
@@ -84,7 +84,7 @@ fn fence(
     Ok(Some((current.instance, now)))
 }
 
-/// Keeps for the status who was refused, and since when: asking again changes nothing.
+/// Records for the status which instance was refused and since when. Repeated attempts change nothing.
 fn refuse(draft: &mut Draft, id: ClusterId, instance: InstanceId) {
     let now = draft.now();
     draft.edit(id, None, |cluster| {
@@ -97,8 +97,8 @@ fn refuse(draft: &mut Draft, id: ClusterId, instance: InstanceId) {
 
 fn start(draft: &mut Draft, cluster: &Cluster, session: Session) {
     let id = cluster.id;
-    // What an agent said of others holds until it says more, when it comes back at once: else a lost connection would bring
-    // dead clusters back.
+    // Keep the lane reports of an agent that reconnects immediately, until it sends new ones. Otherwise a lost connection
+    // would bring withdrawn clusters back.
     let same = cluster.session.as_ref().is_some_and(|former| former.instance == session.instance);
     let stay = same && matches!(cluster.lease, Lease::Live { .. }) && draft.state.meta.cluster_version >= 3;
     if !stay {

@@ -1,4 +1,4 @@
-//! What commands do and refuse. Each test drives real commands and asserts whole values.
+//! Tests of command effects and refusals. Each test applies real commands and asserts whole values.
 
 mod capacity;
 mod catalog;
@@ -77,7 +77,7 @@ fn the_version_is_raised_to_what_this_build_understands_and_never_lowered() {
     assert_eq!(state.meta.cluster_version, VERSION);
 }
 
-/// A server that does not know longer names stops at one: none may be proposed before all know them.
+/// An older server stops at a long cluster name, so none may be proposed until all servers support them.
 #[test]
 fn long_names_of_clusters_need_the_version_that_has_them() {
     let needed = |length: usize| {
@@ -162,7 +162,7 @@ fn an_administrators_command_runs_once_under_its_key() {
     for who in [None, agent("east")] {
         assert_eq!(code(&world.run(who, removal([202; 16])).reply), RefusalCode::Forbidden);
     }
-    // A stranger's attempt keeps nothing, so it can not squat a key or push others out.
+    // An unauthorized attempt caches nothing, so it cannot squat a key or evict other results.
     assert!(world.state.admin_results.values().all(|result| result.key != [202; 16]));
 }
 

@@ -1,4 +1,4 @@
-//! Weighing: every place of every exporter of one service, for one importer.
+//! Candidate selection: evaluates every endpoint and gateway of a service's exporters for one importer.
 
 use super::import_relation::{Uncounted, counts, shuns, wants};
 use super::{Computation, endpoints, imports};
@@ -26,13 +26,13 @@ struct Weighed<'a> {
     places: Vec<endpoints::Weighed<'a>>,
 }
 
-/// The import, where there is one.
+/// Computes the import, or `None` if the cluster does not import the service.
 pub(super) fn import(
     computation: &Computation<'_>,
     importer: &Cluster,
     service: &ServiceKey,
 ) -> Option<Import> {
-    // Before the costly part: most clusters do not import most services.
+    // Exit early: most clusters do not import most services.
     if !wants(importer, &service.namespace) {
         return None;
     }
@@ -58,7 +58,7 @@ pub(super) fn import(
     })
 }
 
-/// The exporters of which nothing is chosen, though they have ready endpoints or none is known to be.
+/// The exporters that yield no candidate although their endpoints are, or may be, ready.
 fn unreached(places: &[endpoints::Weighed<'_>]) -> BTreeMap<ClusterName, Unreached> {
     let mut unreached: BTreeMap<ClusterName, Unreached> = BTreeMap::new();
     for place in places {
@@ -71,7 +71,7 @@ fn unreached(places: &[endpoints::Weighed<'_>]) -> BTreeMap<ClusterName, Unreach
             Outcome::Rejected(Rejection::Stray | Rejection::OwnMachine) => Unreached::NotAllowed,
             _ => continue,
         };
-        // The one with the right port lacks the gateway alone.
+        // Prefer `NoGateway`: an endpoint with the right port lacks only a gateway.
         unreached.entry(place.cluster().clone()).and_modify(|known| *known = why.min(*known)).or_insert(why);
     }
     if !unreached.is_empty() {
@@ -94,7 +94,7 @@ fn chosen(places: Vec<endpoints::Weighed<'_>>) -> Vec<Candidate> {
     candidates
 }
 
-/// The whole report.
+/// Computes the report on one service.
 pub(super) fn report(
     computation: &Computation<'_>,
     importer: &Cluster,
@@ -137,21 +137,21 @@ pub(super) fn report(
     }
 }
 
-/// Only where a Kubernetes cluster is behind it an agent says which.
+/// Only agents in Kubernetes state a cluster UID, so a UID implies kube-proxy.
 fn front(importer: &Cluster) -> Front {
     if importer.uid.is_some() { Front::KubeProxy } else { Front::Sidecars }
 }
 
-/// What tells whether clients of a cluster get to the places of its import.
+/// The facts that decide whether a cluster's clients can reach the candidates of an import.
 pub(super) fn ground(state: &State, importer: &Cluster, import: &Import) -> Ground {
     let has_gateway = |other: &Cluster| other.probes.iter().any(|probe| !shuns(importer, probe));
     let stands_in = |name: &ClusterName| state.cluster_named(name).is_some_and(|other| has_gateway(other));
-    // Its own gateways call other networks for its clients without a sidecar.
+    // The importer's own gateways call other networks for its clients without a sidecar.
     let doors = importer.gateways.iter().any(|gateway| gateway.ready && gateway.weight > 0);
     Ground::of(import, front(importer), stands_in).with_doors(doors)
 }
 
-/// Why no export counts for this importer at all.
+/// Explains why this importer gets no export of the service at all.
 fn importers_bar(why: &NotImported, importer: &Cluster, service: &ServiceKey) -> Option<String> {
     let (name, namespace) = (&importer.name, &service.namespace);
     match why {
@@ -168,7 +168,8 @@ fn importers_bar(why: &NotImported, importer: &Cluster, service: &ServiceKey) ->
     }
 }
 
-/// Why an importer does not get a service at all; `None` when it does. `exported`: whether any export counts for it.
+/// The reason why an importer does not import a service, or `None` if it does. `exported` says whether any export is
+/// available to this importer.
 pub(super) fn not_imported(importer: &Cluster, service: &ServiceKey, exported: bool) -> Option<NotImported> {
     if !exported {
         Some(NotImported::NoExport)
@@ -212,8 +213,8 @@ fn exporters<'a>(
     exporters
 }
 
-/// A place's own locality, else its cluster's default. The two are not mixed: a zone belongs to its region. Agents of the first
-/// version say of a node with an empty label that its zone has an empty name: that is none.
+/// Returns a target's own locality, or else its cluster's default. The two are never mixed, because a zone belongs to its
+/// region. An empty name counts as unset: agents of the first version publish one for a node with an empty label.
 pub(crate) fn effective(own: &Locality, default: &Locality) -> Locality {
     let named = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
     let known = |place: &Locality| Locality { region: named(&place.region), zone: named(&place.zone) };

@@ -1,4 +1,4 @@
-//! Conflicts between the exports of one service, and how they are told (KEP-1645).
+//! Detects and describes conflicts between the exports of one service (KEP-1645).
 
 use super::imports::{Voice, families};
 use super::ports;
@@ -18,7 +18,7 @@ const FIELDS: [ConflictField; 9] = [
     ConflictField::IpFamily,
 ];
 
-/// The conflicts of these exports, oldest first; there is at least one of them, and `merged` is what they merge to.
+/// Returns the conflicts between the exports, which are sorted oldest first and not empty. `merged` is their merge result.
 pub(super) fn conflicts(voices: &[Voice<'_>], merged: &ExportSpec) -> Vec<Conflict> {
     FIELDS.into_iter().filter_map(|field| conflict(voices, merged, field)).collect()
 }
@@ -46,9 +46,10 @@ fn conflict(voices: &[Voice<'_>], merged: &ExportSpec, field: ConflictField) -> 
     Some(Conflict { field, message })
 }
 
-/// Whether an export agrees with the oldest one in a property (for families: with the oldest that has any).
+/// Whether an export matches the oldest export in one property. IP families are compared with the oldest export that has
+/// any.
 fn agrees(field: ConflictField, spec: &ExportSpec, first: &ExportSpec, merged: &ExportSpec) -> bool {
-    // Affinity means nothing to a headless import, so it can not be in conflict there.
+    // Session affinity has no effect on a headless import, so it cannot conflict there.
     let headless = merged.service_type == ServiceType::Headless;
     match field {
         ConflictField::Port => port_set(spec) == port_set(first),
@@ -70,8 +71,8 @@ fn agrees(field: ConflictField, spec: &ExportSpec, first: &ExportSpec, merged: &
         }
         ConflictField::IpFamily => {
             let has = |spec: &ExportSpec, family| spec.ip_families.contains(family);
-            // One that has more takes nothing from anybody: every address of the import reaches all. A headless import has
-            // none, and the endpoints of each family instead.
+            // An export with extra IP families is no conflict, because every import address still reaches all exporters. A
+            // headless import has no addresses and exposes the endpoints of each family, so its families must match.
             spec.ip_families.is_empty()
                 || (merged.ip_families.iter().all(|f| has(spec, f))
                     && (!headless || spec.ip_families.iter().all(|f| has(merged, f))))
@@ -79,12 +80,12 @@ fn agrees(field: ConflictField, spec: &ExportSpec, first: &ExportSpec, merged: &
     }
 }
 
-/// Whether an export says where callers go first, and the oldest one says something else. Who says nothing agrees.
+/// Whether an export sets a traffic policy that differs from the oldest export's. An export without one agrees.
 fn is_overruled(spec: &ExportSpec, first: &ExportSpec) -> bool {
     spec.annotations.get(TRAFFIC).is_some_and(|chosen| first.annotations.get(TRAFFIC) != Some(chosen))
 }
 
-/// The exports whose choice of where callers go first has no effect, for people.
+/// Describes each export whose traffic policy has no effect.
 fn overruled(voices: &[Voice<'_>], first: &ExportSpec) -> Vec<String> {
     let overruled = voices.iter().filter(|(_, spec)| is_overruled(spec, first));
     let told = overruled.map(|(cluster, spec)| {
@@ -94,7 +95,7 @@ fn overruled(voices: &[Voice<'_>], first: &ExportSpec) -> Vec<String> {
     told.collect()
 }
 
-/// The value that importers get.
+/// Formats the merged value of a field, which importers get.
 fn shown(field: ConflictField, merged: &ExportSpec) -> String {
     match field {
         ConflictField::Port => show_ports(&merged.ports),
@@ -111,7 +112,8 @@ fn shown(field: ConflictField, merged: &ExportSpec) -> String {
     }
 }
 
-/// The name of a field and where the used value comes from: what is merged does not come from the oldest alone.
+/// Returns a field's name and the phrase for the source of its value. Merged fields do not come from the oldest export
+/// alone.
 fn wording(field: ConflictField) -> (&'static str, &'static str) {
     const OLDEST: &str = "from oldest service export in";
     match field {
@@ -127,7 +129,7 @@ fn wording(field: ConflictField) -> (&'static str, &'static str) {
     }
 }
 
-/// Sentences after a message: the first of them, and how many more there are.
+/// Formats the first few sentences to append to a message, and a count of the rest.
 fn told(sentences: &[String]) -> impl Iterator<Item = String> {
     const MOST: usize = 3;
     let more = sentences.len().saturating_sub(MOST);
@@ -155,7 +157,7 @@ fn show_families(families: &[IpFamily]) -> String {
     families.iter().map(|family| family.as_str()).collect::<Vec<_>>().join(",")
 }
 
-/// A value short enough for a condition's message.
+/// Truncates a value to fit a condition's message.
 fn shorten(value: &str) -> String {
     const MOST: usize = 160;
     if value.chars().count() <= MOST {

@@ -1,4 +1,4 @@
-//! The endpoints and gateways of one exporter: what becomes of each, and why.
+//! Decides for each endpoint and gateway of an exporter whether it becomes a candidate, and why.
 
 use super::candidates::{Exporter, effective};
 use super::import_relation::{Uncounted, shuns};
@@ -14,7 +14,7 @@ use crate::view::{Answered, Candidate, Import, Path, Standing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One place of an exporter, and what becomes of it. Only a report pays for the words.
+/// One endpoint or gateway of an exporter, with its outcome. Text is built only for reports.
 pub(super) struct Weighed<'a> {
     exporter: &'a Cluster,
     place: Place<'a>,
@@ -27,34 +27,34 @@ enum Place<'a> {
     Gateway(&'a Gateway),
 }
 
-/// What stands behind an exporter's gateways in one network.
+/// The endpoints behind an exporter's gateways in one network.
 #[derive(Default)]
 struct Behind<'a> {
     counts: BTreeMap<&'a PortName, u32>,
-    /// How many of them no proxy answers for.
+    /// The number of endpoints without a sidecar, by port.
     bare: BTreeMap<&'a PortName, u32>,
     identities: BTreeSet<SpiffeId>,
     endpoints: Vec<&'a Endpoint>,
 }
 
-/// Whether a place is used only while nothing is ready.
+/// Whether a target is used only while nothing is ready.
 type Draining = bool;
 
-/// One exporter, as one importer meets it.
+/// The context for evaluating one exporter for one importer.
 struct Meeting<'a> {
     importer: &'a Cluster,
     exporter: &'a Cluster,
     tier: Tier,
     exposed: Exposed<'a>,
-    /// Whether gateways keep away from stray endpoints.
+    /// Whether gateways skip stray endpoints.
     strict: bool,
-    /// The gateways that take connections, ready or draining, by network.
+    /// The gateways that accept connections, ready or draining, by network.
     serving: BTreeMap<&'a NetworkName, Vec<&'a Gateway>>,
-    /// What is ready behind them, and what drains.
+    /// The ready and the draining endpoints behind the gateways, by network.
     behind: BTreeMap<(&'a NetworkName, Draining), Behind<'a>>,
 }
 
-/// Every place of one exporter. `merged` is `None` when the importer does not import the service at all.
+/// Evaluates every endpoint and gateway of one exporter. `merged` is `None` if the importer does not import the service.
 pub(super) fn weigh<'a>(
     computation: &Computation<'_>,
     importer: &'a Cluster,
@@ -102,12 +102,12 @@ fn judge<'a>(exporter: &Exporter<'a>, outcome: impl Fn(Place<'a>) -> Outcome) ->
 }
 
 impl Weighed<'_> {
-    /// The cluster that has it.
+    /// The exporting cluster.
     pub(super) fn cluster(&self) -> &ClusterName {
         &self.exporter.name
     }
 
-    /// The decision, as a report words it, with who gets there.
+    /// Builds the report entry, including which clients can reach the target.
     pub(super) fn decision(self, access: Option<Access>) -> Decision {
         let default = &self.exporter.locality;
         let subject = match self.place {
@@ -127,7 +127,7 @@ impl Weighed<'_> {
     }
 }
 
-/// Why nothing of a whole cluster may be used. Its own places are always an importer's to use.
+/// Why a whole cluster is unusable. An importer can always use its own endpoints.
 fn barred(computation: &Computation<'_>, importer: &Cluster, exporter: &Cluster) -> Option<Rejection> {
     if importer.id == exporter.id {
         return None;
@@ -150,7 +150,7 @@ fn tier(importer: &Cluster, exporter: &Cluster) -> Tier {
     }
 }
 
-/// The gateways that take an importer's connections, by network, in an order that publishing them again does not change.
+/// The gateways that accept an importer's connections, by network, in an order that is stable across republishing.
 fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a NetworkName, Vec<&'a Gateway>> {
     let mut serving: BTreeMap<&NetworkName, Vec<&Gateway>> = BTreeMap::new();
     let takes = |gateway: &&Gateway| {
@@ -163,14 +163,14 @@ fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a Netw
     serving
 }
 
-/// What one exporter of a service exposes of it.
+/// The ports of a service that one exporter exposes.
 #[derive(Debug)]
 struct Exposed<'a> {
-    /// The merged ports that it has itself, by its own names for them.
+    /// The merged ports that the exporter has, keyed by its own port names.
     ports: BTreeMap<&'a PortName, &'a Port>,
-    /// Whether its endpoints are places whatever ports they have: a headless name stands for a host.
+    /// Whether endpoints are candidates regardless of their ports, because a headless name stands for a host.
     headless: bool,
-    /// Whether clients keep their endpoint. A gateway does not know who calls through it, so the caller names the endpoint.
+    /// Whether session affinity applies. A gateway cannot see the client, so the caller names the endpoint.
     kept: bool,
 }
 
@@ -187,12 +187,12 @@ impl<'a> Exposed<'a> {
         }
     }
 
-    /// Which of them the endpoint serves, with its target ports.
+    /// The exposed ports that the endpoint serves, with their target ports.
     fn of_endpoint(&self, endpoint: &Endpoint) -> impl Iterator<Item = (&'a Port, u16)> {
         endpoint.ports.iter().filter_map(|(name, target)| Some((*self.ports.get(name)?, *target)))
     }
 
-    /// The names of those that gateways carry.
+    /// The names of the endpoint's ports that gateways forward (TCP only).
     fn carried(&self, endpoint: &Endpoint) -> impl Iterator<Item = &'a PortName> {
         let tcp = self.of_endpoint(endpoint).filter(|(port, _)| port.protocol == Protocol::Tcp);
         tcp.map(|(port, _)| &port.name)
@@ -202,7 +202,8 @@ impl<'a> Exposed<'a> {
         self.headless || self.of_endpoint(endpoint).next().is_some()
     }
 
-    /// Whether connections go there, be it only while nothing is ready. A headless name leads to what is ready alone.
+    /// Whether the endpoint can receive connections, at least while nothing is ready. Headless names resolve only to ready
+    /// endpoints.
     fn takes(&self, endpoint: &Endpoint) -> bool {
         endpoint.ready || (endpoint.draining && !self.headless)
     }
@@ -221,8 +222,8 @@ impl<'a> Exposed<'a> {
     }
 }
 
-/// A cluster's own candidates for an import, from its own catalog: the same as the store computes from the same endpoints.
-/// `strict` is what the store says of the export.
+/// Computes a cluster's local candidates for an import from its own catalog, exactly as the store would. `strict` comes from
+/// the store's export status.
 pub fn at_home<'a>(
     import: &Import,
     cluster: &ClusterName,
@@ -247,17 +248,17 @@ impl<'a> Meeting<'a> {
         endpoint.network.as_ref().unwrap_or(&self.exporter.network)
     }
 
-    /// Whether places of a network are reached directly.
+    /// Whether endpoints in a network are reached without a gateway.
     fn near(&self, network: &NetworkName) -> bool {
         self.tier == Tier::Local || *network == self.importer.network
     }
 
-    /// Whether gateways keep away from an endpoint.
+    /// Whether gateways skip an endpoint because it is stray.
     fn is_shunned(&self, endpoint: &Endpoint) -> bool {
         self.strict && endpoint.stray
     }
 
-    /// Counts what stands behind the gateways of each far network.
+    /// Counts the endpoints behind the gateways of each remote network.
     fn gather(&mut self, shard: &'a Shard) {
         let mut all: BTreeMap<(&NetworkName, Draining), Behind<'a>> = BTreeMap::new();
         let led = |endpoint: &&Arc<Endpoint>| self.exposed.takes(endpoint) && !self.is_shunned(endpoint);
@@ -271,7 +272,8 @@ impl<'a> Meeting<'a> {
         self.behind = all;
     }
 
-    /// What the gateways of a network lead to: they choose what is ready themselves.
+    /// The endpoints behind a network's gateways: the ready ones, or else the draining ones, as the gateways themselves
+    /// choose.
     fn behind(&self, network: &'a NetworkName) -> Option<(&Behind<'a>, Draining)> {
         [false, true]
             .into_iter()
@@ -338,7 +340,8 @@ impl<'a> Meeting<'a> {
         Outcome::Chosen(Candidate { draining, cluster: self.exporter.name.clone(), tier: self.tier, path })
     }
 
-    /// One gateway's share of each port. Ready gateways split the endpoints by weight; draining ones split them again, equally.
+    /// One gateway's share of each port. Ready gateways split the endpoints by weight. Draining gateways split the same
+    /// endpoints equally.
     fn shares(&self, gateway: &'a Gateway) -> Vec<(&'a PortName, gateway_weights::Share)> {
         let serving = self.serving.get(&gateway.network).into_iter().flatten();
         let group: Vec<_> = serving.filter(|other| other.ready == gateway.ready).collect();
@@ -357,7 +360,7 @@ impl<'a> Meeting<'a> {
 
 impl<'a> Behind<'a> {
     fn add(&mut self, endpoint: &'a Endpoint, exporter: &Cluster, ports: impl Iterator<Item = &'a PortName>) {
-        // Where no proxy of its own answers, its cluster's gateway terminates for it.
+        // The cluster's gateway terminates TLS for an endpoint without a sidecar.
         let is_bare = endpoint.inbound_port.is_none() || endpoint.spiffe_id.is_none();
         for port in ports {
             *self.counts.entry(port).or_default() += 1;
@@ -372,7 +375,8 @@ impl<'a> Behind<'a> {
         self.endpoints.push(endpoint);
     }
 
-    /// By whom each port is answered, where the gateway answers for some endpoints and proxies answer for this port's.
+    /// For each port served by some sidecars, how many endpoints sidecars and the gateway terminate for. Empty if the
+    /// gateway terminates for none.
     fn answered(&self) -> BTreeMap<PortName, Answered> {
         if self.bare.is_empty() {
             return BTreeMap::new();
@@ -385,8 +389,8 @@ impl<'a> Behind<'a> {
         self.counts.iter().filter_map(answered).collect()
     }
 
-    /// The endpoints that a client may ask for by name. One without a hostname is called as its own cluster's DNS calls it: by its
-    /// address, with dashes.
+    /// The endpoints that a client may request by name. One without a hostname is named as in its cluster's DNS: its address
+    /// with dashes.
     fn named(&self) -> Vec<(EndpointId, Option<Hostname>)> {
         let dashed = |endpoint: &Endpoint| {
             Hostname::parse(&endpoint.address.to_string().replace(['.', ':'], "-")).ok()

@@ -1,13 +1,13 @@
-//! Gateways' shares of the endpoints behind them.
+//! Splits the endpoints behind gateways into per-gateway load-balancing weights.
 
 use crate::view::MILLI;
 
 /// One gateway's share of the endpoints of one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Share {
-    /// In whole endpoints, at least 1.
+    /// The share in whole endpoints, at least 1.
     pub(super) weight: u32,
-    /// In thousandths of an endpoint, if the weight of this or another gateway was rounded up to 1.
+    /// The share in thousandths of an endpoint. Set if the weight of this or another gateway was rounded up to 1.
     pub(super) milli: Option<u32>,
 }
 
@@ -18,15 +18,15 @@ pub(super) fn share(endpoints: u32, weights: &[u32], index: usize) -> Share {
     Share { weight: whole[index].max(1), milli }
 }
 
-/// Splits `total` in proportion to `weights`: the shares sum to `total` exactly (largest remainder; of equal
-/// remainders the earlier wins). All shares are 0 when all weights are.
+/// Splits `total` in proportion to `weights` by the largest remainder method, so the shares sum to exactly `total`. Ties go
+/// to the earlier weight. If all weights are 0, all shares are 0.
 fn split(total: u32, weights: &[u32]) -> Vec<u32> {
     let sum: u64 = weights.iter().map(|w| u64::from(*w)).sum();
     if sum == 0 {
         return vec![0; weights.len()];
     }
     let exact = |w: &u32| u64::from(total) * u64::from(*w);
-    // A share is at most `total`, so it fits.
+    // A share is at most `total`, so it fits in a `u32`.
     let mut shares: Vec<u32> =
         weights.iter().map(|w| u32::try_from(exact(w) / sum).unwrap_or(total)).collect();
     let given: u32 = shares.iter().sum();

@@ -1,4 +1,4 @@
-//! Who imports from whom.
+//! Decides which cluster imports from which.
 
 use crate::identity::ClusterId;
 use crate::model::endpoint::GatewayAddress;
@@ -6,7 +6,7 @@ use crate::model::service::Invalid;
 use crate::name::{ClusterName, Namespace};
 use crate::state::{Cluster, Shard, State};
 
-/// Why an export does not count for an importer.
+/// Why an export is not visible to an importer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Uncounted {
     Invalid(Invalid),
@@ -35,12 +35,12 @@ impl Uncounted {
     }
 }
 
-/// Whether a cluster imports into a namespace: the namespace exists in it and its grant covers it.
+/// Whether a cluster imports into a namespace: the cluster has the namespace, and its import grant covers it.
 pub(crate) fn wants(importer: &Cluster, namespace: &Namespace) -> bool {
     importer.interest.contains(namespace) && importer.imports.covers(namespace)
 }
 
-/// Whether an export counts for an importer. A cluster always sees its own.
+/// Checks that an export is visible to an importer. A cluster always sees its own exports.
 pub(crate) fn counts(shard: &Shard, exporter: ClusterId, importer: &Cluster) -> Result<(), Uncounted> {
     if let Err(reason) = &shard.export.spec {
         return Err(Uncounted::Invalid(*reason));
@@ -58,7 +58,7 @@ pub(crate) fn imports_from(state: &State, importer: &Cluster, exporter: ClusterI
     if importer.id == exporter || importer.interest.is_empty() {
         return false;
     }
-    // Services come in order, so one namespace is judged once.
+    // Services are sorted, so each namespace is checked once.
     let mut judged: Option<(&Namespace, bool)> = None;
     state.services_of(exporter).any(|service| {
         let wanted = match judged {
@@ -70,8 +70,8 @@ pub(crate) fn imports_from(state: &State, importer: &Cluster, exporter: ClusterI
     })
 }
 
-/// Whether nobody in a cluster connects to a gateway's address. On Kubernetes, one that means the machine which uses it leads to a
-/// node, whatever another cluster meant by it.
+/// Whether the importer must not dial a gateway address. On Kubernetes, a loopback or link-local address would reach the
+/// importer's own node, whatever the exporter meant.
 pub(super) fn shuns(importer: &Cluster, gateway: &GatewayAddress) -> bool {
     importer.uid.is_some() && gateway.is_of_machine()
 }

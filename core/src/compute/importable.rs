@@ -1,4 +1,4 @@
-//! Who imports what, without the views: for those who only count or list it.
+//! Counts and lists imports without computing views.
 
 use super::{counts, wants};
 use crate::identity::ClusterId;
@@ -16,23 +16,23 @@ fn is_counted(exporter: ClusterId, shard: &Shard, importer: &Cluster) -> bool {
     counts(shard, exporter, importer).is_ok()
 }
 
-/// The services that can be imported. Made once, it counts the imports of any cluster by its namespaces.
+/// An index of importable services by namespace. Built once, it counts the imports of any cluster.
 #[derive(Debug)]
 pub struct Importable<'a> {
     namespaces: BTreeMap<&'a Namespace, Services<'a>>,
 }
 
-/// The services of one namespace.
+/// The exported services of one namespace.
 #[derive(Debug, Default)]
 struct Services<'a> {
-    /// How many anybody may import.
+    /// The number of services that any cluster may import.
     open: usize,
-    /// The exports of each of the others: invalid, or only for certain clusters.
+    /// The exports of each remaining service, which are invalid or restricted to certain clusters.
     others: Vec<Vec<(ClusterId, &'a Shard)>>,
 }
 
 impl<'a> Importable<'a> {
-    /// In this state.
+    /// Builds the index from a state.
     #[must_use]
     pub fn of(state: &'a State) -> Self {
         let mut namespaces: BTreeMap<&'a Namespace, Services<'a>> = BTreeMap::new();

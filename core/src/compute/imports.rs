@@ -1,4 +1,4 @@
-//! The merge of exports into one import, with its conflicts (KEP-1645).
+//! Merges exports into one import, and reports their conflicts (KEP-1645).
 
 use super::{conflicts, ports};
 use crate::identity::ClusterId;
@@ -8,23 +8,23 @@ use crate::state::{Shard, State};
 use crate::view::Conflict;
 use std::collections::BTreeSet;
 
-/// What the exports of one service merge to.
+/// The result of merging the exports of one service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merged {
-    /// The properties that importers see.
+    /// The merged properties that importers see.
     pub spec: ExportSpec,
     /// The cluster of the oldest export, whose properties win.
     pub oldest: ClusterName,
-    /// Every cluster that exports it validly.
+    /// All clusters with a valid export of the service.
     pub clusters: BTreeSet<ClusterName>,
-    /// The conflicts; every constituent export takes part in each.
+    /// The conflicts. Each one applies to every merged export.
     pub conflicts: Vec<Conflict>,
 }
 
-/// A valid export in the merge.
+/// A valid export to merge, with its cluster's name.
 pub(super) type Voice<'a> = (&'a ClusterName, &'a ExportSpec);
 
-/// The exports of a service that pass, oldest first, merged. `None` when none of them is valid.
+/// Merges the exports of a service that pass `counted`, oldest first. `None` if none is valid.
 pub(super) fn merge_all(
     state: &State,
     service: &ServiceKey,
@@ -39,7 +39,7 @@ pub(super) fn merge_all(
     merge(&exports)
 }
 
-/// Merges the exports of one service, oldest first. Invalid ones never count; `None` when no valid one is left.
+/// Merges the exports of one service, oldest first. Invalid exports are ignored. Returns `None` if none is valid.
 #[must_use]
 pub fn merge(exports: &[(&ClusterName, &Export)]) -> Option<Merged> {
     let voices: Vec<Voice<'_>> =
@@ -55,8 +55,8 @@ pub fn merge(exports: &[(&ClusterName, &Export)]) -> Option<Merged> {
     Some(Merged { spec, oldest: oldest.clone(), clusters, conflicts })
 }
 
-/// The families of the oldest export, in its order: they are what the addresses of the import are made of, and a younger
-/// export takes none of them away. One that names none (it has no endpoint yet) has no say.
+/// The IP families of the oldest export, in its order. They determine the import's addresses, and a newer export removes
+/// none. An export without families (no endpoint yet) is skipped.
 pub(super) fn families<'a>(voices: &[Voice<'a>]) -> Option<(&'a ClusterName, &'a [IpFamily])> {
     let told = voices.iter().find(|(_, spec)| !spec.ip_families.is_empty())?;
     Some((told.0, &told.1.ip_families))

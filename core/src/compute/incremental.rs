@@ -1,7 +1,7 @@
-//! Which items of which views a change can touch: cost follows change, never size.
+//! Finds the view items that a change can affect, so that cost scales with the change and not with the state.
 //!
-//! [`affected`] names a superset, as tight as is cheap to know. A publisher computes just those items anew
-//! ([`crate::compute::Computation::item`]) and compares. A property test holds it to the full computation.
+//! [`affected`] returns a superset that is cheap to compute. A publisher recomputes only those items
+//! ([`crate::compute::ViewComputation::item`]) and compares. A property test checks this against the full computation.
 
 use crate::apply::events::{ClusterFact, Events};
 use crate::compute::{Computation, counts, wants};
@@ -12,9 +12,9 @@ use crate::view::ViewKey;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The items that may differ between two states, given what happened in between.
+/// The view items that may differ between two states, given the events between them.
 ///
-/// Items of clusters that are no members after are left out: with its membership a cluster's whole view goes.
+/// Items of removed clusters are omitted, because their whole view is dropped.
 #[must_use]
 pub fn affected(before: &State, after: &State, events: &Events) -> BTreeSet<(ClusterId, ViewKey)> {
     let mut reach = Reach {
@@ -45,7 +45,7 @@ mod tests;
 struct Reach<'a> {
     before: Computation<'a>,
     after: Computation<'a>,
-    /// Clusters whose verdict may have turned.
+    /// Clusters whose standing may have changed.
     suspects: BTreeSet<ClusterId>,
     items: BTreeSet<(ClusterId, ViewKey)>,
 }
@@ -59,12 +59,12 @@ impl<'a> Reach<'a> {
         self.both().into_iter().filter_map(move |state| state.clusters.get(&id))
     }
 
-    /// Only endpoints of a shard changed: whoever imports it, and nobody else.
+    /// Only a shard's endpoints changed, which affects only its importers.
     fn endpoints(&mut self, service: &ServiceKey, exporter: ClusterId) {
         self.imports_of(service, exporter);
     }
 
-    /// An export appeared, changed or went.
+    /// An export was added, changed or removed.
     fn export(&mut self, service: &ServiceKey, exporter: ClusterId) {
         for cluster in self.after.state().interested_in(&service.namespace) {
             if wants(cluster, &service.namespace) {
@@ -72,7 +72,7 @@ impl<'a> Reach<'a> {
                 self.pair(cluster.id, exporter);
             }
         }
-        // The conflicts are every exporter's; a removed export leaves its own exporter's view.
+        // Conflicts affect every exporter, and a removed export leaves its exporter's view.
         self.items.insert((exporter, ViewKey::Export(service.clone())));
         self.statuses(service);
         self.suspects.insert(exporter);
@@ -98,8 +98,8 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// A member came or went. Its shards have events of their own, which also part it from those who imported from it;
-    /// what is left is what it wanted, and its word.
+    /// A member joined or was removed. Its shards have their own events, which also cover its importers. That leaves its
+    /// interest and its witness reports.
     fn membership(&mut self, id: ClusterId) {
         let namespaces: BTreeSet<Namespace> =
             self.either(id).flat_map(|c| c.interest.iter().cloned()).collect();
@@ -113,7 +113,7 @@ impl<'a> Reach<'a> {
         self.lease(id);
     }
 
-    /// Imports turn only on whether there is a bundle, not on which: every peer gets the bundle itself.
+    /// Imports depend only on whether a bundle exists. Peer items carry the bundle's content.
     fn bundle(&mut self, id: ClusterId) {
         let had = |state: &State| state.clusters.get(&id).is_some_and(|cluster| cluster.bundle.is_some());
         let [before, after] = self.both();
@@ -134,7 +134,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// A cluster began or ceased to import into a namespace.
+    /// A cluster started or stopped importing into a namespace.
     fn wanted(&mut self, id: ClusterId, namespace: &Namespace) {
         for state in self.both() {
             for service in state.services_in(namespace) {
@@ -148,7 +148,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// A lease turned: the verdict on the cluster may turn with it, and those that it bears witness on.
+    /// A lease changed, which may change the standing of its cluster and of the clusters it witnesses.
     fn lease(&mut self, id: ClusterId) {
         self.suspects.insert(id);
         let targets: Vec<ClusterId> =
@@ -156,7 +156,7 @@ impl<'a> Reach<'a> {
         self.suspects.extend(targets);
     }
 
-    /// A lane turned: its reporter's own imports from that cluster, and perhaps the verdict.
+    /// A lane changed, which affects the reporter's imports from the target and possibly the target's standing.
     fn lane(&mut self, reporter: ClusterId, target: ClusterId) {
         let verdict = |state: &State| {
             let lane = state.clusters.get(&reporter)?.lanes.get(&target)?;
@@ -172,7 +172,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// A verdict that turned touches whoever imports from the cluster or exports to it.
+    /// A changed standing affects every cluster that imports from or exports to that cluster.
     fn verdicts(&mut self) {
         for id in std::mem::take(&mut self.suspects) {
             if self.may_turn(id) && self.before.standing(id) != self.after.standing(id) {
@@ -182,7 +182,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Witnesses matter only to a lapsed lease.
+    /// Witnesses affect a cluster's standing only if its lease has expired.
     fn may_turn(&self, id: ClusterId) -> bool {
         let live =
             |state: &State| matches!(state.clusters.get(&id).map(|c| c.lease), Some(Lease::Live { .. }));
@@ -190,7 +190,7 @@ impl<'a> Reach<'a> {
         !(live(before) && live(after))
     }
 
-    /// The imports that every importer of a cluster has from it.
+    /// Marks all imports of this exporter's services, in every importer.
     fn exports_of(&mut self, exporter: ClusterId) {
         let services: Vec<ServiceKey> = self.after.state().services_of(exporter).cloned().collect();
         for service in &services {
@@ -198,7 +198,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// One import that comes from a cluster, in every importer.
+    /// Marks one import from this exporter, in every importer.
     fn imports_of(&mut self, service: &ServiceKey, exporter: ClusterId) {
         let state = self.after.state();
         let Some(shard) = state.shard(service, exporter) else { return };
@@ -209,7 +209,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Everything that a cluster imports.
+    /// Marks all imports of a cluster.
     fn imports_by(&mut self, id: ClusterId) {
         let state = self.after.state();
         let Some(cluster) = state.clusters.get(&id) else { return };
@@ -219,7 +219,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Everything that one cluster imports from another.
+    /// Marks all imports of one cluster from another.
     fn imports_from(&mut self, importer: &Cluster, exporter: ClusterId) {
         let state = self.after.state();
         for service in state.services_of(exporter).filter(|service| wants(importer, &service.namespace)) {
@@ -233,7 +233,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// A cluster as its peers see it.
+    /// Marks the cluster's peer item in the views of related clusters.
     fn seen_by_peers(&mut self, id: ClusterId) {
         for other in self.after.state().clusters.keys().copied().filter(|other| *other != id) {
             if related(&self.before, id, other) || related(&self.after, id, other) {
@@ -242,7 +242,7 @@ impl<'a> Reach<'a> {
         }
     }
 
-    /// Two clusters each as the other sees it, where their relation turned.
+    /// Marks the peer items of both clusters if their import relation changed.
     fn pair(&mut self, importer: ClusterId, exporter: ClusterId) {
         if imports(&self.before, importer, exporter) != imports(&self.after, importer, exporter) {
             self.see(importer, exporter);

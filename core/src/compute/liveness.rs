@@ -1,4 +1,4 @@
-//! The verdict on a cluster: a pure function over evidence that arrived in commands.
+//! Decides a cluster's standing, as a pure function of the evidence in the replicated state.
 
 use crate::compute::imports_from;
 use crate::identity::ClusterId;
@@ -7,50 +7,50 @@ use crate::state::{Cluster, LaneVerdict, Lease, State};
 use crate::time::Millis;
 use crate::view::Standing;
 
-/// The verdict on one cluster, with all the evidence it rests on.
+/// A cluster's standing, with the evidence for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Liveness {
-    /// The verdict.
+    /// The cluster's standing.
     pub standing: Standing,
-    /// The lease.
+    /// The cluster's lease state.
     pub lease: Lease,
-    /// Everyone who could bear witness, and whether they count.
+    /// Every potential witness, and whether its report counts.
     pub witnesses: Vec<Witness>,
-    /// Witnesses that say up.
+    /// The number of witnesses that report the lane as up.
     pub up: u32,
-    /// Witnesses that say down.
+    /// The number of witnesses that report the lane as down.
     pub down: u32,
 }
 
-/// One cluster's evidence on another.
+/// One cluster's report on whether it reaches another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Witness {
-    /// Who says it.
+    /// The reporting cluster.
     pub cluster: ClusterName,
-    /// What it says, and since when; else why it does not count.
+    /// The reported verdict and since when it holds, or why the report does not count.
     pub says: Result<(LaneVerdict, Millis), NoWitness>,
 }
 
-/// Why a cluster's evidence does not count.
+/// The reason why a cluster does not count as a witness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoWitness {
-    /// Its own lease is not live.
+    /// The witness's own lease is not live.
     NoLease,
-    /// It has not reported on the cluster since its agent started.
+    /// The witness has not reported on the cluster since its agent started.
     NoReport,
 }
 
-/// The verdict on a cluster, with the evidence.
+/// Computes a cluster's standing, with the evidence.
 ///
-/// Its witnesses are the clusters other than itself that import from it, hold a live lease and have reported on it
-/// since their agent started. It is withdrawn when its lease lapsed AND at least one witness says down AND more say down than
-/// up. A tie or no witness withdraws nothing. A stranger never held a lease.
+/// Witnesses are the other clusters that import from it, hold a live lease and have reported on it since their agent
+/// started. It is withdrawn when its lease expired AND at least one witness reports down AND more report down than up. A tie
+/// or no witness withdraws nothing. A non-member counts as never having held a lease.
 #[must_use]
 pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     let lease = state.clusters.get(&cluster).map_or(Lease::Never, |cluster| cluster.lease);
     let importers = state.clusters.values().filter(|other| imports_from(state, other, cluster));
     let mut witnesses: Vec<Witness> = importers.map(|other| hear(other, cluster)).collect();
-    // By name, as people read them; the state has them in the order in which they joined.
+    // Sort by name for display. The state lists clusters in join order.
     witnesses.sort_by(|one, other| one.cluster.cmp(&other.cluster));
     let says =
         |verdict| witnesses.iter().filter(|w| matches!(w.says, Ok((said, _)) if said == verdict)).count();
@@ -58,7 +58,7 @@ pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     Liveness { standing: judge(lease, up, down), lease, witnesses, up, down }
 }
 
-/// The verdict alone; the witnesses are heard only where they matter.
+/// Computes only the standing, and consults witnesses only for an expired lease.
 pub(crate) fn standing(state: &State, cluster: ClusterId) -> Standing {
     match state.clusters.get(&cluster).map(|cluster| cluster.lease) {
         Some(Lease::Live { .. }) => Standing::Live,
@@ -71,7 +71,7 @@ fn judge(lease: Lease, up: u32, down: u32) -> Standing {
     match lease {
         Lease::Live { .. } => Standing::Live,
         Lease::Lapsed { .. } if down > 0 && down > up => Standing::Withdrawn,
-        // Who never opened a session never exported anything that could be withdrawn.
+        // A cluster that never opened a session has no exports to withdraw.
         Lease::Lapsed { .. } | Lease::Never => Standing::Suspect,
     }
 }

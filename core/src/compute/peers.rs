@@ -1,5 +1,5 @@
-//! The other clusters, as one of them sees them. What leads to a cluster, and its bundle, goes only to those that have to do
-//! with it.
+//! Computes the peers in a cluster's view. Gateways, probe endpoints and bundles go only to clusters with an import or
+//! export relation.
 
 use super::Computation;
 use super::import_relation::shuns;
@@ -8,8 +8,8 @@ use crate::state::Cluster;
 use crate::view::{Peer, Standing};
 use std::sync::Arc;
 
-/// Another member: in full where this one imports from it (and therefore probes it, also while it is withdrawn) or exports to
-/// it, else by name alone. That it is there says that it was not removed, which ends what is open to it.
+/// Returns another member: in full if this cluster imports from it (and so probes it, even while withdrawn) or exports to
+/// it, otherwise by name only. The entry shows that the member was not removed; removal closes the connections to it.
 pub(super) fn peer(computation: &Computation<'_>, own: &Cluster, name: &ClusterName) -> Option<Peer> {
     let other = computation.state().cluster_named(name).filter(|other| other.id != own.id)?;
     let exports_to_us = computation.imports_from(own, other.id);

@@ -1,22 +1,22 @@
-//! The union of ports, and which of them an exporter really has. A port is its protocol and its number: what a cluster calls it
-//! decides nothing.
+//! Merges the ports of exports, and finds which merged ports an exporter has. A port is identified by protocol and number,
+//! not by name.
 
 use super::imports::Voice;
 use crate::model::service::{Port, Protocol};
 use crate::name::{ClusterName, PortName};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What makes a port one and the same in every cluster.
+/// The identity of a port across clusters.
 pub(super) type Number = (Protocol, u16);
 
-/// The number of a port.
+/// The protocol and number of a port.
 pub(super) fn number(port: &Port) -> Number {
     (port.protocol, port.port)
 }
 
-/// The union of port lists, oldest list first. A port has the name that the oldest list with it gives it. Of one name with two
-/// numbers the older number keeps it, and the younger is left out. Where several ports need names, one without any gets that of a
-/// younger list, or else one is made; so does one whose name the same number has in another protocol.
+/// Merges port lists, oldest first. A port takes its name from the oldest list that has it. If two numbers share a name, the
+/// older keeps it and the newer is dropped. With several ports, an unnamed port takes a name from a newer list or gets a
+/// generated one. So does a port whose name belongs to the same number in another protocol.
 pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
     let mut owners: BTreeMap<&PortName, Number> = BTreeMap::new();
     let mut names: BTreeMap<Number, &PortName> = BTreeMap::new();
@@ -47,17 +47,17 @@ pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
     ports
 }
 
-/// A name that no other port has. It begins with no protocol: meshes take such a prefix for what the port speaks.
+/// Generates a unique port name. It has no protocol prefix, because meshes read such a prefix as the application protocol.
 fn made(port: &Port, taken: &mut BTreeSet<PortName>) -> Option<PortName> {
     let name = format!("port-{}-{}", port.port, port.protocol.as_str().to_ascii_lowercase());
-    // Somebody may have called another port so.
+    // Another port may already have this name.
     let others = (2..).map(|n: u32| format!("{name}-{n}"));
     let mut names = std::iter::once(name.clone()).chain(others).filter_map(|n| PortName::parse(&n).ok());
     names.find(|name| taken.insert(name.clone()))
 }
 
-/// In what the exporters' ports contradict each other, for people: one port that has several names or application protocols, and
-/// one name that several ports have.
+/// Describes the exporters' port conflicts: one port with several names or application protocols, or one name on several
+/// ports.
 pub(super) fn contradictions(voices: &[Voice<'_>], merged: &[Port]) -> Vec<String> {
     let mut names: BTreeMap<Number, Vec<(&PortName, &ClusterName)>> = BTreeMap::new();
     let mut owners: BTreeMap<&PortName, (Number, &ClusterName)> = BTreeMap::new();
@@ -110,7 +110,7 @@ fn shown((protocol, port): Number) -> String {
     format!("{port}/{protocol}")
 }
 
-/// The merged ports that an exporter itself has, each by the name that the exporter has for it.
+/// The merged ports that an exporter has, keyed by its own port names.
 pub(super) fn exposed<'a>(merged: &'a [Port], own: &'a [Port]) -> BTreeMap<&'a PortName, &'a Port> {
     let merged: BTreeMap<Number, &Port> = merged.iter().map(|port| (number(port), port)).collect();
     own.iter().filter_map(|port| Some((&port.name, *merged.get(&number(port))?))).collect()

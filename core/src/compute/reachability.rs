@@ -1,6 +1,6 @@
-//! Whether an import leads anywhere from the cluster that imports it, for which clients, and what to do where it does not.
+//! Reachability of an import: which clients of the importing cluster can connect, and how to fix it when they cannot.
 //!
-//! Law: conditions, `explain` and proxies ask this module, so that what one promises another does not refuse.
+//! Invariant: conditions, `explain` and proxies all use this module, so they cannot disagree.
 
 use crate::identity::SpiffeId;
 use crate::model::service::{InternalTrafficPolicy, Port, Protocol, ServiceType, Tier};
@@ -8,84 +8,84 @@ use crate::name::ClusterName;
 use crate::view::{Candidate, Import, Path, Unreached};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reason in a condition where no endpoint is ready anywhere.
+/// The condition reason when no cluster has a ready endpoint.
 pub const NO_READY_ENDPOINT: &str = "NoReadyEndpoint";
 
-/// Who takes connections at the addresses of a cluster's imports.
+/// The data plane that accepts connections at the addresses of a cluster's imports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Front {
-    /// kube-proxy does, and sidecars for the pods that have one.
+    /// kube-proxy, plus sidecars for the pods that have one.
     KubeProxy,
-    /// Nobody but sidecars: the cluster is described by manifests.
+    /// Only sidecars, as in a manifest cluster.
     Sidecars,
 }
 
-/// What tells whether an import leads anywhere, beside the import.
+/// The facts besides the import itself that decide its reachability.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ground {
-    /// Who takes connections.
+    /// The importer's data plane.
     pub front: Front,
-    /// Of the import's clusters those that have gateways, which stand in for endpoints without an inbound proxy.
+    /// The import's clusters that have gateways, which terminate TLS for endpoints without a sidecar.
     pub stand_ins: BTreeSet<ClusterName>,
     /// Whether gateways of the importing cluster call other networks for clients without a sidecar.
     pub doors: bool,
 }
 
 impl Ground {
-    /// The ground of an import; `stands_in` says whether a cluster has gateways. Nobody calls other networks for clients
-    /// without a sidecar.
+    /// Builds the context for an import, without gateway ports for clients that have no sidecar. `has_gateway` says whether
+    /// a cluster has gateways.
     #[must_use]
     pub fn of(import: &Import, front: Front, stands_in: impl Fn(&ClusterName) -> bool) -> Self {
         let stand_ins = import.clusters.iter().filter(|c| stands_in(c)).cloned().collect();
         Ground { front, stand_ins, doors: false }
     }
 
-    /// The same where gateways of the importing cluster call other networks for such clients, or do not. They take these
-    /// calls from kube-proxy.
+    /// Sets whether the importer's gateways call other networks for clients without a sidecar. This needs kube-proxy, which
+    /// forwards these calls to them.
     #[must_use]
     pub fn with_doors(self, doors: bool) -> Self {
         Ground { doors: doors && self.front == Front::KubeProxy, ..self }
     }
 }
 
-/// How a sidecar gets to an endpoint of its own network.
+/// How a sidecar reaches an endpoint in its own network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Door {
-    /// By the endpoint's inbound proxy, at this port.
+    /// Through the endpoint's sidecar, at this inbound port.
     Inbound(u16),
-    /// By a gateway of its cluster, which stands in for an inbound proxy.
+    /// Through a gateway of the endpoint's cluster, which terminates TLS for it.
     StandIn,
 }
 
-/// The door of an endpoint with this inbound proxy; `stand_ins` says whether its cluster has gateways that connect to it. Where
-/// there is none a sidecar refuses its client: it sends nothing in plain text.
+/// Chooses how to reach an endpoint. `terminating_gateways` says whether its cluster has gateways that connect to it. On
+/// `None` a sidecar refuses its client, because it never sends plaintext.
 #[must_use]
 pub fn door(inbound_port: Option<u16>, stand_ins: bool) -> Option<Door> {
     inbound_port.map(Door::Inbound).or(stand_ins.then_some(Door::StandIn))
 }
 
-/// Who gets to a candidate.
+/// Which clients can reach a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Access {
-    /// Clients that have a sidecar.
+    /// Whether clients with a sidecar can connect, or the reason why not.
     pub with_sidecar: Result<(), Unreached>,
-    /// Clients that have none.
+    /// Clients that have no sidecar.
     pub without: Result<(), Unreached>,
 }
 
-/// Clients of an importing cluster.
+/// A group of clients in an importing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Clients {
-    /// All of them.
+    /// All reasons.
     All,
-    /// Those that have a sidecar.
+    /// Clients with a sidecar.
     WithSidecar,
-    /// Those that have none.
+    /// Clients without a sidecar.
     WithoutSidecar,
 }
 
 impl Clients {
-    /// That they do not get to something, which follows.
+    /// The start of a sentence that says these clients cannot reach something.
     #[must_use]
     pub fn are_kept_from(self) -> &'static str {
         match self {
@@ -97,11 +97,11 @@ impl Clients {
 }
 
 impl Access {
-    /// Who does not get there, and why; `None` where everybody does.
+    /// Which clients cannot reach the candidate, and why. `None` if all can.
     #[must_use]
     pub fn gap(&self, front: Front) -> Option<(Clients, Unreached)> {
         match (self.with_sidecar, self.without, front) {
-            // Where nobody but sidecars takes connections there are no other clients.
+            // In a sidecar-only cluster, every client has a sidecar.
             (with, _, Front::Sidecars) => with.err().map(|why| (Clients::All, why)),
             (Ok(()), without, _) => without.err().map(|why| (Clients::WithoutSidecar, why)),
             (Err(why), Ok(()), _) => Some((Clients::WithSidecar, why)),
@@ -109,7 +109,7 @@ impl Access {
         }
     }
 
-    /// Who gets to one of two places.
+    /// Which clients can reach at least one of two candidates.
     fn or(self, other: Access) -> Access {
         let better = |a: Result<(), Unreached>, b: Result<(), Unreached>| match (a, b) {
             (Err(a), Err(b)) => Err(a.min(b)),
@@ -122,12 +122,12 @@ impl Access {
     }
 }
 
-/// Nobody gets there.
+/// Access for a candidate that no client can reach.
 fn nobody(why: Unreached) -> Access {
     Access { with_sidecar: Err(why), without: Err(why) }
 }
 
-/// Who gets to a candidate of an import.
+/// Computes which clients can reach a candidate of an import.
 #[must_use]
 pub fn access(import: &Import, candidate: &Candidate, ground: &Ground) -> Access {
     let serves = |tcp: bool| {
@@ -139,7 +139,7 @@ pub fn access(import: &Import, candidate: &Candidate, ground: &Ground) -> Access
     };
     let headless = import.service_type == ServiceType::Headless;
     let (inbound, identity, stray) = match &candidate.path {
-        // Clients connect to what the name answers, past any sidecar.
+        // Clients connect directly to the addresses from DNS, bypassing any sidecar.
         Path::Direct { .. } if headless => return Access { with_sidecar: Ok(()), without: Ok(()) },
         Path::Gateway { .. } => return across(import, ground, serves(true)),
         Path::Direct { inbound_port, spiffe_id, stray, .. } => (*inbound_port, spiffe_id, *stray),
@@ -155,13 +155,14 @@ pub fn access(import: &Import, candidate: &Candidate, ground: &Ground) -> Access
             by_sidecar(inbound, identity.as_ref(), stray, ground.stand_ins.contains(&candidate.cluster))
         }
         Front::Sidecars => Err(Unreached::NotTcp),
-        // Sidecars take nothing but TCP; the rest goes as if there were none.
+        // Sidecars capture only TCP. Other protocols behave as without a sidecar.
         Front::KubeProxy => without,
     };
     Access { with_sidecar, without }
 }
 
-/// Who gets to a cluster of another network, whose gateways carry a port of the import or none.
+/// Computes which clients can reach a cluster in another network. `carried` says whether its gateways forward any port of
+/// the import.
 fn across(import: &Import, ground: &Ground, carried: bool) -> Access {
     let headless = import.service_type == ServiceType::Headless;
     if headless && !ground.doors {
@@ -172,7 +173,7 @@ fn across(import: &Import, ground: &Ground, carried: bool) -> Access {
     }
     let without = match import.internal_traffic_policy {
         _ if !ground.doors => Err(Unreached::NoSidecar),
-        // The policy says nothing of a name that answers with the endpoints themselves.
+        // The policy does not apply to a headless name, which resolves to the endpoints themselves.
         InternalTrafficPolicy::Local if !headless => Err(Unreached::KeptLocal),
         _ => Ok(()),
     };
@@ -186,7 +187,7 @@ fn by_sidecar(
     gateway: bool,
 ) -> Result<(), Unreached> {
     match door(inbound, gateway && !stray) {
-        // Nobody could prove to be an endpoint without an identity.
+        // An endpoint without an identity cannot be authenticated.
         Some(Door::Inbound(_)) if identity.is_none() => Err(Unreached::NoProxy),
         Some(Door::Inbound(_) | Door::StandIn) => Ok(()),
         None if gateway => Err(Unreached::NotAllowed),
@@ -194,21 +195,21 @@ fn by_sidecar(
     }
 }
 
-/// Why an import leads nowhere.
+/// Why no client can reach an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutOfReach {
-    /// The reasons, joined by commas.
+    /// The condition reasons, separated by commas.
     pub reason: String,
-    /// For people: the clusters, why, and the way out.
+    /// For users: the clusters, the cause and the fix.
     pub message: String,
 }
 
-/// The clusters of an import that clients do not get to, though some client gets to one of them.
+/// The exporters that some clients cannot reach, although the import as a whole is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Gaps(BTreeMap<(Clients, Unreached), BTreeSet<ClusterName>>);
 
 impl Gaps {
-    /// A sentence for each, without a full stop.
+    /// One sentence per gap, without a full stop.
     #[must_use]
     pub fn sentences(&self) -> Vec<String> {
         let told = self.0.iter().map(|((clients, why), clusters)| {
@@ -218,17 +219,17 @@ impl Gaps {
     }
 }
 
-/// Whether a client of the importing cluster can connect to a service, and which ones can not.
+/// Checks that some client of the importing cluster can connect to a service, and returns the clients that cannot.
 ///
 /// # Errors
-/// When none can: no endpoint is ready, or none of those that are is reached from here.
+/// Fails if no client can: no endpoint is ready, or no ready one is reachable from here.
 pub fn reach(import: &Import, ground: &Ground) -> Result<Gaps, OutOfReach> {
     let helped = |why: Unreached| if ground.doors { why } else { of_headless(import, why) };
     let unseen = import.unreached.iter().map(|(cluster, why)| (cluster, nobody(helped(*why))));
     let mut clusters: BTreeMap<&ClusterName, Access> = unseen.collect();
     for candidate in &import.candidates {
         let access = match candidate.tier {
-            // A last resort is tried, and not promised.
+            // An avoided candidate is tried as a last resort, but does not count as reachable.
             Tier::Avoided => nobody(Unreached::LaneDown),
             Tier::Local | Tier::Remote => access(import, candidate, ground),
         };
@@ -246,7 +247,8 @@ pub fn reach(import: &Import, ground: &Ground) -> Result<Gaps, OutOfReach> {
     if reached { Ok(Gaps(gaps)) } else { Err(nowhere(import, gaps)) }
 }
 
-/// No gateway and no port there helps a headless name in another network, while this cluster has no gateway itself.
+/// For a headless import in another network, reports the root cause: without a gateway in this cluster, a remote gateway or
+/// TCP port would not help.
 fn of_headless(import: &Import, why: Unreached) -> Unreached {
     match why {
         Unreached::NoGateway | Unreached::NotTcp if import.service_type == ServiceType::Headless => {

@@ -1,4 +1,4 @@
-//! Why a view is as it is: every candidate, chosen or not, with its reason. What `explain` shows.
+//! The explanation of a view, as `explain` shows it: every endpoint and gateway, whether it was chosen, and why.
 
 use crate::compute::liveness::Liveness;
 use crate::compute::reachability::{Access, Front, Gaps, OutOfReach};
@@ -11,45 +11,45 @@ use crate::view::{Candidate, Conflict};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Everything that was weighed for one service and one importer.
+/// The explanation of one service for one importer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceReport {
-    /// The service.
+    /// The service that this report explains.
     pub service: ServiceKey,
-    /// The importer.
+    /// The importing cluster.
     pub importer: ClusterName,
-    /// The revision of the state that was weighed.
+    /// The revision of the evaluated state.
     pub revision: Revision,
-    /// Why the importer does not get the service at all; `None` when it does.
+    /// The reason why the cluster does not import the service, or `None` if it does.
     pub not_imported: Option<NotImported>,
     /// Every exporting cluster, oldest export first.
     pub exports: Vec<ExportReport>,
     /// The conflicts between the exports.
     pub conflicts: Vec<Conflict>,
-    /// Where callers go first, where the service's owner chose; else the importer says.
+    /// The traffic policy set by the service's owner. If `None`, the importer's policy applies.
     pub traffic: Option<Traffic>,
     /// Whether the import is headless, so that callers choose among all endpoints themselves.
     pub headless: bool,
-    /// Who takes connections at the addresses of the importer's imports.
+    /// The importer's data plane.
     pub front: Front,
-    /// Whether clients of the importer can connect; `None` where it does not import the service. Its ServiceImport says the
-    /// same by its condition `Ready`.
+    /// Whether the importer's clients can connect. `None` if it does not import the service. The ServiceImport's `Ready`
+    /// condition reports the same.
     pub reach: Option<Result<Gaps, OutOfReach>>,
-    /// Every endpoint and gateway of every exporter.
+    /// The decision for each endpoint and gateway of every exporter.
     pub decisions: Vec<Decision>,
 }
 
-/// Why a whole view is as it is: one report for every service that anybody exports.
+/// The explanation of a whole view: one report per exported service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// The reports.
+    /// The report for each service.
     pub services: BTreeMap<ServiceKey, ServiceReport>,
 }
 
 /// Why a cluster does not import a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotImported {
-    /// Nobody exports it validly to this cluster.
+    /// No cluster has a valid export for this importer.
     NoExport,
     /// The namespace does not exist in the importer (namespace sameness).
     NoNamespace,
@@ -60,114 +60,115 @@ pub enum NotImported {
 /// One exporting cluster in a report.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExportReport {
-    /// The cluster.
+    /// The exporting cluster.
     pub cluster: ClusterName,
-    /// Its place in first-observed order.
+    /// The export's rank in first-observed order.
     pub observed: u64,
-    /// Whether the export counts for this importer; else why not, as a sentence.
+    /// Whether the export is available to this importer, or the reason why not.
     pub counted: Result<(), String>,
-    /// The verdict on the cluster, with its evidence.
+    /// The exporting cluster's standing, with its evidence.
     pub liveness: Liveness,
 }
 
-/// One decision about one place that a connection could go to.
+/// The decision on one endpoint or gateway.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
-    /// The cluster that has it.
+    /// The exporting cluster.
     pub cluster: ClusterName,
-    /// What it is.
+    /// The endpoint or gateway.
     pub subject: Subject,
-    /// What became of it.
+    /// Whether it was chosen.
     pub outcome: Outcome,
-    /// Who gets there, where it was chosen.
+    /// Which clients can reach it, if it was chosen.
     pub access: Option<Access>,
 }
 
-/// What a decision is about.
+/// The endpoint or gateway that a decision applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// An endpoint.
+    /// The decision applies to an endpoint.
     Endpoint {
-        /// Its id.
+        /// The endpoint's ID.
         id: EndpointId,
-        /// Its address.
+        /// The endpoint's IP address.
         address: IpAddr,
-        /// Where it is.
+        /// Its region and zone.
         locality: Locality,
-        /// Its identity.
+        /// The endpoint's SPIFFE ID.
         spiffe_id: Option<SpiffeId>,
-        /// The port of its inbound proxy, where it has one.
+        /// The inbound port of the endpoint's sidecar, if it has one.
         inbound_port: Option<u16>,
     },
-    /// A gateway, by its address as text.
+    /// The decision applies to a gateway.
     Gateway {
-        /// `host:port`.
+        /// The gateway's address, as `host:port`.
         address: String,
-        /// Where it is.
+        /// Its region and zone.
         locality: Locality,
     },
 }
 
-/// What became of a candidate.
+/// The outcome for an endpoint or gateway.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
     reason = "most endpoints are chosen, and a box would cost each an allocation"
 )]
 pub enum Outcome {
-    /// It is in the view.
+    /// The target is a candidate in the view.
     Chosen(Candidate),
     /// An endpoint that is reached through the chosen gateways of its cluster.
     BehindGateway,
-    /// It is not in the view.
+    /// The target is not in the view.
     Rejected(Rejection),
 }
 
-/// Why a place is not in a view.
+/// Why an endpoint or gateway is not in a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {
     /// The endpoint is not ready.
     NotReady,
-    /// The endpoint's pod ends, and the gateways before it lead to ready ones.
+    /// The endpoint's pod is terminating, and its gateways have ready endpoints.
     Draining,
-    /// Its cluster was withdrawn: the lease lapsed and the witnesses outvoted it.
+    /// The cluster is withdrawn: its lease expired and most witnesses report it down.
     ClusterWithdrawn,
-    /// It has none of the import's ports.
+    /// The endpoint has none of the import's ports.
     NoPort,
-    /// It is in another network and its cluster has no ready gateway there.
+    /// The endpoint is in another network, and its cluster has no ready gateway there.
     NoGateway,
-    /// It is in another network and serves no port of TCP, which is all that gateways carry.
+    /// The endpoint is in another network and serves no TCP port. Gateways carry only TCP.
     NotCarried,
-    /// It is in another network, its address is no pod's, and its cluster's operator has not allowed it.
+    /// The endpoint is in another network, its address belongs to no pod, and its cluster's operator has not allowed it.
     Stray,
-    /// The importer is a Kubernetes cluster, and the address would mean its own nodes there.
+    /// The importer is a Kubernetes cluster, and the address is loopback or link-local, so it would reach the importer's own
+    /// nodes.
     OwnMachine,
     /// The gateway has no ready endpoint behind it, or a weight of zero.
     NoWeight,
-    /// The service has no endpoint at all that the gateway could lead to.
+    /// The service has no endpoints behind the gateway.
     NoEndpoint,
     /// The export is not valid (see the report's exports).
     Invalid,
-    /// The exporter names its importers, and this is none of them.
+    /// The export's importer list does not include this cluster.
     NotAdmitted,
     /// The importer does not import into the service's namespace (see [`NotImported`]).
     NotWanted,
-    /// The exporter published no trust bundle yet, so nobody can verify it.
+    /// The exporter has not published a trust bundle yet, so its endpoints cannot be verified.
     NoBundle,
     /// The gateway is in the importer's own network or cluster: endpoints are reached directly.
     SameNetwork,
 }
 
-/// Why a cluster does not import into a namespace, as far as the servers know, and the way out.
+/// Explains why a cluster may lack interest in a namespace, as far as the servers know, and how to fix it.
 pub const NO_NAMESPACE: &str = "if there is no such namespace, create it; if there is one, its labels exclude it \
                                 (sealane.dev/import is disabled, or the agent's option --interest-selector asks for others)";
 
-/// Why no proxy connects to an endpoint that is no pod's, and the way out.
+/// Explains why no proxy connects to a stray endpoint, and how to fix it.
 pub const STRAY: &str = "no pod there has its address, and the agent's option --allow-endpoints does not allow it; to reach it, \
                          add the address to this option there";
 
 impl Rejection {
-    /// A sentence for people.
+    /// The message for users.
     #[must_use]
     pub fn message(&self) -> &'static str {
         match self {

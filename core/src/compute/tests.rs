@@ -1,4 +1,4 @@
-//! What a cluster receives, and why. Whole values, by real commands.
+//! Tests of views and reports. They apply real commands and assert whole values.
 
 mod importable;
 mod merging;
@@ -26,7 +26,7 @@ fn names(names: &[&str]) -> BTreeSet<crate::name::ClusterName> {
     names.iter().map(|n| name(n)).collect()
 }
 
-/// West exports `shop/cart` with one endpoint.
+/// A federation in which `west` exports `shop/cart` with one endpoint.
 fn cart(members: &[&str]) -> World {
     let mut world = World::of(members);
     world.put("west", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])]);

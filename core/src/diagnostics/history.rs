@@ -1,8 +1,8 @@
-//! What a command changed, in words for people who look back: the entries of the history.
+//! Describes what a command changed, as human-readable history entries.
 //!
-//! Law: pure, from the state before, the command, the state after and its events. A command that came again changed nothing,
-//! and nothing is told of it. No entry has a secret or the hash of one. What agents wrote stays text, and whoever prints it
-//! escapes it.
+//! Invariant: entries are a pure function of the state before, the command, the state after and its events. A repeated
+//! command changes nothing and yields no entry. No entry contains a secret or its hash. Text from agents stays raw, and the
+//! code that prints it must escape it.
 
 mod catalog;
 mod clusters;
@@ -25,20 +25,20 @@ use crate::state::State;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// How many names a sentence has; the others are counted.
+/// Maximum number of names listed in an entry. The rest are counted.
 const FEW: usize = 5;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// The kinds of changes. Once released, a name is never changed or used for something else.
+        /// The kinds of history entries. A released name is never changed or reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind { $($(#[$doc])* $name,)* }
 
         impl Kind {
-            /// All of them.
+            /// All change kinds.
             pub const ALL: &'static [Kind] = &[$(Kind::$name,)*];
 
-            /// As it is written everywhere.
+            /// The stable external name.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Kind::$name => $text,)* }
@@ -48,19 +48,19 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// The federation began.
+    /// The federation was created.
     FederationCreated = "federation-created",
     /// A server recorded its addresses for the first time.
     ServerAdded = "server-added",
-    /// A server has other addresses.
+    /// A server's addresses changed.
     ServerMoved = "server-moved",
     /// A server was removed.
     ServerRemoved = "server-removed",
-    /// A server began to take part, for the first time or again.
+    /// A server started or restarted.
     ServerStarted = "server-started",
-    /// A server stopped answering another.
+    /// A server stopped responding to another server.
     ServerLost = "server-lost",
-    /// It answers again.
+    /// A lost server responds again.
     ServerReturned = "server-returned",
     /// The servers elected a leader.
     LeaderElected = "leader-elected",
@@ -68,13 +68,13 @@ kinds! {
     VersionRaised = "version-raised",
     /// A join token was created.
     TokenCreated = "token-created",
-    /// A cluster may join by tokens of its issuer, or by others than before.
+    /// A cluster's admission was created or changed.
     ClusterAllowed = "cluster-allowed",
-    /// It may no longer.
+    /// A cluster's admission was removed.
     ClusterNotAllowed = "cluster-not-allowed",
     /// A cluster became a member.
     ClusterJoined = "cluster-joined",
-    /// A member was admitted again, and its former keys ended.
+    /// A member was readmitted, and its previous keys were revoked.
     ClusterReadmitted = "cluster-readmitted",
     /// A cluster was removed.
     ClusterRemoved = "cluster-removed",
@@ -82,38 +82,38 @@ kinds! {
     AgentConnected = "agent-connected",
     /// An agent's connection ended.
     AgentDisconnected = "agent-disconnected",
-    /// An agent was silent for so long that its lease expired.
+    /// An agent sent no heartbeats, and its lease expired.
     LeaseExpired = "lease-expired",
-    /// It was heard again.
+    /// An agent with an expired lease sent a heartbeat.
     LeaseRenewed = "lease-renewed",
-    /// A cluster was withdrawn: others do not call it any more.
+    /// A cluster was withdrawn, so other clusters stop calling it.
     ClusterWithdrawn = "cluster-withdrawn",
-    /// They do again.
+    /// A withdrawn cluster is in use again.
     ClusterReturned = "cluster-returned",
-    /// A cluster does not reach others.
+    /// A cluster's lanes to other clusters went down.
     LaneDown = "lane-down",
-    /// It reaches them again.
+    /// A cluster reaches others again.
     LaneUp = "lane-up",
-    /// A service is exported.
+    /// A cluster started to export a service.
     ExportAdded = "export-added",
-    /// An export says something else of its service.
+    /// An export's properties changed.
     ExportChanged = "export-changed",
-    /// A service is no longer exported.
+    /// A cluster stopped exporting a service.
     ExportRemoved = "export-removed",
-    /// Endpoints came, went or changed.
+    /// Endpoints were added, removed or changed.
     EndpointsChanged = "endpoints-changed",
-    /// A cluster has other gateways, or others are ready.
+    /// A cluster's gateways or their readiness changed.
     GatewaysChanged = "gateways-changed",
-    /// A cluster's network, region or zone is another.
+    /// A cluster's network, region or zone changed.
     PlaceChanged = "place-changed",
-    /// A cluster published other root certificates.
+    /// A cluster's root certificates changed.
     RootsChanged = "roots-changed",
-    /// A cluster imports into other namespaces.
+    /// The namespaces that a cluster imports into changed.
     NamespacesChanged = "namespaces-changed",
 }
 
 impl Kind {
-    /// The kinds that no command brings about: each server sees them for itself.
+    /// The kinds that no command causes. Each server observes them on its own.
     pub const OBSERVED: [Kind; 4] =
         [Kind::ServerStarted, Kind::ServerLost, Kind::ServerReturned, Kind::LeaderElected];
 }
@@ -124,32 +124,32 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One change.
+/// One change in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// What kind it is.
+    /// The kind of change.
     pub kind: Kind,
-    /// What was changed.
+    /// The resource that changed.
     pub subject: Subject,
-    /// What changed, as a sentence without its full stop.
+    /// A description of the change, without a final period.
     pub what: String,
 }
 
-/// What one command changed.
+/// The history entries for one command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Told {
-    /// Who did it, by the name in their certificate.
+    /// The author, by the name in their certificate.
     pub by: String,
-    /// The changes.
+    /// The changes that the command made.
     pub changes: Vec<Change>,
-    /// Those of endpoints alone, which are so many that they are summed.
+    /// Endpoint changes, which are so frequent that they are aggregated.
     pub endpoints: Vec<EndpointChange>,
-    /// The clusters on which the verdict may be another: [`Withdrawn::turn`] says so, and takes longer.
+    /// The clusters whose standing may have changed. [`WithdrawnClusters::update`] does the slower check.
     pub doubtful: BTreeSet<ClusterId>,
 }
 
 impl Told {
-    /// Whether there is nothing to tell.
+    /// Whether the command changed nothing worth recording.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.endpoints.is_empty() && self.doubtful.is_empty()
@@ -164,7 +164,7 @@ impl Told {
     }
 }
 
-/// What a command changed that was applied to `before` and led to `after`.
+/// Describes the changes of a command that turned `before` into `after`.
 #[must_use]
 pub fn tell(before: &State, command: &Command, after: &State, events: &Events) -> Told {
     let mut told = Told::default();
@@ -183,7 +183,8 @@ pub fn tell(before: &State, command: &Command, after: &State, events: &Events) -
     told
 }
 
-/// Who is behind a command. A server writes it down that somebody joins, who has no certificate yet.
+/// The author of a command. A server proposes a join for an agent that has no certificate yet, so the agent counts as the
+/// author.
 fn author(command: &Command, after: &State, events: &Events) -> String {
     let name = |id: &ClusterId| after.clusters.get(id).map(|cluster| &cluster.name);
     let joined = match &command.action {
@@ -202,10 +203,10 @@ fn author(command: &Command, after: &State, events: &Events) -> String {
     }
 }
 
-/// Who is behind what the servers decide themselves.
+/// The author of the servers' own decisions.
 pub const SERVERS: &str = "the servers";
 
-/// The first names of many.
+/// Lists the first few names and counts the rest.
 fn few<T: fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
     let shown: Vec<String> = names.by_ref().take(FEW).map(|name| name.to_string()).collect();

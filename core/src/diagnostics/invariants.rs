@@ -1,6 +1,6 @@
-//! Invariants of states and views, as a library: tests, the simulator, the admin pages and the CLI all ask it.
+//! Invariant checks for states and views, used by tests, the simulator, the admin pages and the CLI.
 //!
-//! A broken invariant is a note and never a panic: live data is looked at, not trusted.
+//! A broken invariant is reported and never panics, because the checks also run on untrusted live data.
 
 mod state;
 #[cfg(test)]
@@ -13,23 +13,23 @@ use crate::state::State;
 use crate::view::View;
 use std::fmt;
 
-/// One thing that is not as it must be.
+/// One finding of an invariant check.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Note {
-    /// How bad it is.
+    /// Warning or error.
     pub severity: Severity,
-    /// What it is about, such as `cluster west` or `shop/cart`.
+    /// The affected object, such as `cluster west` or `shop/cart`.
     pub subject: String,
-    /// What is wrong.
+    /// A description of the violation.
     pub sentence: String,
 }
 
-/// How bad a note is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Odd, and worth a look.
+    /// Unusual and worth investigating.
     Warning,
-    /// An invariant is broken: a defect.
+    /// An invariant is violated, which indicates a bug.
     Error,
 }
 
@@ -43,13 +43,13 @@ impl fmt::Display for Note {
     }
 }
 
-/// What is wrong with a state; empty when nothing is.
+/// Returns the invariant violations of a state.
 #[must_use]
 pub fn check(state: &State) -> Vec<Note> {
     state::PROPERTIES.iter().flat_map(|property| property(state)).collect()
 }
 
-/// What is wrong with the view of a cluster and its report, which were computed from this state.
+/// Returns the invariant violations of a cluster's view and report, both computed from `state`.
 #[must_use]
 pub fn check_view(state: &State, cluster: ClusterId, view: &View, report: &Report) -> Vec<Note> {
     let Some(own) = state.clusters.get(&cluster) else {

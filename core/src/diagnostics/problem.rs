@@ -1,6 +1,6 @@
-//! What is wrong in a federation, as everybody shows it: `sealane status`, the API, alerts and the UI.
+//! Problem diagnosis for a federation, shared by `sealane status`, the API, alerts and the UI.
 //!
-//! Law: one cause gives one problem. When a cluster is cut off, its services are not reported one by one.
+//! Invariant: one cause yields one problem. When a cluster is cut off, its services are not reported one by one.
 
 mod applications;
 mod calls;
@@ -37,25 +37,25 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// A problem.
+/// One diagnosed problem.
 ///
 /// Only `next_step` is markup. All other fields are plain text, and no page may interpret them: they quote file names, field
 /// values and remote errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// What kind of problem it is.
+    /// The problem code.
     pub code: Code,
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What has it.
+    /// The affected object.
     pub subject: Subject,
-    /// Since when, as far as that is known.
+    /// When the problem began, if known.
     pub since: Option<Millis>,
-    /// Who is affected, as a sentence.
+    /// The problem's impact, as a sentence.
     pub affects: String,
-    /// What is wrong and why, as a sentence that names the part.
+    /// The fault and its cause, as a sentence that names the component.
     pub message: String,
-    /// What to do next. Commands and identifiers stand between backticks. Put only validated names into a command.
+    /// The recommended fix. Commands and identifiers are in backticks. Put only validated names into a command.
     pub next_step: String,
 }
 
@@ -74,19 +74,19 @@ impl Problem {
     }
 }
 
-/// How bad a problem is; the worst is the greatest.
+/// The severity of a problem. The worst sorts greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Nothing fails, but somebody may miss something.
+    /// Nothing fails, but the result may not be what a user expects.
     Notice,
-    /// It will fail, or has lost what protects it.
+    /// Something will fail, or has lost its redundancy.
     Warning,
-    /// Calls or changes fail now.
+    /// Calls or changes are failing now.
     Error,
 }
 
 impl Severity {
-    /// As it is written in answers.
+    /// The name used in API responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -97,25 +97,25 @@ impl Severity {
     }
 }
 
-/// What has a problem.
+/// The object that a problem affects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// The whole federation.
     Federation,
-    /// A federation server.
+    /// The problem affects one federation server.
     Server(ServerId),
-    /// A cluster.
+    /// The problem affects one cluster.
     Cluster(ClusterName),
-    /// A service, in one cluster where that is meant.
+    /// A service, optionally in one cluster.
     Service(ServiceKey, Option<ClusterName>),
     /// A pod of a cluster, as `namespace/name`.
     Pod(ClusterName, String),
-    /// The administrator who asks.
+    /// The administrator who made the request.
     Administrator(String),
 }
 
 impl Subject {
-    /// What kind of thing it is, its name, and the cluster where it is, as answers have them.
+    /// The subject's kind, name and cluster, as in API responses.
     #[must_use]
     pub fn parts(&self) -> (&'static str, String, Option<&ClusterName>) {
         match self {
@@ -145,16 +145,15 @@ impl fmt::Display for Subject {
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// The kinds of problems. Once released, a code is never renamed or used for something else; docs/problems.md has a
-        /// section for each, under its name.
+        /// Problem codes. A released code is never renamed or reused. docs/problems.md has a section named after each code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code { $($(#[$doc])* $name,)* }
 
         impl Code {
-            /// All of them.
+            /// All problem codes.
             pub const ALL: &'static [Code] = &[$(Code::$name,)*];
 
-            /// As it is written everywhere.
+            /// The stable external name.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Code::$name => $text,)* }
@@ -164,61 +163,61 @@ macro_rules! codes {
 }
 
 codes! {
-    /// There is no leader: a majority of the servers does not run or reach each other.
+    /// There is no leader: a majority of the servers is down or partitioned.
     NoMajority = "no-majority",
-    /// A server is not heard from.
+    /// A server does not respond.
     ServerUnreachable = "server-unreachable",
     /// A server's disk is full.
     ServerDiskFull = "server-disk-full",
-    /// A server's disk has less than a tenth and less than 10 GiB left, or is slow.
+    /// A server's disk has less than 10 % and less than 10 GiB free, or is slow.
     ServerDiskLow = "server-disk-low",
     /// A server's clock is more than ten seconds off.
     ServerClockWrong = "server-clock-wrong",
-    /// A server cannot serve its pages for people who sign in.
+    /// A server cannot serve the web UI with sign-in.
     PagesUnavailable = "pages-unavailable",
-    /// Most clusters fell silent at once, so that the servers suspect themselves.
+    /// Most clusters stopped sending heartbeats at once, so the fault may be on the servers' side.
     MostClustersSilent = "most-clusters-silent",
-    /// A cluster is withdrawn: its agent is silent, and others can not reach it either.
+    /// A cluster is withdrawn: its agent is silent, and other clusters cannot reach it either.
     ClusterGone = "cluster-gone",
-    /// A cluster's agent is silent, and its gateways answer or are not asked.
+    /// A cluster's agent sends no heartbeats, and its gateways respond or are not probed.
     AgentSilent = "agent-silent",
-    /// A cluster's agent has a clock that is more than ten seconds off.
+    /// An agent's clock is more than ten seconds off.
     AgentClockWrong = "agent-clock-wrong",
-    /// An agent can not apply its view, or holds an old one.
+    /// An agent cannot apply its view, or has an outdated one.
     ViewOutdated = "view-outdated",
-    /// Clusters of one network have pods with the same addresses.
+    /// Clusters in the same network have overlapping pod addresses.
     PodAddressesOverlap = "pod-addresses-overlap",
-    /// A cluster's gateways can not be reached by one or more other clusters.
+    /// One or more other clusters cannot reach a cluster's gateways.
     GatewayUnreachable = "gateway-unreachable",
-    /// A gateway of a cluster is not ready, and others serve.
+    /// One of a cluster's gateways is not ready, while others still serve.
     GatewayDown = "gateway-down",
     /// A proxy's certificate has expired.
     ProxyCertificateExpired = "proxy-certificate-expired",
     /// A proxy is not connected to its agent, or does not apply its configuration.
     ProxyOutdated = "proxy-outdated",
-    /// A pod asks for a sidecar and has none.
+    /// A pod requests a sidecar but has none.
     SidecarMissing = "sidecar-missing",
     /// Connections of a pod bypass its sidecar.
     SidecarBypassed = "sidecar-bypassed",
-    /// The sidecar of a ready pod is connected to no replica of the agent.
+    /// The sidecar of a ready pod is not connected to any replica of the agent.
     SidecarDisconnected = "sidecar-disconnected",
-    /// The sidecar of a ready endpoint takes no connections.
+    /// The sidecar of a ready endpoint accepts no connections.
     SidecarUnreachable = "sidecar-unreachable",
     /// Nothing listens at an application's address.
     ApplicationRefuses = "application-refuses",
-    /// An application accepts no connections, or does not answer.
+    /// An application accepts no connections, or does not respond.
     ApplicationHangs = "application-hangs",
     /// A service has no ready endpoint anywhere.
     NoEndpoints = "no-endpoints",
     /// Clusters export a service differently.
     ExportConflict = "export-conflict",
-    /// An export names no Service, or the servers refused it.
+    /// An export has no matching Service, or the servers refused it.
     ExportRefused = "export-refused",
-    /// The agent can not use a manifest or an object.
+    /// The agent cannot use a manifest or an object.
     ManifestInvalid = "manifest-invalid",
-    /// Programs ask for a service whose namespace does not exist in their cluster.
+    /// Clients request a service whose namespace does not exist in their cluster.
     NamespaceMissing = "namespace-missing",
-    /// Programs ask for a service that their cluster may not import.
+    /// Clients request a service that their cluster may not import.
     ImporterNotAllowed = "importer-not-allowed",
     /// Calls fail because of an AccessPolicy.
     CallerNotAllowed = "caller-not-allowed",
@@ -226,9 +225,9 @@ codes! {
     CallsFail = "calls-fail",
     /// A join token expired before it was used.
     JoinTokenExpired = "join-token-expired",
-    /// A certificate of a server, an agent or the federation ends soon and is not renewed.
+    /// A certificate of a server, an agent or the federation expires soon and is not renewed.
     CertificateExpiring = "certificate-expiring",
-    /// The certificate of the administrator who asks ends soon.
+    /// The requesting administrator's certificate expires soon.
     AdministratorExpiring = "administrator-expiring",
 }
 
@@ -238,85 +237,86 @@ impl fmt::Display for Code {
     }
 }
 
-/// What is known when problems are looked for.
+/// The input of problem diagnosis.
 #[derive(Debug, Clone)]
 pub struct Facts<'a> {
     /// The replicated state.
     pub state: &'a State,
-    /// The time, by the servers' clocks together.
+    /// The current time, as agreed by the servers' clocks.
     pub now: Millis,
-    /// Whether there is a leader.
+    /// Whether the servers have a raft leader.
     pub has_leader: bool,
-    /// Since when the servers suspect themselves.
+    /// Since when the servers suspect their own connectivity, because most clusters went silent at once.
     pub suspected: Option<Millis>,
-    /// The servers, by what each says of itself, or by who misses it.
+    /// Each server's own health report, or when it was last seen.
     pub servers: BTreeMap<ServerId, Server>,
-    /// What agents say of their clusters.
+    /// The agents' reports on their clusters.
     pub clusters: BTreeMap<ClusterId, Seen>,
-    /// When the certificate of the administrator who asks ends, with their name.
+    /// The requesting administrator's name and certificate expiry.
     pub administrator: Option<(String, Millis)>,
-    /// What the state does not say of certificates.
+    /// Certificate expiries that are not in the state.
     pub certificates: Certificates,
 }
 
-/// What the state does not say of certificates: core reads none.
+/// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Certificates {
-    /// For how many milliseconds the servers make the certificates of agents and servers valid; 0 where that is not known.
+    /// The TTL of agent and server certificates in milliseconds, or 0 if unknown.
     pub valid_ms: u64,
-    /// The end of the federation's root.
+    /// The expiry of the federation's root.
     pub root: Option<Millis>,
-    /// The end of each cluster's own root: of several, of the one that ends last.
+    /// The expiry of each cluster's root, or the latest if it has several.
     pub clusters: BTreeMap<ClusterId, Millis>,
 }
 
-/// A server, as it fares.
+/// The observed condition of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Server {
-    /// How many milliseconds ago it was heard; `None` where nobody knows.
+    /// Milliseconds since the server was last seen. `None` if unknown.
     pub heard_ms: Option<u64>,
-    /// What it says of itself; `None` where it did not answer.
+    /// The server's own health report. `None` if it did not respond.
     pub health: Option<Health>,
 }
 
-/// What a server says of itself.
+/// A server's report on its own health.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Health {
-    /// The version of its build.
+    /// The server's build version.
     pub version: String,
-    /// How far its clock is ahead of what the servers' clocks say together; `None` while that is not known.
+    /// The server's clock offset from the servers' agreed time, positive if ahead. `None` while unknown.
     pub clock_ms: Option<i64>,
-    /// Free bytes of its disk.
+    /// The free space on the server's disk, in bytes.
     pub disk_free: u64,
-    /// All bytes of its disk.
+    /// The disk size in bytes.
     pub disk_size: u64,
-    /// What it waits for while its disk is full.
+    /// What the server is waiting for while its disk is full.
     pub disk_full: Option<String>,
-    /// The end of its certificate.
+    /// The expiry of the server's certificate.
     pub certificate: Millis,
-    /// The end of its issuer.
+    /// The expiry of the server's issuer certificate.
     pub issuer: Millis,
-    /// Whether its raft loop makes no progress.
+    /// Whether the server's raft loop makes no progress.
     pub stalled: bool,
-    /// For how many milliseconds it issues certificates, to agents and to itself. They are renewed at half of that time.
+    /// The TTL in milliseconds of the certificates that the server issues to agents and itself. They are renewed at half of
+    /// it.
     pub certificate_ttl_ms: u64,
-    /// Why it does not serve its pages for people who sign in, though it should.
+    /// Why the server does not serve the web UI with sign-in although it is configured.
     pub pages_closed: Option<String>,
 }
 
-/// What is known of a cluster beside the state.
+/// What the servers observe of a cluster outside the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// How many milliseconds ago its agent was heard.
+    /// Milliseconds since the agent was last seen.
     pub heard_ms: Option<u64>,
-    /// The revision that its agent applied.
+    /// The view revision that the cluster's agent applied.
     pub applied: Option<Revision>,
-    /// For how many milliseconds its agent has not applied what a server sent it; `None` while it has applied all.
+    /// For how many milliseconds the agent has lagged behind the view sent to it. `None` if it is current.
     pub behind_ms: Option<u64>,
-    /// What went wrong when it did, without what policies do; empty when nothing did.
+    /// The agent's errors from applying its view, excluding those of policies. Empty if there were none.
     pub error: String,
-    /// How far its agent's clock is ahead of the servers'.
+    /// The agent's clock offset from the servers, positive if ahead.
     pub clock_ms: Option<i64>,
-    /// Its agent's summary, with its age in milliseconds.
+    /// The agent's latest summary, with its age in milliseconds.
     pub summary: Option<(Arc<Summary>, u64)>,
 }

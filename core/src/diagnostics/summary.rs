@@ -1,6 +1,5 @@
-//! What a cluster's proxies experience, as its agent sums it up, and where its pods have their addresses. It tells people what is
-//! wrong, and influences no view: an agent that lies misleads only about its own cluster, and about calls between
-//! this one and others.
+//! An agent's summary of its proxies' connection stats and its pod CIDRs. It feeds diagnostics and never affects a view, so
+//! a lying agent can mislead only about its own cluster and calls to or from it.
 
 mod counters;
 mod metrics;
@@ -12,73 +11,74 @@ use crate::name::{ClusterName, ServiceKey};
 use crate::net::cidr::Cidr;
 use crate::time::{Millis, Revision};
 
-/// The bounds of [`Traffic::waited`] in microseconds: 0.25 ms, doubled up to 16 s. The last count is of all that took longer.
+/// The bucket bounds of [`TrafficStats::connect_latency`] in microseconds: 0.25 ms, doubling up to 16 s. A last bucket
+/// counts everything slower.
 pub const WAITED_US: [u64; 17] = [
     250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_024_000,
     2_048_000, 4_096_000, 8_192_000, 16_384_000,
 ];
 
-/// The most bytes that a summary has as a message.
+/// Maximum encoded size of a summary.
 pub const MAX_SUMMARY: usize = 64 * 1024;
-/// The most bytes of a text in it.
+/// Maximum size of one text in a summary.
 pub const MAX_TEXT: usize = 500;
 
-/// A text as it may stand in a summary: what is too long loses its end.
+/// Truncates a text to the summary's limit.
 #[must_use]
 pub fn short(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_TEXT)].to_owned()
 }
 
-/// What a proxy tells its agent: counts since it told them last.
+/// A proxy's connection stats for its agent, counted since its previous report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Experience {
-    /// What failed.
+    /// The failed connections.
     pub failures: Vec<Failure>,
-    /// Connections by service and cluster.
+    /// Connection stats by service and cluster.
     pub traffic: Vec<Traffic>,
-    /// The end of its certificate.
+    /// The expiry of the proxy's certificate.
     pub not_after: Millis,
-    /// The version of its build.
+    /// The proxy's build version.
     pub version: String,
 }
 
-/// The summary of one cluster.
+/// The health summary of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Summary {
-    /// The agent's clock when it sent this.
+    /// The time when the agent sent this summary, by its own clock.
     pub now: Millis,
     /// The version of the agent's build.
     pub version: String,
-    /// Proxies, those that are not well first.
+    /// The proxies, unhealthy ones first.
     pub proxies: Vec<Proxy>,
-    /// How many more there are, all of them well.
+    /// The number of unlisted proxies, all healthy.
     pub more_proxies: u32,
-    /// What failed in the last minute.
+    /// The connection failures of the last minute.
     pub failures: Vec<Failure>,
-    /// The connections of the last minute, the busiest pairs of service and cluster first.
+    /// The connection stats of the last minute by service and cluster, busiest first.
     pub traffic: Vec<Traffic>,
-    /// Manifests and objects that the agent can not use.
+    /// Manifests and objects that the agent cannot use.
     pub unread: Vec<Unread>,
-    /// Names that programs of the cluster ask for, and that it does not import.
+    /// Services that the cluster's clients request but that it does not import.
     pub unknown: Vec<Unknown>,
-    /// Where the pods of the cluster's own network have their addresses; empty where the agent does not know it.
+    /// The pod CIDRs in the cluster's own network. Empty if the agent does not know them.
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected.
     pub sidecar_faults: Vec<SidecarFault>,
 }
 
-/// A pod that asks for a sidecar and is not protected by one.
+/// A pod that requests a sidecar but is not protected by one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SidecarFault {
     /// The pod as `namespace/name`.
     pub pod: String,
-    /// What is wrong.
+    /// The kind of sidecar fault.
     pub kind: SidecarFaultKind,
-    /// The cause; empty if the agent does not know it.
+    /// The fault's cause. Empty if the agent does not know it.
     pub reason: String,
 }
 
-/// What is wrong with the sidecar of a pod.
+/// The kinds of sidecar faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SidecarFaultKind {
     /// The pod has no sidecar.
@@ -89,44 +89,44 @@ pub enum SidecarFaultKind {
     Disconnected,
 }
 
-/// A proxy of the cluster.
+/// The status of one of the cluster's proxies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proxy {
-    /// What it is.
+    /// The proxy's role.
     pub role: ProxyRole,
-    /// Its pod as `namespace/name`, or its identity where it serves no pod.
+    /// The proxy's pod as `namespace/name`, or its identity if it serves no pod.
     pub pod: String,
-    /// The version of its build, where it says so.
+    /// The build version, if the proxy reports it.
     pub version: String,
-    /// For how many milliseconds it has not been connected to the agent; `None` while it is.
+    /// For how many milliseconds the proxy has been disconnected from the agent. `None` while connected.
     pub lost_ms: Option<u64>,
-    /// Of the view that it applied last.
+    /// The revision of the view that the proxy last applied.
     pub revision: Revision,
-    /// Whether it has not applied what the agent sent more than ten seconds ago.
+    /// Whether the proxy has not applied a configuration that the agent sent more than ten seconds ago.
     pub behind: bool,
-    /// The end of its certificate.
+    /// The expiry of the proxy's certificate.
     pub not_after: Millis,
-    /// Its last error; empty when all is well.
+    /// The proxy's last error. Empty if there is none.
     pub error: String,
 }
 
-/// What a proxy is.
+/// The role of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProxyRole {
-    /// It serves one pod.
+    /// Serves one pod.
     Sidecar,
-    /// It serves a cluster.
+    /// Serves a cluster.
     Gateway,
-    /// It serves a node.
+    /// Serves a node.
     Node,
 }
 
-/// At which end of a connection the proxy is that tells of it.
+/// The end of a connection at which the reporting proxy is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Side {
-    /// The caller's.
+    /// The caller's end.
     Calling,
-    /// The application's.
+    /// The application's end.
     Called,
 }
 
@@ -135,84 +135,84 @@ pub enum Side {
 pub enum Reason {
     /// Nothing listens at the application's address.
     ApplicationRefused,
-    /// The application takes no connection in time, or takes them and answers nobody.
+    /// The application does not accept in time, or accepts and never responds.
     ApplicationHangs,
-    /// The caller's view has no place for it.
+    /// The caller's view has no candidate for the service.
     NowhereToGo,
-    /// A gateway or pod of the called cluster does not answer.
+    /// A gateway or pod of the target cluster is not responding.
     PlaceUnreachable,
-    /// It answered, and refused: its own cluster knows why.
+    /// The called proxy refused the connection. Only its own cluster knows why.
     FarEnd,
-    /// The caller may not call the service.
+    /// The caller is not authorized to call the service.
     NotAllowed,
-    /// A certificate has expired, or is not believed.
+    /// A certificate has expired, or is not trusted.
     Certificate,
-    /// It broke after it was made.
+    /// The connection broke after it was established.
     Broken,
-    /// The proxy lacks memory, ports or descriptors.
+    /// The proxy is out of memory, ports or file descriptors.
     OwnLimit,
 }
 
-/// Connections that failed in the last minute, all for one reason and at one place.
+/// Connections that failed in the last minute for one reason at one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// The service.
+    /// The service whose calls failed.
     pub service: ServiceKey,
-    /// Who tells of it.
+    /// The reporting side.
     pub side: Side,
-    /// The cluster at the other end, where that is known.
+    /// The cluster at the other end of the connection, if known.
     pub cluster: Option<ClusterName>,
-    /// Why.
+    /// The failure reason.
     pub reason: Reason,
-    /// The address that was tried, with its pod where the agent of the called side knows it; empty where there was none.
+    /// The address that was tried, with its pod if the called side's agent knows it. Empty if there was no address.
     pub place: String,
-    /// The reason as a sentence.
+    /// The failure reason as a sentence.
     pub said: String,
-    /// How many.
+    /// The number of failed connections.
     pub count: u64,
-    /// How many milliseconds ago the last one was.
+    /// Milliseconds since the last failure.
     pub last_ms: u64,
-    /// How many milliseconds ago it began. It may go on for longer than a minute.
+    /// Milliseconds since the first failure, which may be more than a minute.
     pub first_ms: u64,
 }
 
-/// Connections of the last minute.
+/// Connection stats for the last minute.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Traffic {
-    /// The service; `None` for the sum of all that are not listed.
+    /// The service that these stats cover. `None` for the sum of all unlisted services.
     pub service: Option<ServiceKey>,
-    /// Who tells of it.
+    /// The reporting side.
     pub side: Side,
-    /// The cluster at the other end, where that is known.
+    /// The cluster at the other end of the connections, if known.
     pub cluster: Option<ClusterName>,
-    /// How many were made.
+    /// The number of established connections.
     pub connections: u64,
-    /// How many failed.
+    /// The number of failed connections.
     pub failures: u64,
-    /// Bytes towards the application.
+    /// The number of bytes sent towards the application.
     pub sent: u64,
-    /// Bytes back.
+    /// Bytes from the application.
     pub received: u64,
-    /// How long callers waited until they were connected: a count for each of [`WAITED_US`], and one for all above.
+    /// A histogram of connect latency: one count per bound in [`CONNECT_LATENCY_BUCKETS_US`], and one for everything slower.
     pub waited: [u64; WAITED_US.len() + 1],
 }
 
-/// A manifest or an object that the agent can not use.
+/// A manifest or object that the agent cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unread {
-    /// Which one.
+    /// The manifest or object.
     pub subject: String,
-    /// Why, and what to do.
+    /// The cause and the fix.
     pub why: String,
 }
 
-/// A name that programs ask for, and that their cluster does not import.
+/// A service that clients request but that their cluster does not import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unknown {
-    /// The service that it would be.
+    /// The requested service.
     pub service: ServiceKey,
-    /// How often it was asked for in the last ten minutes.
+    /// The number of requests in the last ten minutes.
     pub count: u64,
-    /// How many milliseconds ago it was asked for last.
+    /// Milliseconds since the last request.
     pub last_ms: u64,
 }

@@ -1,7 +1,7 @@
-//! What if: where callers would go if some facts were different.
+//! What-if simulation: where callers would go if some facts were different.
 //!
-//! Law: facts change by commands through `apply`, and what follows comes from the same computation as the views. So the answer
-//! can not disagree with what would happen, and what the servers would refuse is refused here. Nothing of it is ever committed.
+//! Invariant: assumptions are applied as commands through `apply`, and the results come from the same computation as the
+//! views. So the answer matches what would happen, including the servers' refusals. Nothing is ever committed.
 
 mod compare;
 mod facts;
@@ -22,58 +22,58 @@ use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Why something can not be supposed, and what can.
+/// Why an assumption cannot be applied, with the valid alternatives.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// No such cluster.
+    /// The named cluster does not exist.
     #[error("there is no cluster {0}; `sealane clusters` lists all clusters")]
     NoCluster(ClusterName),
-    /// It has no catalog that could change.
+    /// The cluster has no catalog yet.
     #[error("the agent of cluster {0} has never connected, so nothing depends on that cluster yet")]
     NeverConnected(ClusterName),
     /// A cluster does not export a service.
     #[error("cluster {cluster} does not export {service}; `sealane services` shows who does")]
     NotExported {
-        /// The cluster.
+        /// The cluster that the assumption names.
         cluster: ClusterName,
-        /// The service.
+        /// The service that the cluster does not export.
         service: ServiceKey,
     },
     /// A cluster has no such gateway or endpoint.
     #[error("cluster {cluster} has no {what} at {address}; those that it has are at: {known}")]
     NoPlace {
-        /// The cluster.
+        /// The cluster that the assumption names.
         cluster: ClusterName,
-        /// What was looked for.
+        /// `gateway` or `endpoint`.
         what: &'static str,
-        /// The address that was given.
+        /// The address that the assumption names.
         address: String,
-        /// The addresses that are there.
+        /// The existing addresses.
         known: String,
     },
-    /// The servers would refuse it.
+    /// The servers would refuse the change.
     #[error("the servers would refuse this of cluster {cluster}: {why}")]
     Refused {
-        /// The cluster.
+        /// The cluster whose change would be refused.
         cluster: ClusterName,
-        /// Their reason.
+        /// The refusal message.
         why: String,
     },
 }
 
-/// A state as it would be.
+/// A copy of the state with assumptions applied.
 #[derive(Debug, Clone)]
 pub struct Supposed {
     state: State,
     events: Events,
     down: BTreeSet<ClusterId>,
-    /// The clusters that are withdrawn as things are. They stay so: who is supposed to be gone bears no witness any more, but
-    /// that brings back nobody.
+    /// The clusters that are withdrawn in the real state. They stay withdrawn even if their witnesses are assumed to be
+    /// down.
     withdrawn: BTreeMap<ClusterId, Standing>,
 }
 
 impl Supposed {
-    /// As things are.
+    /// Starts from the real state.
     #[must_use]
     pub fn new(state: &State) -> Self {
         let standings =
@@ -82,21 +82,21 @@ impl Supposed {
         Supposed { state: state.clone(), events: Events::default(), down: BTreeSet::new(), withdrawn }
     }
 
-    /// What follows from it.
+    /// A view computation over the simulated state.
     fn computation(&self) -> Computation<'_> {
         Computation::with_standings(&self.state, self.withdrawn.clone())
     }
 
-    /// The state.
+    /// The simulated state.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Supposes one fact more of a cluster.
+    /// Applies one more assumption about a cluster.
     ///
     /// # Errors
-    /// When it can not be so.
+    /// Fails if the assumption names something that does not exist, or the servers would refuse it.
     pub fn suppose(&mut self, cluster: &ClusterName, fact: &Fact) -> Result<(), Unfit> {
         let member = self.member(cluster)?;
         for change in facts::changes(&self.state, &member, fact)? {
@@ -105,10 +105,10 @@ impl Supposed {
         Ok(())
     }
 
-    /// Supposes that clusters are gone: their agents are silent, and no other cluster reaches them.
+    /// Assumes that clusters are down: their agents are silent, and no other cluster reaches them.
     ///
     /// # Errors
-    /// When there is no such cluster.
+    /// Fails if a cluster does not exist.
     pub fn take_down(&mut self, clusters: &BTreeSet<ClusterName>) -> Result<(), Unfit> {
         if clusters.is_empty() {
             return Ok(());
@@ -135,7 +135,7 @@ impl Supposed {
         Ok(())
     }
 
-    /// The lanes that a cluster has to name again, because the first lanes of a session are all that there are.
+    /// The lanes that a cluster must repeat, because the first lanes of a session replace all earlier ones.
     fn lanes_to_repeat(&self, cluster: &ClusterName) -> Vec<(ClusterName, LaneVerdict, Option<u32>)> {
         let is_first =
             |cluster: &&Arc<Cluster>| cluster.session.as_ref().is_some_and(|session| !session.synced);
@@ -150,7 +150,7 @@ impl Supposed {
         self.state.cluster_named(name).cloned().ok_or_else(|| Unfit::NoCluster(name.clone()))
     }
 
-    /// A write of a cluster's own agent.
+    /// Applies a catalog write as the cluster's agent.
     fn write(&mut self, name: &ClusterName, changes: Vec<CatalogChange>) -> Result<(), Unfit> {
         let member = self.member(name)?;
         let session = member.session.as_ref().ok_or_else(|| Unfit::NeverConnected(name.clone()))?;

@@ -1,4 +1,4 @@
-//! Endpoints, gateways and where they are.
+//! Endpoints, gateways and their localities.
 
 use crate::identity::SpiffeId;
 use crate::name::{DnsName, EndpointId, Hostname, NetworkName, PortName, TopologyName};
@@ -9,41 +9,42 @@ use std::net::{IpAddr, SocketAddr};
 /// A region and a zone, either of which may be unknown.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Locality {
-    /// `topology.kubernetes.io/region`.
+    /// The value of the label `topology.kubernetes.io/region`.
     pub region: Option<TopologyName>,
-    /// `topology.kubernetes.io/zone`.
+    /// The value of the label `topology.kubernetes.io/zone`.
     pub zone: Option<TopologyName>,
 }
 
 /// One backend of an exported Service, as its own cluster publishes it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
-    /// Its id, stable for the life of its pod.
+    /// The endpoint id, stable for the life of the pod.
     pub id: EndpointId,
-    /// Its address within its network.
+    /// The address within the endpoint's network.
     pub address: IpAddr,
-    /// The target port of each Service port that it really has, by Service port name.
+    /// The target port of each Service port that the endpoint serves, by Service port name.
     pub ports: BTreeMap<PortName, u16>,
-    /// Whether it takes new connections.
+    /// Whether the endpoint accepts new connections.
     pub ready: bool,
-    /// Whether it is not ready because its pod ends, and still answers: it is used while nothing is ready.
+    /// Whether the pod is terminating but still serving. Such an endpoint is used only while none is ready.
     pub draining: bool,
-    /// Where it is.
+    /// The region and zone.
     pub locality: Locality,
-    /// The workload's identity; `None` where the pod's ServiceAccount is not known (then no proxy serves it).
+    /// The workload's SPIFFE ID. `None` if the pod's ServiceAccount is unknown; then no proxy serves the endpoint.
     pub spiffe_id: Option<SpiffeId>,
-    /// The port of its inbound proxy; `None` when the pod has none and only its own gateway can serve it.
+    /// The inbound port of the pod's sidecar. `None` if the pod has no sidecar; then only its own cluster's gateway can
+    /// serve it.
     pub inbound_port: Option<u16>,
-    /// Its hostname, in a headless service.
+    /// The endpoint's hostname in a headless service.
     pub hostname: Option<Hostname>,
-    /// Its network, where it differs from its cluster's default.
+    /// The endpoint's network, if it differs from the cluster's default.
     pub network: Option<NetworkName>,
-    /// Whether its address is no pod's, and its cluster's operator has not allowed it either: no gateway connects to it, unless
-    /// its export is [older than that rule](crate::state::Shard::strict).
+    /// Whether the address belongs to no pod and the operator has not allowed it. No gateway connects to such an endpoint,
+    /// unless its export [predates that rule](crate::state::Shard::strict).
     pub stray: bool,
 }
 
-/// Whether an address means the machine that uses it, or that machine's own link: nobody else can mean anything by it.
+/// Whether an address is loopback, link-local or unspecified, and so is meaningless on any other host.
 #[must_use]
 pub fn is_of_machine(address: IpAddr) -> bool {
     match address.to_canonical() {
@@ -52,12 +53,12 @@ pub fn is_of_machine(address: IpAddr) -> bool {
     }
 }
 
-/// The host part of a gateway's address; clouds often give a DNS name only.
+/// The host part of a gateway's address. Cloud load balancers often have only a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GatewayHost {
     /// An IPv4 or IPv6 address.
     Ip(IpAddr),
-    /// A name, resolved by the importer with respect to its TTL.
+    /// A DNS name, which the importer resolves and caches for its TTL.
     Dns(DnsName),
 }
 
@@ -70,17 +71,18 @@ impl fmt::Display for GatewayHost {
     }
 }
 
-/// Where a gateway is dialled: host and port.
+/// The host and port at which a gateway accepts connections.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GatewayAddress {
-    /// The host.
+    /// The gateway's IP address or DNS name.
     pub host: GatewayHost,
-    /// The port, never 0.
+    /// The gateway's port, never 0.
     pub port: u16,
 }
 
 impl GatewayAddress {
-    /// Whether it [means the machine that uses it](is_of_machine). Of a name nobody knows before it is resolved.
+    /// Whether the address is [local to the host that uses it](is_host_local). False for a DNS name, which is unknown until
+    /// resolved.
     #[must_use]
     pub fn is_of_machine(&self) -> bool {
         matches!(self.host, GatewayHost::Ip(ip) if is_of_machine(ip))
@@ -99,22 +101,23 @@ impl fmt::Display for GatewayAddress {
 /// One east-west gateway of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gateway {
-    /// Where importers dial it.
+    /// The address that importers dial.
     pub address: GatewayAddress,
-    /// The network whose endpoints it reaches (its cluster's default unless it says otherwise).
+    /// The network whose endpoints the gateway reaches. Defaults to the cluster's network.
     pub network: NetworkName,
-    /// Where it is.
+    /// The region and zone.
     pub locality: Locality,
-    /// Its share among the gateways of its cluster, 0 to take no new connections.
+    /// The load-balancing weight among the cluster's gateways. 0 means no new connections.
     pub weight: u32,
-    /// Whether it takes new connections.
+    /// Whether the gateway accepts new connections.
     pub ready: bool,
 }
 
 impl Gateway {
-    /// Whether it was told to stop. It may still accept connections, so callers use it as a last resort.
+    /// Whether the gateway is shutting down. It may still accept connections, so callers use it as a last resort.
     ///
-    /// Agents publish this as not ready with weight 0, which every version of the log and of the records can store.
+    /// Agents publish a draining gateway as not ready with weight 0, which every version of the log and the records can
+    /// store.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         !self.ready && self.weight == 0

@@ -23,7 +23,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The name as Kubernetes writes it.
+    /// The protocol's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl fmt::Display for Protocol {
 /// One port of a Service as its clients see it (no target port, no node port).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port {
-    /// The name, empty where the only port is unnamed.
+    /// The port's name. Empty if the Service's only port is unnamed.
     pub name: PortName,
     /// The transport protocol.
     pub protocol: Protocol,
@@ -54,7 +54,7 @@ pub struct Port {
 }
 
 impl fmt::Display for Port {
-    /// As people name it: `http 80/TCP`, without a name `80/TCP`.
+    /// Formats as `http 80/TCP`, or `80/TCP` without a name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.name.as_str().is_empty() {
             write!(f, "{} ", self.name)?;
@@ -66,14 +66,14 @@ impl fmt::Display for Port {
 /// The type of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServiceType {
-    /// Reached by one clusterset IP.
+    /// The import has one clusterset IP.
     ClusterSetIp,
-    /// Reached by the addresses of its endpoints.
+    /// Clients connect to the addresses of the import's endpoints.
     Headless,
 }
 
 impl ServiceType {
-    /// The name as the MCS API writes it.
+    /// The type's name in the MCS API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -83,18 +83,18 @@ impl ServiceType {
     }
 }
 
-/// `sessionAffinity`, with the time-out of its configuration.
+/// A Service's `sessionAffinity`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum SessionAffinity {
-    /// No affinity.
+    /// No session affinity.
     #[default]
     None,
-    /// One client address keeps its endpoint.
+    /// Connections from one client address go to the same endpoint.
     ClientIp,
 }
 
 impl SessionAffinity {
-    /// The name as Kubernetes writes it.
+    /// The affinity's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -104,18 +104,18 @@ impl SessionAffinity {
     }
 }
 
-/// `internalTrafficPolicy`.
+/// A Service's `internalTrafficPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum InternalTrafficPolicy {
-    /// Any endpoint.
+    /// Traffic may go to any endpoint.
     #[default]
     Cluster,
-    /// Endpoints of the client's own node only.
+    /// Traffic goes only to endpoints on the client's node.
     Local,
 }
 
 impl InternalTrafficPolicy {
-    /// The name as Kubernetes writes it.
+    /// The policy's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -135,7 +135,7 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
-    /// The name as Kubernetes writes it.
+    /// The IP family's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -148,14 +148,14 @@ impl IpFamily {
 /// Why a ServiceExport exports nothing (the reasons of its condition `Valid`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invalid {
-    /// There is no Service of that name.
+    /// No Service has the name of the ServiceExport.
     NoService,
     /// The Service is of type ExternalName.
     InvalidServiceType,
 }
 
 impl Invalid {
-    /// The standard reason.
+    /// The condition reason that the MCS API defines.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -165,36 +165,37 @@ impl Invalid {
     }
 }
 
-/// What a valid export says of its Service: the properties that importers see, and that can conflict.
+/// The properties of a valid export that importers see, and that can conflict.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExportSpec {
-    /// Headless or not.
+    /// Whether the service is headless.
     pub service_type: ServiceType,
     /// The ports, in the Service's order; at most [`crate::state::Limits::ports`].
     pub ports: Vec<Port>,
-    /// Session affinity.
+    /// The Service's `sessionAffinity`.
     pub session_affinity: SessionAffinity,
-    /// `sessionAffinityConfig.clientIP.timeoutSeconds`.
+    /// The Service's `sessionAffinityConfig.clientIP.timeoutSeconds`.
     pub session_affinity_timeout_s: Option<u32>,
-    /// Internal traffic policy.
+    /// The Service's `internalTrafficPolicy`.
     pub internal_traffic_policy: InternalTrafficPolicy,
-    /// `trafficDistribution`, such as `PreferClose`.
+    /// The Service's `trafficDistribution`, such as `PreferClose`.
     pub traffic_distribution: Option<String>,
-    /// The families that the Service's endpoints have, in order.
+    /// The IP families of the Service's endpoints, in order.
     pub ip_families: Vec<IpFamily>,
-    /// From the ServiceExport's spec only, never from metadata.
+    /// The exported labels. They come from the ServiceExport's spec, never from its metadata.
     pub labels: BTreeMap<String, String>,
-    /// From the ServiceExport's spec only, never from metadata.
+    /// The exported annotations. They come from the ServiceExport's spec, never from its metadata.
     pub annotations: BTreeMap<String, String>,
 }
 
 /// One ServiceExport of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Export {
-    /// The exported properties, or why there are none.
+    /// The exported properties, or the reason why the export is invalid.
     pub spec: Result<ExportSpec, Invalid>,
-    /// The clusters allowed to import it; `None` means every cluster.
+    /// The clusters allowed to import the service. `None` means every cluster.
     pub importers: Option<BTreeSet<ClusterName>>,
-    /// `metadata.creationTimestamp`: shown, never compared (clocks of different API servers do not compare).
+    /// The ServiceExport's `metadata.creationTimestamp`. For display only, because the clocks of different API servers are
+    /// not comparable.
     pub created: Millis,
 }

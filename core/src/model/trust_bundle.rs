@@ -1,16 +1,16 @@
-//! Trust bundles: data only. Verification is the work of the crate `sealane-trust`.
+//! The trust bundle data type. The crate `sealane-trust` does the verification.
 
 use crate::name::TrustDomain;
 
 /// The roots of one trust domain (SPIFFE Trust Domain and Bundle, section 4).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bundle {
-    /// Whose roots these are. Accepted only when it is the domain bound to the cluster that sent it.
+    /// The trust domain of these roots. It must be the one bound to the publishing cluster.
     pub trust_domain: TrustDomain,
-    /// Raised by one with every change of the roots; a lower one is refused.
+    /// The bundle's sequence number, incremented on every change of the roots. A bundle with a lower number is refused.
     pub sequence: u64,
-    /// How often to look for a newer one, in seconds.
+    /// How often to poll for a newer bundle, in seconds.
     pub refresh_hint_s: u32,
-    /// 1 to 8 DER certificates, each at most 8 KiB.
+    /// The root certificates: 1 to 8 in DER, each at most 8 KiB.
     pub roots: Vec<Vec<u8>>,
 }

@@ -1,4 +1,4 @@
-//! Ranges of addresses.
+//! CIDR address ranges.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,19 +12,19 @@ pub struct Cidr {
 }
 
 impl Cidr {
-    /// The address before the `/`.
+    /// The network address: the part before the `/`.
     #[must_use]
     pub fn network(&self) -> IpAddr {
         self.network
     }
 
-    /// How many leading bits all of its addresses share.
+    /// The prefix length.
     #[must_use]
     pub fn bits(&self) -> u8 {
         self.bits
     }
 
-    /// Whether an address is in it.
+    /// Whether the range contains `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         let same = |a: u128, b: u128, width: u32| {
@@ -38,20 +38,20 @@ impl Cidr {
         }
     }
 
-    /// Whether an address is in both.
+    /// Whether the two ranges share an address.
     #[must_use]
     pub fn overlaps(&self, other: &Cidr) -> bool {
         let bits = self.bits.min(other.bits);
         self.leading(bits) == other.leading(bits)
     }
 
-    /// Whether all of its addresses are loopback addresses.
+    /// Whether the range contains only loopback addresses.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.network.is_loopback() && self.bits >= if self.network.is_ipv4() { 8 } else { 128 }
     }
 
-    /// Whether it is of IPv4, and so many first bits of its addresses, of those that they share.
+    /// Returns whether the range is IPv4, and the first `bits` bits of its prefix.
     fn leading(&self, bits: u8) -> (bool, u128) {
         let first = |number: u128, width: u32| number.checked_shr(width - u32::from(bits)).unwrap_or(0);
         match self.network {
@@ -60,7 +60,7 @@ impl Cidr {
         }
     }
 
-    /// The range of all addresses that share so many first bits with its own, from the lowest one.
+    /// The enclosing range with prefix length `bits` and zeroed host bits.
     fn widened(&self, bits: u8) -> Cidr {
         let network = match self.network {
             IpAddr::V4(network) => {
@@ -75,7 +75,7 @@ impl Cidr {
         Cidr { network, bits }
     }
 
-    /// The range that consists of this one and another, if there is one.
+    /// The union of two ranges that are the halves of one larger range.
     fn joined(&self, other: &Cidr) -> Option<Cidr> {
         let bits = self.bits.checked_sub(1)?;
         let are_halves = self.bits == other.bits && self.leading(bits) == other.leading(bits);
@@ -83,14 +83,14 @@ impl Cidr {
     }
 }
 
-/// The fewest ranges that have the same addresses, in order. No two of them overlap.
+/// Merges ranges into the smallest sorted, non-overlapping list that covers the same addresses.
 #[must_use]
 pub fn merge(ranges: impl IntoIterator<Item = Cidr>) -> Vec<Cidr> {
     let mut all: Vec<Cidr> = ranges.into_iter().map(|range| range.widened(range.bits)).collect();
     all.sort_unstable_by_key(|range| (range.network, range.bits));
     let mut merged: Vec<Cidr> = Vec::new();
     for mut range in all {
-        // Of two that overlap, the one that comes first has all addresses of the other.
+        // If two sorted ranges overlap, the first contains the second.
         if merged.last().is_some_and(|last| last.overlaps(&range)) {
             continue;
         }
@@ -103,7 +103,7 @@ pub fn merge(ranges: impl IntoIterator<Item = Cidr>) -> Vec<Cidr> {
     merged
 }
 
-/// The first range whose addresses are in both lists, as [`merge`] makes them.
+/// The first range covered by both lists. Both must come from [`merge`].
 #[must_use]
 pub fn shared(mut one: &[Cidr], mut other: &[Cidr]) -> Option<Cidr> {
     while let ([a, after_a @ ..], [b, after_b @ ..]) = (one, other) {
@@ -147,7 +147,7 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// Ranges that are often neighbours, or inside each other, among the last addresses of both families.
+    /// Generates ranges that are often adjacent or nested, varying in the last byte, in both IP families.
     fn near() -> impl Strategy<Value = Vec<Cidr>> {
         let range = (any::<bool>(), any::<u8>(), 0u8..=8).prop_map(|(is_v4, last, free)| {
             let (network, width) =

@@ -1,23 +1,23 @@
-//! Names on the wire: what a TLS client asks for in its SNI.
+//! The TLS server names (SNI) that proxies use.
 //!
-//! `p<port>.<service>.<namespace>.svc.clusterset.local` is any endpoint of a service, at its Service port; one more
-//! leading label, an endpoint id, asks for that endpoint and no other; or `s<i>-<n>`, the slot i of n, for one that a
-//! gateway assigns to that slot. `probe.<cluster>.sealane.internal` is a cluster's probe endpoint. Parsing is strict and
-//! ignores case; whatever has another form is refused.
+//! `p<port>.<service>.<namespace>.svc.clusterset.local` selects any endpoint of a service at its Service port. A leading
+//! endpoint id selects exactly that endpoint. A leading `s<i>-<n>` selects the endpoint that the gateway assigns to slot i
+//! of n. `probe.<cluster>.sealane.internal` is a cluster's probe endpoint. Parsing is strict and case-insensitive; all other
+//! forms are refused.
 
 use crate::name::{ClusterName, EndpointId, NameError, Namespace, ServiceKey, ServiceName};
 use std::fmt;
 use std::str::FromStr;
 
-/// What follows the service in a target's name.
+/// The suffix of a service's server name.
 pub const CLUSTERSET_SUFFIX: &str = ".svc.clusterset.local";
-/// What follows the cluster in a probe's name.
+/// The suffix of a probe's server name.
 pub const PROBE_SUFFIX: &str = ".sealane.internal";
 
-/// The longest name that DNS, and so SNI, can carry.
+/// The maximum length of a DNS name, and so of an SNI name.
 const MAX_LENGTH: usize = 253;
 
-/// One of the numbered places that the endpoints of a service have for callers who do not know them.
+/// A numbered slot that a gateway maps to an endpoint, for callers that do not know the endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot {
     number: u16,
@@ -25,16 +25,16 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// The most slots of a service.
+    /// Maximum number of slots per service.
     pub const MOST: u16 = 256;
 
-    /// The slot of this number, from 0, of so many; `None` where there is no such one.
+    /// Slot `number` (from 0) of `of`. `None` if out of range.
     #[must_use]
     pub fn new(number: u16, of: u16) -> Option<Self> {
         (number < of && of <= Self::MOST).then_some(Slot { number, of })
     }
 
-    /// Its number, from 0.
+    /// The slot's number, starting at 0.
     #[must_use]
     pub fn number(self) -> u16 {
         self.number
@@ -43,7 +43,7 @@ impl Slot {
     fn parse(label: &str) -> Option<Self> {
         let (number, of) = label.strip_prefix('s')?.split_once('-')?;
         let slot = Slot::new(number.parse().ok()?, of.parse().ok()?)?;
-        // Its one decimal form: no sign, no leading zero.
+        // Accept only the canonical decimal form: no sign, no leading zero.
         (slot.to_string() == label).then_some(slot)
     }
 }
@@ -54,32 +54,32 @@ impl fmt::Display for Slot {
     }
 }
 
-/// Which endpoints of a service a client asks for.
+/// Selects the endpoints of a service that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Wanted {
-    /// Any.
+    /// Any endpoint.
     Any,
-    /// This one and no other.
+    /// Exactly this endpoint.
     Endpoint(EndpointId),
-    /// The one that has this slot; another where that one does not serve.
+    /// The endpoint in this slot, or another if that one is not serving.
     Slot(Slot),
 }
 
-/// A service, or one endpoint of it, as a client asks for it.
+/// The service, or single endpoint, that a client requests by SNI.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target {
-    /// Which of its endpoints.
+    /// Which endpoints of the service.
     pub wanted: Wanted,
     /// The Service port (not the endpoint's target port), never 0.
     pub port: u16,
-    /// The service.
+    /// The requested service.
     pub service: ServiceKey,
 }
 
-/// What a server name asks for.
+/// A parsed TLS server name (SNI).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServerName {
-    /// A service.
+    /// The name requests a service.
     Service(Target),
     /// The probe endpoint of a cluster.
     Probe(ClusterName),
@@ -124,10 +124,10 @@ impl FromStr for Target {
 }
 
 impl ServerName {
-    /// Parses a server name, whatever its case.
+    /// Parses a server name, ignoring case.
     ///
     /// # Errors
-    /// When it has neither of the two forms.
+    /// Fails if the name is neither a service name nor a probe name.
     pub fn parse(s: &str) -> Result<Self, NameError> {
         if s.len() > MAX_LENGTH {
             return Err(refuse(s, "must be at most 253 characters"));
@@ -165,13 +165,13 @@ fn target(rest: &str) -> Option<Target> {
     })
 }
 
-/// What a label in front of the port asks for.
+/// Parses the label before the port: a slot or an endpoint id.
 fn one(label: &str) -> Option<Wanted> {
     let endpoint = || EndpointId::parse(label).ok().map(Wanted::Endpoint);
     Slot::parse(label).map(Wanted::Slot).or_else(endpoint)
 }
 
-/// `p` and a port in its one decimal form: no sign, no leading zero, never 0.
+/// Parses `p` plus a canonical decimal port: no sign, no leading zero, never 0.
 fn port_label(label: &str) -> Option<u16> {
     let digits = label.strip_prefix('p')?;
     let port: u16 = digits.parse().ok()?;
@@ -182,8 +182,8 @@ fn refuse(s: &str, rule: &'static str) -> NameError {
     NameError::new("server name", s, rule)
 }
 
-/// What holds of every text that a client may ask for: its case says nothing, and a name that is read is written as it came.
-/// Property tests and the fuzz target `server_name` ask it; it panics where that is not so.
+/// Asserts that parsing is case-insensitive and that a parsed name formats back to its input. Used by property tests and the
+/// fuzz target `server_name`.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check(text: &str) {
     let read = ServerName::parse(text).ok();

@@ -1,73 +1,72 @@
-//! Admissions: clusters that may join by tokens of their own issuer.
+//! Admissions, which let clusters join with tokens from their own issuer.
 
 use super::{Grant, Hash};
 use crate::name::{ClusterName, IssuerName, Subject, TrustDomain};
 use crate::time::Millis;
 use std::collections::BTreeMap;
 
-/// The most keys of one issuer.
+/// Maximum number of keys per issuer.
 pub const MAX_KEYS: usize = 32;
-/// The most bytes of one key: RSA of 8192 bits.
+/// Maximum size of one key, enough for 8192-bit RSA.
 pub const MAX_KEY_BYTES: usize = 1_100;
-/// The longest name of a key.
+/// Maximum length of a key id (`kid`).
 pub const MAX_KID: usize = 256;
-/// The most certificate authorities by which an issuer is verified.
+/// Maximum number of CA certificates for verifying an issuer.
 pub const MAX_AUTHORITIES: usize = 8;
-/// The most bytes of one of them.
+/// Maximum size of one CA certificate.
 pub const MAX_AUTHORITY_BYTES: usize = 8 * 1024;
-/// How far the clocks of issuers and servers may be apart.
+/// Allowed clock skew between issuers and servers.
 pub const TOKEN_SKEW_MS: u64 = 60_000;
 
-/// A cluster's standing permission to join by tokens of its own issuer: now, and again whenever it has lost what joining
-/// brought.
+/// A cluster's lasting permission to join with tokens of its own issuer, initially and whenever it loses its credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Admission {
-    /// The cluster.
+    /// The name of the admitted cluster.
     pub cluster: ClusterName,
-    /// The trust domain that it will have; as a member it keeps the one that it has.
+    /// The trust domain that the cluster gets on joining. An existing member keeps its own.
     pub trust_domain: TrustDomain,
-    /// What it may export, once it joins.
+    /// The export grant that applies on joining.
     pub exports: Grant,
-    /// What it may import, once it joins.
+    /// The import grant that applies on joining.
     pub imports: Grant,
-    /// Whose tokens.
+    /// The issuer that must sign the tokens.
     pub issuer: Issuer,
-    /// Whom they must speak for.
+    /// The subject that the tokens must have.
     pub subject: Subject,
-    /// The index of the command that put it: a token that was looked at by an older one is refused.
+    /// The log index of the last update. A token verified against an older version is refused.
     pub put: u64,
-    /// Tokens that were used and have not run out, by the hash of what was signed.
+    /// Used, unexpired tokens, by the hash of their signed content.
     pub used: BTreeMap<Hash, UsedToken>,
-    /// When the cluster last joined by it.
+    /// When the cluster last joined through this admission.
     pub last_joined: Option<Millis>,
-    /// Whether it follows an object of the servers' cluster, and ends with it.
+    /// Whether an Admission object in the servers' cluster declares this admission, which then ends with the object.
     pub declared: bool,
 }
 
-/// The use of a token.
+/// Records that an issuer token was used to join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UsedToken {
-    /// SHA-256 of the public key of the certificate request: that one may retry, another is refused.
+    /// The SHA-256 hash of the CSR's public key. Only this key may retry with the token.
     pub key: Hash,
-    /// When the token runs out.
+    /// The token's expiry.
     pub expires: Millis,
 }
 
-/// Who signs tokens.
+/// A token issuer and how its signatures are verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Issuer {
-    /// Whoever holds these keys.
+    /// An issuer with static public keys.
     Keys {
-        /// What tokens must name as their issuer; `None` for anything.
+        /// The required `iss` claim. `None` accepts any.
         name: Option<IssuerName>,
-        /// The keys.
+        /// The issuer's public keys.
         keys: Vec<IssuerKey>,
     },
-    /// An OpenID provider: servers fetch its keys.
+    /// An OpenID provider, whose keys the servers fetch.
     Discovery {
-        /// Its https URL, which tokens name as their issuer.
+        /// The provider's https URL, which tokens name as their issuer.
         url: IssuerName,
-        /// The only authorities by which it is verified, in DER; none for those of the servers' machines.
+        /// The only CA certificates (DER) trusted for the issuer. If empty, the servers' system roots are used.
         authorities: Vec<Vec<u8>>,
     },
 }
@@ -75,27 +74,27 @@ pub enum Issuer {
 /// A public key of an issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssuerKey {
-    /// Its name, which tokens state.
+    /// The key id that tokens refer to.
     pub kid: Option<String>,
-    /// How it signs.
+    /// The signature algorithm.
     pub algorithm: SignatureAlgorithm,
-    /// RSA: the `RSAPublicKey` of RFC 8017 in DER. ECDSA: the uncompressed point.
+    /// The encoded public key. For RSA, the `RSAPublicKey` of RFC 8017 in DER. For ECDSA, the uncompressed point.
     pub key: Vec<u8>,
 }
 
-/// How tokens are signed.
+/// A JWT signature algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SignatureAlgorithm {
     /// RSASSA-PKCS1-v1_5 with SHA-256.
     Rs256,
-    /// ECDSA by P-256 with SHA-256.
+    /// ECDSA with P-256 and SHA-256.
     Es256,
-    /// ECDSA by P-384 with SHA-384.
+    /// ECDSA with P-384 and SHA-384.
     Es384,
 }
 
 impl Issuer {
-    /// What tokens must name as their issuer.
+    /// The required `iss` claim.
     #[must_use]
     pub fn name(&self) -> Option<&IssuerName> {
         match self {
@@ -104,7 +103,7 @@ impl Issuer {
         }
     }
 
-    /// Why it can not be one; `None` for a sound one.
+    /// Why the issuer is invalid. `None` if it is valid.
     #[must_use]
     pub fn flaw(&self) -> Option<String> {
         match self {

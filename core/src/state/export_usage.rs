@@ -1,26 +1,26 @@
-//! How much each cluster's exports weigh: what bounds a single member's part in every server's memory.
+//! Estimates the size of each cluster's exports, to limit one member's share of server memory.
 
 use super::Shard;
 use crate::model::endpoint::Endpoint;
 use crate::model::service::Export;
 
-/// A cluster's exports: how many, and about how many bytes.
+/// The number of a cluster's exports, and their approximate size in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// The exported services.
+    /// The number of exported services.
     pub services: u64,
-    /// What they and their endpoints weigh.
+    /// The estimated size of the exports and their endpoints.
     pub bytes: u64,
 }
 
-/// What a record takes beside its texts.
+/// The size of a record without its strings.
 const EXPORT: u64 = 512;
 const ENDPOINT: u64 = 384;
-/// What a port, or a name in a list, takes with its text.
+/// The size of a port or a list entry, including its text.
 const ENTRY: u64 = 96;
 
 impl Tally {
-    /// With one shard in place of another.
+    /// Returns the tally after replacing one shard with another.
     #[must_use]
     pub(crate) fn with(self, before: Option<&Shard>, after: Option<&Shard>) -> Tally {
         let one = |shard: Option<&Shard>| u64::from(shard.is_some());
@@ -29,7 +29,7 @@ impl Tally {
         let none = imbl::OrdMap::new();
         let endpoints =
             |shard: Option<&'_ Shard>| shard.map_or_else(|| none.clone(), |s| s.endpoints.clone());
-        // What both share is not looked at.
+        // The diff skips structure that both maps share.
         for change in endpoints(before).diff(&endpoints(after)) {
             use imbl::ordmap::DiffItem::{Add, Remove, Update};
             match change {

@@ -5,19 +5,19 @@ use crate::name::Namespace;
 use std::fmt;
 
 impl Grant {
-    /// Every namespace: what a cluster may import by default.
+    /// A grant for every namespace. This is the default import grant.
     #[must_use]
     pub fn all() -> Self {
         Grant { namespaces: vec!["*".to_owned()] }
     }
 
-    /// What a cluster may export by default: every namespace but those of Kubernetes and Sealane themselves.
+    /// The default export grant: every namespace except those of Kubernetes and Sealane.
     #[must_use]
     pub fn exports() -> Self {
         Grant { namespaces: ["*", "!kube-*", "!sealane-system"].map(str::to_owned).to_vec() }
     }
 
-    /// Whether the grant covers a namespace: one of its patterns does, and none of those that begin with `!`.
+    /// Whether the grant covers a namespace: at least one pattern matches, and no `!` pattern does.
     #[must_use]
     pub fn covers(&self, namespace: &Namespace) -> bool {
         let matched = |pattern: &str| matches(pattern.as_bytes(), namespace.as_str().as_bytes());
@@ -25,7 +25,7 @@ impl Grant {
         !excluded && self.namespaces.iter().any(|p| !p.starts_with('!') && matched(p))
     }
 
-    /// Whether the grant covers no namespace: each of its patterns is excluded again as a whole.
+    /// Whether the grant covers no namespace, because `!` patterns fully exclude each of its patterns.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let excluded = |p: &String| {
@@ -35,7 +35,7 @@ impl Grant {
         self.namespaces.iter().filter(|p| !p.starts_with('!')).all(excluded)
     }
 
-    /// Why this grant can not be given; `None` for a well-formed one.
+    /// Why the grant is malformed. `None` if it is valid.
     #[must_use]
     pub fn flaw(&self) -> Option<String> {
         if self.namespaces.len() > 256 {
@@ -58,7 +58,7 @@ impl fmt::Display for Grant {
     }
 }
 
-/// Whether `text` matches `pattern`, where `*` stands for any run of characters. Never more than quadratic.
+/// Whether `text` matches `pattern`, where `*` matches any sequence of characters. Takes at most quadratic time.
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t, mut retry) = (0, 0, None);
     while t < text.len() {

@@ -1,4 +1,4 @@
-//! Questions that a state answers from its indexes.
+//! Indexed queries on the state.
 
 use super::{Cluster, Shard, State, Tally};
 use crate::identity::{ClusterId, ServerId};
@@ -7,25 +7,25 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// About what a member takes beside its exports and namespaces: its roots, gateways and lanes.
+/// Approximate size of a member without its exports and namespaces: roots, gateways and lanes.
 pub(crate) const MEMBER: u64 = 16 * 1024;
-/// The same of a namespace that a member has, in its record and in the index.
+/// Approximate size of one namespace of a member, in its record and in the index.
 pub(crate) const NAME: u64 = 256;
 
 impl State {
-    /// Whether the federation was founded.
+    /// Whether the federation has been created.
     #[must_use]
     pub fn is_founded(&self) -> bool {
         self.meta.cluster_version != 0
     }
 
-    /// The member now bound to a name.
+    /// Looks up the current member cluster with this name.
     #[must_use]
     pub fn cluster_named(&self, name: &ClusterName) -> Option<&Arc<Cluster>> {
         self.clusters.get(self.by_name.get(name)?)
     }
 
-    /// One shard.
+    /// Looks up a cluster's shard of a service.
     #[must_use]
     pub fn shard(&self, service: &ServiceKey, cluster: ClusterId) -> Option<&Arc<Shard>> {
         self.shards.get(&(service.clone(), cluster))
@@ -37,7 +37,7 @@ impl State {
         self.shards.range(range).map(|((_, cluster), shard)| (*cluster, shard))
     }
 
-    /// The members that a namespace exists in, by id.
+    /// The member clusters that have this namespace, in ID order.
     pub fn interested_in(&self, namespace: &Namespace) -> impl Iterator<Item = &Arc<Cluster>> {
         let range = (namespace.clone(), ClusterId(0))..=(namespace.clone(), ClusterId(u64::MAX));
         self.interested.range(range).filter_map(|(_, id)| self.clusters.get(id))
@@ -52,13 +52,13 @@ impl State {
             .map(|(_, s)| s)
     }
 
-    /// How much a cluster exports.
+    /// The number and size of a cluster's exports.
     #[must_use]
     pub fn tally(&self, cluster: ClusterId) -> Tally {
         self.tallies.get(&cluster).copied().unwrap_or_default()
     }
 
-    /// A shard came in place of another, or went.
+    /// Updates the size tallies after a shard was added, replaced or removed.
     pub(crate) fn weigh(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
         let known = self.tally(cluster);
         let tally = known.with(before, after);
@@ -69,7 +69,7 @@ impl State {
         self.exports_weight = self.exports_weight.saturating_sub(known.bytes) + self.tally(cluster).bytes;
     }
 
-    /// About how many bytes of every server's memory the state takes.
+    /// The approximate memory that the state uses on each server.
     #[must_use]
     pub fn weight(&self) -> u64 {
         let members = self.clusters.len() as u64 * MEMBER;
@@ -77,14 +77,14 @@ impl State {
         self.exports_weight + members + names
     }
 
-    /// How much state every server can hold, and the server that can hold no more; `None` where no server said.
+    /// The server with the smallest state capacity, and that capacity. `None` if no server reported one.
     #[must_use]
     pub fn capacity(&self) -> Option<(ServerId, u64)> {
         let said = self.servers.values().filter(|server| server.capacity > 0);
         said.map(|server| (server.id, server.capacity)).min_by_key(|(_, bytes)| *bytes)
     }
 
-    /// The services that anybody exports from one namespace.
+    /// The services that any cluster exports from one namespace.
     #[must_use]
     pub fn services_in(&self, namespace: &Namespace) -> BTreeSet<ServiceKey> {
         let from = (ServiceKey::first_of(namespace), ClusterId(0));
@@ -96,7 +96,7 @@ impl State {
             .collect()
     }
 
-    /// Every service that anybody exports.
+    /// All services that any cluster exports.
     #[must_use]
     pub fn services(&self) -> BTreeSet<ServiceKey> {
         self.shards.keys().map(|(service, _)| service.clone()).collect()
@@ -104,14 +104,14 @@ impl State {
 }
 
 impl Cluster {
-    /// Whether keys of a generation count no more, because the cluster was admitted again since.
+    /// Whether keys of this generation are revoked, because the cluster was readmitted since.
     #[must_use]
     pub fn has_ended(&self, generation: u32) -> bool {
         generation < self.generation
     }
 }
 
-/// Where the range of one cluster's services begins.
+/// The lower bound of one cluster's range in the `exported` index.
 fn cluster_start(cluster: ClusterId) -> Bound<(ClusterId, ServiceKey)> {
     Bound::Included((cluster, ServiceKey::first()))
 }

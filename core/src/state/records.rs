@@ -1,4 +1,4 @@
-//! The state as a set of records: the one form that disk, snapshot and backup share.
+//! The state as a set of records. Disk, snapshots and backups share this format.
 
 use super::{
     AdminKey, AdminResult, Admission, Cluster, Hash, Meta, Record, RecordKey, Server, Shard, State, Token,
@@ -10,13 +10,13 @@ use crate::time::{Millis, Revision};
 use imbl::{OrdMap, OrdSet};
 use std::sync::Arc;
 
-/// Records that do not make a state. The replica must not start from them.
+/// The records do not form a valid state. The replica must not start from them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// There is no record of the federation itself.
+    /// The federation's metadata record is missing.
     #[error("the record of the federation itself is missing")]
     NoMeta,
-    /// A record came twice.
+    /// Two records have the same key.
     #[error("the record {0:?} is there twice")]
     Twice(Box<RecordKey>),
     /// Two clusters share a name.
@@ -25,12 +25,12 @@ pub enum RecordError {
     /// Two clusters share a trust domain.
     #[error("clusters {0} and {1} have the same trust domain")]
     SameTrustDomain(ClusterId, ClusterId),
-    /// A shard belongs to no member.
+    /// A shard belongs to a cluster that is not a member.
     #[error("the shard of {service} belongs to cluster {cluster}, which is not a member")]
     Orphan {
-        /// The service.
+        /// The shard's service.
         service: ServiceKey,
-        /// The cluster that is missing.
+        /// The ID of the missing cluster.
         cluster: ClusterId,
     },
 }
@@ -83,7 +83,7 @@ impl State {
         }
     }
 
-    /// One record; `None` when it does not exist (any more).
+    /// Looks up a record by key. `None` if it does not exist.
     #[must_use]
     pub fn record(&self, key: &RecordKey) -> Option<Record> {
         Some(match key {
@@ -118,7 +118,7 @@ impl State {
     /// Rebuilds a state, with its indexes, from its records in any order.
     ///
     /// # Errors
-    /// When the records can not have come from one state.
+    /// Fails if the records are inconsistent.
     pub fn from_records(records: impl IntoIterator<Item = Record>) -> Result<State, RecordError> {
         let mut state = State::empty();
         let mut meta = None;

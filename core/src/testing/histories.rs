@@ -1,4 +1,4 @@
-//! Random histories that mean something: members join, sync, flap, lapse, are removed and come back.
+//! Generates realistic random command histories: members join, sync, flap, lose leases, are removed and return.
 
 use super::{
     World, address, admin, agent, bundle, endpoint, endpoint_id, export, gateway, instance, key, name, port,
@@ -20,26 +20,26 @@ const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
 const NAMESPACES: [&str; 3] = ["shop", "bank", "void"];
 const NETWORKS: [&str; 2] = ["north", "south"];
 
-/// One step; numbers choose from the short lists above, so that steps meet.
+/// One step. Numbers index the short lists above, so that steps often affect the same objects.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     Join(usize),
     Remove(usize),
-    /// By a token of its issuer, which is stated first.
+    /// Joins with an issuer token, or creates the admission first.
     Enter(usize),
-    /// By a join token for the member that it is, with a key of this generation.
+    /// Readmits the member with a join token and a key of this generation.
     Readmit(usize, u32),
     Open(usize, u8),
     Lapse(usize),
     Revive(usize),
     Close(usize),
     Renew(usize),
-    /// The last command once more.
+    /// Repeats the last command.
     Again,
-    /// A write of a session that is long gone.
+    /// A write from a stale session.
     Stale(usize),
     Write(usize, Vec<Change>),
-    /// Time passes, in milliseconds.
+    /// Advances the time by this many milliseconds.
     Wait(u64),
 }
 
@@ -101,7 +101,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 impl World {
-    /// Live members that export to each other, so that random steps begin in the middle of things.
+    /// Live members that export to each other, so that random steps start from a populated state.
     pub(crate) fn busy() -> Self {
         let mut world = World::of(&CLUSTERS[..3]);
         for (n, cluster) in (0u8..).zip(&CLUSTERS[..3]) {
@@ -114,7 +114,7 @@ impl World {
                 world.put(cluster, vec![change]);
             }
         }
-        // The fourth is still on its way in: nobody can verify it before it publishes its bundle.
+        // The fourth cluster is still joining: it cannot be verified until it publishes its bundle.
         world.join(CLUSTERS[3]);
         world.open(CLUSTERS[3], instance(1)).unwrap();
         world.put(CLUSTERS[3], vec![interest(&["shop"]), put("shop/cart", http())]);
@@ -122,7 +122,7 @@ impl World {
         world
     }
 
-    /// The command of a step; `None` where it has no meaning now.
+    /// The command for a step. `None` if the step does not apply in this state.
     pub(crate) fn next(&mut self, step: &Step, last: Option<&Command>) -> Option<Command> {
         let member = |at: &usize| self.state.cluster_named(&name(CLUSTERS[*at])).cloned();
         let (principal, action) = match step {

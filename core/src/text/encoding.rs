@@ -1,4 +1,4 @@
-//! Decodes the text that users hand over: files, standard input, environment variables and Secrets.
+//! Decodes user-provided text: files, standard input, environment variables and Secrets.
 //!
 //! Editors and shells on Windows add byte-order marks, write UTF-16, and end lines with CRLF. Every reader of such input calls
 //! [`decode`] before it parses. No function here leaves a partial copy in memory, so callers can zeroize a secret.
@@ -12,7 +12,7 @@ pub const DOS_EOF: char = '\u{1a}';
 /// Replaces bytes that are not valid in the encoding. It is a Unicode noncharacter, so no real text has it.
 const INVALID: char = '\u{fdd0}';
 
-/// The input is in an encoding that is not supported, or is damaged.
+/// The input has an unsupported encoding or is corrupt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is neither UTF-8 nor UTF-16 text: save the file as UTF-8")]
 pub struct EncodingError {
@@ -37,10 +37,10 @@ pub fn decode(bytes: &[u8]) -> String {
     text
 }
 
-/// Like [`decode`], for input of which every character counts.
+/// Like [`decode`], but fails on invalid bytes.
 ///
 /// # Errors
-/// When the input has invalid bytes.
+/// Fails if the input has invalid bytes.
 pub fn decode_strict(bytes: &[u8]) -> Result<String, EncodingError> {
     let text = decode(bytes);
     validate(&text).map(|()| text)
@@ -55,7 +55,7 @@ pub fn decode_value(bytes: &[u8]) -> String {
     value
 }
 
-/// Only converts to UTF-8. Byte-order marks and line ends stay, for a reader that splits concatenated files at them.
+/// Converts to UTF-8, but keeps byte-order marks and line endings, for readers that split concatenated files at them.
 #[must_use]
 pub fn transcode(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
@@ -75,7 +75,7 @@ pub fn is_plain_utf8(bytes: &[u8]) -> bool {
 /// Checks decoded text for bytes that were invalid.
 ///
 /// # Errors
-/// With the first line that had any.
+/// Fails with the first line that had invalid bytes.
 pub fn validate(text: &str) -> Result<(), EncodingError> {
     match text.split_once(INVALID) {
         Some((before, _)) => Err(EncodingError { line: before.matches('\n').count() + 1 }),

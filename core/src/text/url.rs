@@ -1,11 +1,11 @@
 //! Removes credentials from the URLs in a text, before the text is logged or stored.
 //!
-//! Any query parameter may be a credential, so the whole query goes. A JSON text stays valid JSON.
+//! Any query parameter may be a credential, so the whole query is removed. JSON text stays valid JSON.
 
-/// Replaces what was redacted.
+/// The placeholder for redacted text.
 pub const REDACTED: &str = "(removed)";
 
-/// How our own messages show the form of a proxy's URL.
+/// The placeholder credentials in the example proxy URLs of Sealane's own messages.
 const EXAMPLE_USER_INFO: &str = "USER:PASSWORD";
 
 /// Characters at the end of a word that belong to the sentence, not to the URL.
@@ -39,7 +39,7 @@ fn word_len(text: &str) -> usize {
     text.find(is_end).unwrap_or(text.len())
 }
 
-/// The user name goes too: some services take a token in its place.
+/// Removes the user info from a URL, including the user name: some services accept a token as the user name.
 fn without_user_info(word: &str) -> String {
     let mut parts = word.split("://");
     let mut redacted = parts.next().unwrap_or_default().to_owned();

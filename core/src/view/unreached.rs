@@ -2,31 +2,32 @@
 
 use crate::model::service::Port;
 
-/// Why clients do not get to an exporter's ready endpoints. Of several reasons the first is told.
+/// Why clients cannot reach an exporter's ready endpoints. If several reasons apply, the first is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Unreached {
-    /// They are in another network, and their cluster has no ready gateway there.
+    /// The endpoints are in another network, and their cluster has no ready gateway there.
     NoGateway,
-    /// They serve none of the import's ports.
+    /// The endpoints serve none of the import's ports.
     NoPort,
-    /// Their cluster is withdrawn.
+    /// The exporter is withdrawn.
     ClusterWithdrawn,
-    /// They are in another network, and serve no port of TCP.
+    /// The endpoints are in another network and serve no TCP port.
     NotTcp,
-    /// Their cluster published no trust bundle yet.
+    /// The exporter has not published a trust bundle yet.
     NoBundle,
-    /// They are in another network, and a headless name has no address for them: this cluster's gateways give them one.
+    /// The endpoints are in another network, and the headless name has no address for them. Only this cluster's gateways can
+    /// provide one.
     NoAddress,
-    /// They have no inbound proxy, and their cluster no gateway that could stand in for one.
+    /// The endpoints have no sidecar, and their cluster has no gateway that could terminate TLS for them.
     NoProxy,
     /// They have addresses to which proxies do not connect: see [`crate::compute::report::Rejection::Stray`] and
     /// [`crate::compute::report::Rejection::OwnMachine`].
     NotAllowed,
-    /// They are in another network, the client has no sidecar, and its own cluster has no gateway that calls for it.
+    /// The endpoints are in another network, the client has no sidecar, and its cluster has no gateway that calls for it.
     NoSidecar,
-    /// They are in another cluster, and `internalTrafficPolicy` is `Local`.
+    /// The endpoints are in another cluster, and `internalTrafficPolicy` is `Local`.
     KeptLocal,
-    /// The probes of the importing cluster do not get to their cluster.
+    /// The lane from the importer to the exporter is down.
     LaneDown,
 }
 
@@ -46,7 +47,7 @@ impl Unreached {
         Unreached::LaneDown,
     ];
 
-    /// The reason in a condition.
+    /// The `reason` value for a Kubernetes condition.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -64,7 +65,7 @@ impl Unreached {
         }
     }
 
-    /// What is wrong, without the way out.
+    /// The cause, without the fix.
     #[must_use]
     pub fn why(self) -> &'static str {
         match self {
@@ -91,7 +92,7 @@ impl Unreached {
         }
     }
 
-    /// The way out.
+    /// How to fix the cause.
     fn way_out(self) -> &'static str {
         match self {
             Unreached::NoGateway => {
@@ -122,7 +123,7 @@ impl Unreached {
         }
     }
 
-    /// What is wrong where other clients get there. The way out is told where it is in the importing cluster.
+    /// The text for when only some clients are affected. It includes the fix if that is in the importing cluster.
     pub(crate) fn gap(self) -> String {
         match self {
             Unreached::NoSidecar => format!("{}; {}", self.why(), self.way_out()),
@@ -130,7 +131,7 @@ impl Unreached {
         }
     }
 
-    /// What is wrong with these clusters, and the way out.
+    /// The full message for these clusters: cause and fix.
     pub(crate) fn sentence(self, clusters: &str, ports: &[Port]) -> String {
         let (mut why, way_out) = (self.why().to_owned(), self.way_out());
         if self == Unreached::NoPort {

@@ -1,15 +1,15 @@
-//! The only loop, on a thread of its own so that ticks wait behind no task.
+//! The raft loop. It runs on its own thread, so that ticks never wait behind an async task.
 //!
-//! The order law, which [`node::run`] and the actor below keep for every round:
+//! The ordering invariant, which [`node::run`] and the effect executor keep in every round:
 //!
 //! 1. messages that need nothing from the disk are sent (a leader's appends travel while it writes its own);
 //! 2. entries and hard state are written in one frame and synced;
-//! 3. messages that promise what was written are sent;
+//! 3. messages that depend on that write are sent;
 //! 4. committed entries are applied, and the new state is published;
 //! 5. proposals and reads are answered;
-//! 6. the restart image takes note of the round.
+//! 6. the restart image is updated.
 //!
-//! Group commit is the loop itself: everything that came in during one round's fsync is the next round.
+//! Group commit follows from the loop: everything that arrives during one round's fsync forms the next round.
 
 mod disk_full;
 mod executor;
@@ -33,32 +33,32 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A loop that did not tick for so long may have missed what others took for granted, leases above all.
+/// A loop that did not tick for this long counts as stalled. It may have missed events, above all lease heartbeats.
 const STALL: Duration = Duration::from_secs(1);
-/// How long a leader that ends waits for another to take over.
+/// How long a leader that shuts down waits for another to take over.
 const HAND_OVER: Duration = Duration::from_millis(500);
 
-/// A node, what carries its effects out, and the time.
+/// Drives a raft node with real time and executes its effects.
 pub(crate) struct Driver<M: StateMachine, L: RaftLog> {
     pub(crate) node: Node<L>,
     pub(crate) actor: Actor<M>,
     pub(crate) shared: Arc<Shared<M>>,
     pub(crate) tick: Duration,
-    /// How many ticks are made up for after a pause; more would only hold elections against the past.
+    /// Maximum number of ticks replayed after a pause. More would only trigger needless elections.
     pub(crate) catch_up: u32,
     pub(crate) status: RaftStatus,
-    /// When the last tick was.
+    /// The time of the last raft tick.
     pub(crate) last_tick: Instant,
-    /// What waits while the disk is full.
+    /// The retry state while the disk is full.
     pub(crate) room: Room,
     /// A deliberate defect, for the simulator to find.
     pub(crate) fault: Option<Fault>,
-    /// Holds the directory, where there is one.
+    /// The storage directory's lock, if there is one.
     pub(crate) _lock: Option<std::fs::File>,
 }
 
 impl<M: StateMachine, L: RaftLog> Driver<M, L> {
-    /// Runs until asked to end or until it must stop; says which.
+    /// Runs until shutdown or a fatal error, and publishes the reason.
     pub(crate) fn run(mut self) {
         let ended = catch_unwind(AssertUnwindSafe(|| self.turn()));
         let clean = matches!(ended, Ok(Ok(())));
@@ -80,7 +80,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         }
         self.shared.inbox.close(&reason);
         let shared = self.shared.clone();
-        // The files are closed before anyone learns that the replica ended, and might open them again.
+        // Close the files before announcing the stop, because a listener might reopen them.
         drop(self);
         shared.stopped.send_replace(Some(reason.into()));
     }
@@ -101,7 +101,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         }
     }
 
-    /// A server that is all of the federation waits for nobody.
+    /// The only voter campaigns at once, without waiting for an election timeout.
     pub(crate) fn begin(&mut self) -> Result<(), Fatal> {
         if self.node.applied().get_conf_state().voters == [self.status.id.0] {
             self.round(vec![Input::Campaign])?;
@@ -109,13 +109,13 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         Ok(())
     }
 
-    /// When the next tick is due.
+    /// The time when the next raft tick is due.
     pub(crate) fn next_tick(&self) -> Instant {
         self.last_tick + self.tick
     }
 
-    /// One round: what came in, and the ticks that are due. `before` sees every effect before it is carried out, and
-    /// may end the replica there.
+    /// Runs one round with the queued work and the due ticks. `before` sees each effect before it is executed, and may stop
+    /// the replica there.
     pub(crate) fn step(
         &mut self,
         work: Work<M::Reply>,
@@ -147,7 +147,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
             Some(batch) => {
                 let log = self.node.log_mut();
                 match log.write(&batch).and_then(|()| log.sync()) {
-                    // Whoever leads knows what is committed.
+                    // Losing the commit index is harmless: the leader knows it.
                     Err(error) if error.lacks_space() => Ok(()),
                     written => written.map_err(Fatal::new),
                 }
@@ -156,7 +156,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         }
     }
 
-    /// The ticks that are due, and how long the loop stood still if it did.
+    /// Returns the number of due ticks, and records a stall if there was one.
     fn ticks(&mut self, now: Instant) -> u32 {
         let since = now.saturating_duration_since(self.last_tick);
         let due = u32::try_from(since.as_nanos() / self.tick.as_nanos().max(1)).unwrap_or(u32::MAX);
@@ -176,7 +176,8 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         ticks
     }
 
-    /// What came in, messages first: they may say that the leader lives before a tick doubts it.
+    /// Converts queued work to inputs. Messages come first, so that a leader's heartbeat is seen before a tick can start an
+    /// election.
     fn inputs(&mut self, work: Work<M::Reply>) -> Result<Vec<Input>, Fatal> {
         let mut inputs = self.room.take_reports();
         inputs.extend(work.messages.into_iter().map(|m| Input::Message(Box::new(m))));
@@ -211,7 +212,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         self.status.is_leader() && self.status.voters.len() > 1
     }
 
-    /// A leader that ends names its successor, so that nobody waits for an election timeout.
+    /// Transfers leadership to the most up-to-date voter at shutdown, to avoid an election timeout.
     fn hand_over(&mut self) -> Result<(), Fatal> {
         self.publish(true);
         let others = self.status.progress.iter().filter(|(id, p)| {
@@ -279,7 +280,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         status.progress = progress.collect();
         status.full = self.node.waits_for_space().map(ToOwned::to_owned);
         if status.full.is_some() {
-            // It neither leads nor follows, whatever it did when the disk became full.
+            // A server with a full disk neither leads nor follows, whatever its role was.
             (status.role, status.leader) = (Role::Follower, None);
             status.progress.clear();
         }

@@ -2,28 +2,28 @@
 
 use sealane_core::identity::ServerId;
 
-/// Commands above this are refused.
+/// Maximum size of one command.
 pub const MAX_COMMAND_BYTES: usize = 1 << 20;
 
 /// Why a proposal was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This server does not lead; the command was not appended.
+    /// This server is not the leader; the command was not appended.
     #[error("this server is not the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<ServerId>,
     },
-    /// Leadership was lost while the command was under way: it may be applied yet, or never.
+    /// Leadership was lost while the command was in flight. It may or may not be applied.
     #[error("this server is no longer the leader, and does not know whether the command will be applied")]
     Unknown,
-    /// Too much waits to be committed; the command was not appended.
+    /// Too many commands are uncommitted. The command was not appended.
     #[error("too many commands are waiting to be committed")]
     Busy,
-    /// The command is larger than any may be.
+    /// The command exceeds the size limit.
     #[error("the command is larger than {MAX_COMMAND_BYTES} bytes")]
     TooLarge,
-    /// The disk has no space for it; the command was not appended.
+    /// The disk is full; the command was not appended.
     #[error("the disk of this server is full")]
     Full,
     /// The replica stopped.
@@ -31,13 +31,13 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// Why a read has no index.
+/// Why a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed it in time.
+    /// No leader confirmed the read index in time.
     #[error("no leader confirmed in time that the state is current")]
     Expired,
-    /// Too many reads wait.
+    /// Too many reads are pending.
     #[error("too many reads are waiting")]
     Busy,
     /// The replica stopped.
@@ -48,28 +48,28 @@ pub enum ReadError {
 /// Why a change of membership was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// This server does not lead.
+    /// This server is not the leader.
     #[error("this server is not the leader")]
     NotLeader {
         /// Who does, if known.
         leader: Option<ServerId>,
     },
-    /// Leadership was lost: the change may be made yet, or never.
+    /// Leadership was lost. The change may or may not be applied.
     #[error("this server is no longer the leader, and does not know whether the change will be made")]
     Unknown,
-    /// Another change is under way.
+    /// Another membership change is in progress.
     #[error("another change of membership is still in progress")]
     Busy,
-    /// It does not fit the configuration.
+    /// The change is invalid for the current membership.
     #[error("{0}")]
     Refused(String),
     /// The server to be added has not caught up in time; it stays a learner.
     #[error("server {server} did not receive the whole state in time, so it does not vote yet")]
     NotCaughtUp {
-        /// The learner.
+        /// The learner's id.
         server: ServerId,
     },
-    /// It was not done in time.
+    /// The deadline passed.
     #[error("the change was not made in time")]
     Expired,
     /// The replica stopped.

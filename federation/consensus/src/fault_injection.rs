@@ -1,29 +1,28 @@
-//! Deliberate defects, one at a time, for the simulator to find: what it can not find, it does not test.
+//! Fault injection: deliberate defects, one at a time, to prove that the simulator detects them.
 //!
-//! No flag and no configuration of a server leads here; `open` always says `None`, and only `consensus::sim` can say
-//! otherwise.
+//! No server flag or configuration enables these. `open` always passes `None`; only the simulator can set a fault.
 
-/// What is done wrong.
+/// A deliberate defect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// What is written to the log is not synced before it is promised.
+    /// Log writes are acknowledged without an fsync.
     NoFsync,
-    /// A vote, or a new term, is answered without being written.
+    /// The replica replies with a vote or a new term without persisting it.
     VoteNotPersisted,
-    /// Votes and append answers are sent before what they promise is written.
+    /// Votes and append responses are sent before their data is persisted.
     PromisedBeforePersisted,
-    /// A command is answered by a machine that runs ahead of what is committed.
+    /// A command is acknowledged before it is committed and applied.
     AnsweredBeforeApplied,
-    /// What raft has ready after a batch was persisted is dropped.
+    /// Raft's `LightReady` after a persisted batch is dropped.
     LightReadyDropped,
-    /// A read is answered without asking a quorum.
+    /// A read is served without quorum confirmation.
     ReadUnconfirmed,
-    /// A snapshot does not say who the voters are.
+    /// A snapshot omits the voter configuration.
     SnapshotWithoutConfState,
 }
 
 impl Fault {
-    /// All of them, with the names by which they are asked for and what is said of them there.
+    /// All faults, with their command-line names and help texts.
     pub const ALL: [(&'static str, Fault, &'static str); 7] = [
         ("no-fsync", Fault::NoFsync, "The log is written, but not synced"),
         (

@@ -1,6 +1,6 @@
-//! The raft thread's only door: bounded queues that never make a caller wait, taken all at once.
+//! The raft thread's only input: bounded, non-blocking queues that are drained all at once.
 //!
-//! What is full says so: a proposal or a read is refused, a message from a peer is dropped as a network might.
+//! When a queue is full, a proposal or read is refused, and a peer's message is dropped as a network might drop it.
 
 use crate::error::{ChangeError, ProposeError, ReadError};
 use crate::node::Input;
@@ -10,20 +10,20 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// Proposals that may wait: far more than fit one round, and few enough that the last is still answered in time.
+/// Maximum queued proposals: far more than fit one round, but few enough that the last is answered in time.
 const MAX_PROPOSALS: usize = 8192;
-/// The commands of these.
+/// Maximum total size of queued proposals.
 const MAX_PROPOSAL_BYTES: usize = 16 << 20;
-/// Reads that may wait; each is a few words.
+/// Maximum queued reads. Each is small.
 const MAX_READS: usize = 65_536;
-/// Messages that may wait: some rounds of every peer's window.
+/// Maximum queued messages: several rounds of every peer's in-flight window.
 const MAX_MESSAGES: usize = 4096;
-/// The entries of these.
+/// Maximum total size of the entries in queued messages.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// Requests and reports of other kinds; there are few, except from a defect.
+/// Maximum queued control requests and reports. Only a bug produces many.
 const MAX_CONTROLS: usize = 1024;
 
-/// Answers a proposal.
+/// The channel that returns a proposal's result.
 pub(crate) type ProposeReply<R> = oneshot::Sender<Result<(u64, R), ProposeError>>;
 
 /// A command and its waiting caller.
@@ -32,15 +32,15 @@ pub(crate) struct Waiting<R> {
     pub(crate) reply: ProposeReply<R>,
 }
 
-/// What is neither a command nor a read nor a message.
+/// A request that is not a proposal, read or message.
 pub(crate) enum Control {
     /// Change the membership.
     Change(ConfChangeType, u64, oneshot::Sender<Result<u64, ChangeError>>),
-    /// An input as it is.
+    /// An input passed to the node unchanged.
     Input(Input),
 }
 
-/// What has come since the last time.
+/// Everything queued since the last drain.
 pub(crate) struct Work<R> {
     pub(crate) proposals: Vec<Waiting<R>>,
     pub(crate) reads: Vec<oneshot::Sender<Result<u64, ReadError>>>,
@@ -53,13 +53,13 @@ struct Queues<R> {
     work: Work<R>,
     proposal_bytes: usize,
     message_bytes: usize,
-    /// Whether the thread sleeps and nobody has woken it yet.
+    /// Whether the raft thread is asleep and has not been notified yet.
     asleep: bool,
-    /// Why nothing is taken any more.
+    /// Why the inbox was closed.
     closed: Option<Arc<str>>,
 }
 
-/// The queues, shared.
+/// The raft thread's input queues, shared with their producers.
 pub(crate) struct Inbox<R> {
     queues: Mutex<Queues<R>>,
     arrived: Condvar,
@@ -92,13 +92,13 @@ impl<R> Inbox<R> {
         Inbox { queues: Mutex::new(queues), arrived: Condvar::new() }
     }
 
-    /// Nothing panics while it holds the lock, so a poisoned one is whole.
+    /// Ignores poisoning: nothing panics while holding the lock.
     fn lock(&self) -> MutexGuard<'_, Queues<R>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the thread if it sleeps: while it works it looks by itself, and a call to the kernel for each of some
-    /// hundred proposals would be the greater part of handing them over.
+    /// Wakes the thread only if it sleeps. A busy thread polls by itself, and a syscall per proposal would dominate the cost
+    /// of queueing.
     fn wake(&self, mut queues: MutexGuard<'_, Queues<R>>) {
         let asleep = std::mem::take(&mut queues.asleep);
         drop(queues);
@@ -112,7 +112,7 @@ impl<R> Inbox<R> {
         self.lock().closed.clone()
     }
 
-    /// Hands a command over.
+    /// Queues a proposal.
     pub(crate) fn propose(&self, waiting: Waiting<R>) -> Result<(), ProposeError> {
         let mut queues = self.lock();
         if let Some(reason) = &queues.closed {
@@ -128,7 +128,7 @@ impl<R> Inbox<R> {
         Ok(())
     }
 
-    /// Hands a read over.
+    /// Queues a read.
     pub(crate) fn read(&self, reply: oneshot::Sender<Result<u64, ReadError>>) -> Result<(), ReadError> {
         let mut queues = self.lock();
         if let Some(reason) = &queues.closed {
@@ -142,7 +142,7 @@ impl<R> Inbox<R> {
         Ok(())
     }
 
-    /// Hands a message over; false when it was dropped.
+    /// Queues a peer's message. Returns false if it was dropped.
     pub(crate) fn message(&self, message: Message) -> bool {
         let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
         let mut queues = self.lock();
@@ -157,7 +157,7 @@ impl<R> Inbox<R> {
         true
     }
 
-    /// Hands something else over; false when it was dropped.
+    /// Queues a control request. Returns false if it was dropped.
     pub(crate) fn control(&self, control: Control) -> bool {
         let mut queues = self.lock();
         if queues.closed.is_some() || queues.work.controls.len() >= MAX_CONTROLS {
@@ -168,8 +168,8 @@ impl<R> Inbox<R> {
         true
     }
 
-    /// Hands a report over. Each kind is bounded by the number of peers, and losing one could stop replication to a
-    /// peer, so none is dropped; a loss that is already reported is not reported twice.
+    /// Queues a report. None is dropped, because losing one could stall replication to a peer, and each kind is bounded by
+    /// the number of peers. Duplicate `Unreachable` reports are merged.
     pub(crate) fn report(&self, input: Input) {
         let mut queues = self.lock();
         if queues.closed.is_some() {
@@ -182,21 +182,21 @@ impl<R> Inbox<R> {
         }
     }
 
-    /// Asks the thread to end.
+    /// Asks the raft thread to shut down.
     pub(crate) fn shutdown(&self) {
         let mut queues = self.lock();
         queues.work.shutdown = true;
         self.wake(queues);
     }
 
-    /// Takes nothing any more, and drops what waits.
+    /// Closes the inbox and drops everything queued.
     pub(crate) fn close(&self, reason: &str) {
         let mut queues = self.lock();
         queues.closed.get_or_insert_with(|| reason.into());
         queues.work = nothing();
     }
 
-    /// Everything that has come, as soon as there is something or the time has come.
+    /// Drains the queues, waiting until there is work or the deadline passes.
     pub(crate) fn take(&self, until: Instant) -> Work<R> {
         let mut queues = self.lock();
         while queues.work.is_empty() {

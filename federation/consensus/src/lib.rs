@@ -1,11 +1,11 @@
-//! Consensus: one replicated state machine on several servers.
+//! Raft consensus: one state machine replicated on several servers.
 //!
-//! - [`replica`] is the face: propose, read, watch, membership. Everything else in the crate talks to it alone.
-//! - [`node`] is the step machine over raft, without I/O, clock or randomness: inputs in, one ordered list of effects
-//!   out. The driver and the simulator carry the same effects out through the same [`node::run`].
-//! - [`driver`] is the only loop, on a thread of its own; its header states the order law.
-//! - [`transport`] carries messages to peers and may lose them.
-//! - [`wire`] turns raft's messages into ours and back; raft's types go no further than here and `store::log`.
+//! - [`replica`] is the public API: propose, read, watch, membership. The rest of the crate uses only it.
+//! - [`node`] is the step machine over raft, without I/O, clock or randomness: inputs in, one ordered list of effects out.
+//!   The driver and the simulator execute the effects through the same [`node::run`].
+//! - [`driver`] is the raft loop, on its own thread. Its header states the ordering invariant.
+//! - [`transport`] sends messages to peers and may lose them.
+//! - [`wire`] converts raft's messages to ours and back. Raft's types appear only here and in the log store.
 
 pub mod error;
 pub mod open;
@@ -28,20 +28,20 @@ mod wire;
 pub use node::NodeConfig;
 pub use store::log::wal::WalConfig;
 
-/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
+/// Exports the property test checks to the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]
 pub mod fuzz {
-    /// A segment of the log, or what a frame of it holds.
+    /// Fuzzes the parsing of a log segment or of a frame's payload.
     pub fn log_frame(bytes: &[u8]) {
         crate::store::log::frame::invariants::check(bytes);
     }
 
-    /// A snapshot or a backup, or the records in one.
+    /// Fuzzes the parsing of a snapshot, a backup or their records.
     pub fn record_stream(bytes: &[u8]) {
         crate::store::record_stream::invariants::check(bytes);
     }
 
-    /// A message of another server.
+    /// Fuzzes the parsing of a raft message from another server.
     pub fn raft_message(bytes: &[u8]) {
         crate::wire::invariants::check(bytes);
     }

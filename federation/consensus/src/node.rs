@@ -1,12 +1,12 @@
-//! The step machine: raft's `RawNode` between inputs and one ordered list of effects.
+//! The raft step machine: wraps `RawNode` and turns inputs into one ordered list of effects.
 //!
-//! No clock, no I/O, no randomness: time is [`Input::Tick`], the disk is [`Effect::Persist`], and election timeouts
-//! are drawn from a seed. The law of the list: effects are carried out in order, and a [`Effect::Persist`] is the last
-//! of its list; when it is durable, [`Input::Persisted`] gives what may only follow then. [`run`] does exactly this.
-//! Where the disk has no space the node stands still, as on a very slow disk, until [`resume`] gets the batch written.
+//! No clock, I/O or randomness: time is [`NodeInput::Tick`], the disk is [`NodeEffect::Persist`], and election timeouts come
+//! from a seed. Invariant: effects are executed in order, and a [`NodeEffect::Persist`] is the last of its list. Once it is
+//! durable, [`NodeInput::Persisted`] yields the effects that depend on it. [`run`] does exactly this. On a full disk the
+//! node pauses, as on a very slow disk, until [`resume`] writes the batch.
 //!
-//! A proposal is answered when it is applied. It is refused as [`Outcome::NotLeader`] or [`Outcome::Busy`] only if it
-//! was never appended; once it was, and leadership is lost, its fate is unknown and it is answered so.
+//! A proposal is answered when it is applied. It is refused with [`RequestOutcome::NotLeader`] or [`RequestOutcome::Busy`]
+//! only if it was never appended. If leadership is lost after the append, the outcome is reported as unknown.
 
 mod log_retention;
 mod logger;
@@ -28,30 +28,30 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use storage::LogStore;
 
-/// Ticks that pass after a snapshot could not be written.
+/// Ticks to wait before retrying a failed snapshot.
 const BUILD_RETRY_TICKS: u64 = 400;
 
-/// Whom an outcome is for; the caller's number.
+/// Identifies the caller that waits for an outcome.
 pub(crate) type Token = u64;
 
-/// Sizes and times of a node.
+/// Raft timeouts and snapshot thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeConfig {
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// The least ticks without a leader before an election; the most is twice that.
+    /// The minimum election timeout in ticks. The maximum is twice that.
     pub election_ticks: usize,
-    /// Entries applied since the last snapshot that call for the next.
+    /// Applied entries since the last snapshot that trigger the next.
     pub snapshot_entries: u64,
-    /// Bytes applied since the last snapshot that call for the next.
+    /// Applied bytes since the last snapshot that trigger the next.
     pub snapshot_bytes: u64,
-    /// Entries kept below a snapshot for followers that were away for a short time.
+    /// The number of log entries kept before a snapshot, for followers that were briefly offline.
     pub tail_entries: u64,
-    /// The most bytes of such entries.
+    /// Maximum total size of these entries.
     pub tail_bytes: u64,
-    /// The most entries kept for followers that were sent a snapshot, until they have caught up.
+    /// Maximum entries kept for followers that were sent a snapshot, until they have caught up.
     pub catch_up_entries: u64,
-    /// The most bytes of such entries.
+    /// Maximum total size of these entries.
     pub catch_up_bytes: u64,
 }
 
@@ -71,130 +71,130 @@ impl Default for NodeConfig {
     }
 }
 
-/// What a node starts from.
+/// The initial state of a raft node.
 #[derive(Debug)]
 pub(crate) struct Start<L> {
     pub(crate) id: u64,
     pub(crate) log: L,
-    /// How far the state machine has come, and the configuration there.
+    /// The applied position, and the membership at that position.
     pub(crate) applied: SnapshotMetadata,
     /// The latest verified snapshot file.
     pub(crate) snapshot: Option<SnapshotMetadata>,
-    /// Another in every run.
+    /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
     /// A deliberate defect, for the simulator to find.
     pub(crate) fault: Option<Fault>,
 }
 
-/// A command to append.
+/// A command to append to the raft log.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposal {
     pub(crate) token: Token,
     pub(crate) command: Bytes,
 }
 
-/// What happens to a node.
+/// An input to the node.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// Time went on.
+    /// One tick passed.
     Tick,
-    /// A peer's message, already validated. A snapshot only when its file is verified on the disk.
+    /// A validated message from a peer. A snapshot message is passed only after its file is verified on disk.
     Message(Box<Message>),
-    /// Commands.
+    /// Commands to propose.
     Propose(Vec<Proposal>),
-    /// Reads that want an index.
+    /// Linearizable reads that need a read index.
     Read(Vec<Token>),
     /// A change of membership.
     Change(Token, ConfChangeType, u64),
-    /// Leadership should go to this server.
+    /// Transfer leadership to this server.
     Transfer(u64),
-    /// There is nobody else to wait for.
+    /// Start an election now, because this is the only voter.
     Campaign,
     /// A message to this server was lost.
     Unreachable(u64),
-    /// A snapshot was delivered to this server, or not.
+    /// Whether a snapshot was delivered to this server.
     SnapshotSent(u64, bool),
-    /// A snapshot file is there, and files cover the log up to the index; or none could be made.
+    /// A snapshot file was written, and files cover the log up to the index. `None` if writing failed.
     SnapshotBuilt(Option<(SnapshotMetadata, u64)>),
-    /// The batch of the last list is durable.
+    /// The log batch from the last effect list is durable.
     Persisted,
 }
 
-/// What becomes of a request.
+/// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Never appended: another leads, or nobody.
+    /// Never appended: this node is not the leader. Holds the leader, if known.
     NotLeader(Option<u64>),
-    /// Never appended: too much is waiting.
+    /// Never appended: too many entries are pending.
     Busy,
-    /// It may be applied yet, or never.
+    /// The command may or may not be applied.
     Unknown,
     /// A change of membership was applied at this index.
     Changed(u64),
-    /// A change of membership makes no sense on this configuration.
+    /// The membership change is invalid for the current configuration.
     Refused(String),
-    /// The state holds everything that was acknowledged before the read came, up to this index.
+    /// The read may proceed: up to this index, the state contains every write acknowledged before the read arrived.
     Read(u64),
     /// No leader confirmed the read in time.
     ReadExpired,
 }
 
-/// An entry to apply.
+/// A committed log entry to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Committed {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// `None` for entries of raft's own.
+    /// `None` for raft's internal entries.
     pub(crate) command: Option<Bytes>,
-    /// The proposal that waits for it.
+    /// The token of the proposal that waits for this entry.
     pub(crate) token: Option<Token>,
 }
 
-/// What is to be done, in the order of the list.
+/// An action for the driver to execute, in list order.
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Send these.
+    /// Send these messages.
     Send(Vec<Message>),
-    /// Make this durable, then step [`Input::Persisted`].
+    /// Make this batch durable, then step [`NodeInput::Persisted`].
     Persist(Batch),
-    /// Replace the state machine by what the snapshot file holds.
+    /// Replace the state machine with the contents of the snapshot file.
     Install(SnapshotMetadata),
-    /// Apply these; the configuration is the one after them.
+    /// Apply these entries. The `ConfState` is the membership after them.
     Apply(Vec<Committed>, ConfState),
-    /// Answer.
+    /// Reply to a waiting caller.
     Answer(Token, Outcome),
-    /// Write the state machine as it is now into a snapshot file, then step [`Input::SnapshotBuilt`]. Files below this
-    /// truncation point of the log are of no more use.
+    /// Write the current state machine to a snapshot file, then step [`NodeInput::SnapshotBuilt`]. Files below this
+    /// truncation point of the log are obsolete.
     BuildSnapshot(Position),
-    /// Forget the log up to here.
+    /// Compact the log up to this index.
     Compact(u64),
 }
 
-/// A `Ready` that waits for its batch.
+/// A raft `Ready` that waits for its log batch to be persisted.
 struct InFlight {
     ready: Ready,
     snapshot: Option<SnapshotMetadata>,
 }
 
-/// The step machine.
+/// The raft step machine: turns inputs into effects.
 pub(crate) struct Node<L: RaftLog> {
     raw: RawNode<LogStore<L>>,
     config: NodeConfig,
     effects: Vec<Effect>,
     in_flight: Option<InFlight>,
-    /// The batch for which there was no space, and what the log said.
+    /// The batch that failed on a full disk, and the error text.
     unwritten: Option<(Batch, String)>,
-    /// A commit index not yet written; it rides with the next batch.
+    /// A commit index that is not yet persisted. It is written with the next batch.
     unsaved: Option<HardState>,
     applied: Position,
     pending: BTreeMap<u64, Token>,
     reads: Reads,
     building: bool,
-    /// Files cover the log up to here.
+    /// Snapshot files cover the log up to this index.
     covered: u64,
     catching_up: CatchingUp,
     ticks: u64,
-    /// No snapshot is called for before this tick.
+    /// No snapshot is requested before this tick.
     build_after: u64,
     bytes_since_snapshot: u64,
     seed: u64,
@@ -204,7 +204,7 @@ pub(crate) struct Node<L: RaftLog> {
     fault: Option<Fault>,
 }
 
-/// Carries a node's effects out, in their order. The driver and the simulator differ in what acts, not in this.
+/// Steps a node and executes its effects in order. The driver and the simulator share this and differ only in `act`.
 pub(crate) fn run<L: RaftLog>(
     node: &mut Node<L>,
     inputs: Vec<Input>,
@@ -214,7 +214,7 @@ pub(crate) fn run<L: RaftLog>(
     carry_out(node, effects, act)
 }
 
-/// Tries again to write the batch for which there was no space, and goes on from there.
+/// Retries the batch that failed on a full disk, and continues from there.
 pub(crate) fn resume<L: RaftLog>(
     node: &mut Node<L>,
     act: &mut impl FnMut(Effect) -> Result<(), Fatal>,
@@ -234,7 +234,7 @@ fn carry_out<L: RaftLog>(
         match effect {
             Effect::Persist(batch) => match persist(node, &batch) {
                 Ok(()) => effects.extend(node.step(vec![Input::Persisted])),
-                // It is the last of its list, so nothing else waits.
+                // `Persist` is the last effect of its list, so nothing else is pending.
                 Err(error) if error.lacks_space() => node.unwritten = Some((batch, error.to_string())),
                 Err(error) => return Err(Fatal::new(error)),
             },
@@ -245,7 +245,7 @@ fn carry_out<L: RaftLog>(
     Ok(())
 }
 
-/// Gives up what a node that has no space keeps of its log for followers: they will have another leader.
+/// On a full disk, compacts the log that was kept for lagging followers. Another leader will serve them.
 pub(crate) fn make_room<L: RaftLog>(node: &mut Node<L>) -> Result<(), Fatal> {
     node.catching_up.forget();
     match node.forgettable() {
@@ -290,9 +290,8 @@ fn raft_config(id: u64, applied: u64, config: &NodeConfig) -> raft::Config {
     }
 }
 
-/// A timeout from `ticks` to below twice that. Voters, by their places among all, draw from ticks that are nobody
-/// else's and, where there is room, two apart: two who stand at the same moment split the votes, and everybody waits
-/// for another timeout.
+/// An election timeout from `ticks` to below twice that. Each voter draws from its own set of ticks by rank, two apart where
+/// possible. Two simultaneous candidates would split the vote and cost another timeout.
 fn election_timeout(ticks: usize, place: Option<(usize, usize)>, drawn: u64) -> usize {
     let drawn = |below: usize| usize::try_from(drawn % below.max(1) as u64).unwrap_or(0);
     ticks
@@ -306,7 +305,7 @@ fn election_timeout(ticks: usize, place: Option<(usize, usize)>, drawn: u64) -> 
         }
 }
 
-/// One draw of a sequence that the seed and the number of the draw determine (splitmix64).
+/// The pseudo-random value at position `number` of the sequence for `seed` (splitmix64).
 fn draw(seed: u64, number: u64) -> u64 {
     let mut z = seed.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -315,7 +314,7 @@ fn draw(seed: u64, number: u64) -> u64 {
 }
 
 impl<L: RaftLog> Node<L> {
-    /// A node that goes on where its log and state machine stand.
+    /// Creates a node that resumes from its log and state machine.
     pub(crate) fn new(start: Start<L>, config: NodeConfig) -> Result<Self, Fatal> {
         let Start { id, log, applied, snapshot, seed, fault } = start;
         let position = Position { index: applied.index, term: applied.term };
@@ -355,7 +354,7 @@ impl<L: RaftLog> Node<L> {
         Ok(node)
     }
 
-    /// Takes inputs, then gives everything that follows from them.
+    /// Handles inputs and returns the resulting effects.
     pub(crate) fn step(&mut self, inputs: Vec<Input>) -> Vec<Effect> {
         for input in inputs {
             self.take(input);
@@ -369,10 +368,11 @@ impl<L: RaftLog> Node<L> {
     fn take(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
-            // Raft would pass it on in the asker's name, which the leader refuses of another. The asker asks again.
+            // Drop it: raft would forward it under the requester's id, which the leader rejects from another sender. The
+            // requester retries.
             Input::Message(m) if m.get_msg_type() == MessageType::MsgReadIndex && !self.leads() => {}
             Input::Message(message) => {
-                // A stranger's answer, a stale term: raft says which it does not take, and nothing follows from it.
+                // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
                 if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "raft refused a message");
                 }
@@ -416,9 +416,9 @@ impl<L: RaftLog> Node<L> {
         self.look_after_followers();
     }
 
-    /// Lets go of the log that was kept for followers once they need it no longer.
+    /// Compacts the log that was kept for catching-up followers once they no longer need it.
     fn look_after_followers(&mut self) {
-        // What stays for everybody is all that such a follower lacks.
+        // A follower has caught up once the regular log tail covers what it lacks.
         let enough = self.tail(self.config.tail_entries, self.config.tail_bytes);
         let raft = &self.raw.raft;
         let left = self.catching_up.look(self.ticks, enough, |server| {
@@ -437,7 +437,7 @@ impl<L: RaftLog> Node<L> {
             && raft.state == StateRole::Leader
             && !raft.has_pending_conf();
         if stuck {
-            // Refused only while too much is uncommitted; the next tick tries again.
+            // The append fails only while too many entries are uncommitted; the next tick retries.
             let _ = self.append(vec![change_entry(Vec::new())]);
         }
     }
@@ -450,7 +450,7 @@ impl<L: RaftLog> Node<L> {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Appends as leader; gives the first index, or `None` when raft drops them all.
+    /// Appends entries as leader. Returns the first index, or `None` if raft drops them all.
     fn append(&mut self, entries: Vec<Entry>) -> Option<u64> {
         let first = self.raw.raft.raft_log.last_index() + 1;
         let mut message = Message::default();
@@ -500,7 +500,8 @@ impl<L: RaftLog> Node<L> {
         self.effects.push(Effect::Answer(token, outcome));
     }
 
-    /// Notices changes of term and role: draws the next election timeout, gives up proposals that leadership left.
+    /// Handles a change of term or role: draws the next election timeout, and fails pending proposals after losing
+    /// leadership.
     fn turn(&mut self) {
         let now = (self.raw.raft.term, self.raw.raft.state);
         if now != self.turned {
@@ -519,14 +520,14 @@ impl<L: RaftLog> Node<L> {
         self.draws += 1;
         let drawn = draw(self.seed, self.draws);
         let voters: BTreeSet<u64> = self.raw.raft.prs().conf().voters().ids().iter().collect();
-        // Another is the first in each term, whom all agree on without a word.
+        // Rotate the ranks by term, so that all voters agree on who campaigns first without messages.
         let turn = usize::try_from(self.raw.raft.term % voters.len().max(1) as u64).unwrap_or(0);
         let at = voters.iter().position(|id| *id == self.raw.raft.id);
         let place = at.map(|at| ((at + turn) % voters.len(), voters.len()));
         self.timeout = election_timeout(self.config.election_ticks, place, drawn);
     }
 
-    /// Raft draws its timeouts from the thread's own randomness; ours replaces it wherever it did.
+    /// Raft draws timeouts from the thread's RNG. Overwrite them with our seeded one.
     fn fix_timeout(&mut self) {
         if self.raw.raft.randomized_election_timeout() != self.timeout {
             self.raw.raft.set_randomized_election_timeout(self.timeout);
@@ -684,7 +685,7 @@ impl<L: RaftLog> Node<L> {
             return;
         };
         let store = self.raw.mut_store();
-        // One that was installed in the meantime is newer.
+        // Do not replace a newer snapshot that was installed in the meantime.
         if store.snapshot.as_ref().is_none_or(|m| m.index < metadata.index) {
             store.snapshot = Some(metadata);
         }
@@ -697,7 +698,8 @@ impl<L: RaftLog> Node<L> {
         self.effects.extend(index.map(Effect::Compact));
     }
 
-    /// Up to where the log can be forgotten, if that is news: what files cover, but for what followers may still need.
+    /// The index up to which the log can be compacted, if it advanced: what snapshots cover, minus what followers may still
+    /// need.
     fn forgettable(&self) -> Option<u64> {
         let config = &self.config;
         let mut to = self.covered.min(self.tail(config.tail_entries, config.tail_bytes));
@@ -707,7 +709,7 @@ impl<L: RaftLog> Node<L> {
         (to > self.raw.store().log.truncated().index).then_some(to)
     }
 
-    /// Where the last entries of the log begin: so many, or fewer where these would have more than so many bytes.
+    /// The start of the log tail of at most `entries` entries and about `bytes` bytes.
     fn tail(&self, entries: u64, bytes: u64) -> u64 {
         let log = &self.raw.store().log;
         let held = log.last().index - log.truncated().index;
@@ -716,28 +718,28 @@ impl<L: RaftLog> Node<L> {
         self.applied.index.saturating_sub(kept)
     }
 
-    /// The batch that a clean end should write: a commit index that no other batch took along.
+    /// The batch to write at a clean shutdown: a commit index that is not yet persisted.
     pub(crate) fn last_batch(&mut self) -> Option<Batch> {
         let hard_state = self.unsaved.take()?;
         Some(Batch { hard_state: Some(hard_state), ..Batch::default() })
     }
 
-    /// Why this node stands still: there is no space for what it has to write. It takes no inputs then.
+    /// The disk-full error while the node is paused. A paused node takes no inputs.
     pub(crate) fn waits_for_space(&self) -> Option<&str> {
         self.unwritten.as_ref().map(|(_, why)| why.as_str())
     }
 
-    /// The log.
+    /// The raft log.
     pub(crate) fn log(&self) -> &L {
         &self.raw.store().log
     }
 
-    /// The log, for [`run`] to write.
+    /// The mutable raft log, which [`run`] writes to.
     pub(crate) fn log_mut(&mut self) -> &mut L {
         &mut self.raw.mut_store().log
     }
 
-    /// How far the state machine has come, and the configuration there.
+    /// The applied position, and the membership at that position.
     pub(crate) fn applied(&self) -> SnapshotMetadata {
         let mut metadata = SnapshotMetadata::default();
         (metadata.index, metadata.term) = (self.applied.index, self.applied.term);
@@ -745,12 +747,12 @@ impl<L: RaftLog> Node<L> {
         metadata
     }
 
-    /// What the latest snapshot file covers.
+    /// The index of the latest snapshot file.
     pub(crate) fn snapshot_index(&self) -> u64 {
         self.raw.store().snapshot.as_ref().map_or(0, |m| m.index)
     }
 
-    /// Raft itself, to be looked at.
+    /// Read-only access to raft's state.
     pub(crate) fn raft(&self) -> &raft::Raft<LogStore<L>> {
         &self.raw.raft
     }

@@ -1,4 +1,4 @@
-//! Opening a replica: from an empty directory or from what rests in one, never by forgetting anything.
+//! Opens a replica from an empty directory or from existing storage, and never discards stored data.
 
 mod assemble;
 mod load;
@@ -29,30 +29,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Where a new directory is made ready before anything gets its final name.
+/// The subdirectory in which new storage is staged before it is renamed into place.
 const UNFINISHED: &str = "unfinished";
 
-/// What a replica is made of.
+/// The configuration of a replica.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where everything rests.
+    /// The storage directory.
     pub dir: PathBuf,
-    /// This server.
+    /// This server's id.
     pub id: ServerId,
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
     /// The highest version of the command set that this build understands.
     pub version: u32,
-    /// The time between ticks.
+    /// The raft tick interval.
     pub tick: Duration,
-    /// Sizes and times of the consensus.
+    /// Raft timeouts and snapshot thresholds.
     pub node: NodeConfig,
-    /// Sizes of the log.
+    /// Write-ahead log sizes.
     pub wal: WalConfig,
 }
 
 impl Config {
-    /// The usual sizes and times: a lost leader is replaced in less than a second.
+    /// The default configuration, which replaces a lost leader in under a second.
     pub fn new(dir: PathBuf, id: ServerId, federation: FederationId) -> Self {
         Config {
             dir,
@@ -66,45 +66,45 @@ impl Config {
     }
 }
 
-/// What is expected in the directory.
+/// How a replica starts, and what its directory must contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Nothing: these servers, each started so, make a new federation.
+    /// Found a new federation from an empty directory. All initial voters start this way.
     Found {
-        /// All of them, this one included.
+        /// All initial voters, including this one.
         voters: BTreeSet<ServerId>,
     },
-    /// Nothing: the leader adds this server, under an id that no server ever had.
+    /// Join with an empty directory. The leader adds this server under an id that was never used.
     Join,
-    /// What this server left there.
+    /// Restart from this server's existing storage.
     Restart,
 }
 
-/// Why a replica does not start.
+/// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The directory refused.
+    /// An I/O error in the directory.
     #[error("could not {doing} {path}: {}", system(.source), path = path.display())]
     Io {
-        /// What was being done.
+        /// The failed operation.
         doing: &'static str,
-        /// To what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's complaint.
+        /// The OS error.
         source: io::Error,
     },
-    /// Another process holds it.
+    /// Another process has locked the directory.
     #[error(transparent)]
     Lock(#[from] FileError),
-    /// The marker refuses.
+    /// The marker file is unreadable or invalid.
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    /// There is something where nothing should be.
+    /// The directory should be empty, but contains a server.
     #[error("{path} already contains server {found} of a federation: start it with `run`", path = path.display())]
     Occupied {
-        /// The directory.
+        /// The storage directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The server that owns the directory.
         found: ServerId,
     },
     /// There is a log without a marker.
@@ -115,49 +115,49 @@ pub enum OpenError {
         path = .0.display()
     )]
     Unmarked(PathBuf),
-    /// There is nothing where something should be.
+    /// The directory should contain a server, but is empty.
     #[error("{path} contains no server: create a federation with `init`, or join one with `join`", path = .0.display())]
     Empty(PathBuf),
-    /// It is another server's.
+    /// The directory belongs to another server or federation.
     #[error(
         "{path} belongs to server {found_server} of federation {found_federation}, but this is server {server} of \
          federation {federation}",
         path = path.display()
     )]
     Foreign {
-        /// The directory.
+        /// The storage directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The server in the marker.
         found_server: ServerId,
-        /// Of which federation.
+        /// The federation in the marker.
         found_federation: FederationId,
-        /// Who asks.
+        /// This server.
         server: ServerId,
-        /// Of which federation.
+        /// This server's federation.
         federation: FederationId,
     },
-    /// The log refuses.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// A snapshot refuses.
+    /// A snapshot cannot be read or written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The image refuses for another reason than damage.
+    /// The restart image failed for a reason other than damage.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The log lost what the image holds.
+    /// The log lost entries that the restart image has applied.
     #[error(
         "the log ends at entry {last}, but the restart image contains entries up to {applied}: the log lost entries \
          that were acknowledged, so the server does not start. Let it join again with an empty directory. If this is \
          the last disk of the federation, run `sealane-federation recover --force-new-cluster`"
     )]
     LogTooShort {
-        /// What was applied.
+        /// The image's applied index.
         applied: u64,
-        /// Where the log ends.
+        /// The log's last index.
         last: u64,
     },
-    /// The log holds another entry where the image has one that was committed.
+    /// The log has a different entry at the image's applied index.
     #[error(
         "the log and the restart image have different entries at {applied} (the image's is of term {term}): the log \
          lost entries that were acknowledged, so the server does not start. Put back the log that belongs to the image, \
@@ -165,22 +165,22 @@ pub enum OpenError {
          `sealane-federation recover --force-new-cluster`"
     )]
     LogReplaced {
-        /// What was applied.
+        /// The image's applied index.
         applied: u64,
-        /// In which term it was written.
+        /// The term of the image's entry.
         term: u64,
     },
-    /// Neither image nor snapshot reaches to where the log begins.
+    /// No restart image or snapshot reaches the start of the log.
     #[error(
         "the log begins at entry {first}, and there is no restart image and no undamaged snapshot of what came before, \
          so the server does not start. Let it join again with an empty directory. If this is the last disk of the \
          federation, run `sealane-federation recover --force-new-cluster`"
     )]
     NoState {
-        /// Where the log begins.
+        /// The log's first index.
         first: u64,
     },
-    /// The machine or raft refuses.
+    /// The state machine or raft failed to start.
     #[error(transparent)]
     Fatal(#[from] Fatal),
 }
@@ -190,7 +190,7 @@ pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Erro
     move |source| OpenError::Io { doing, path, source }
 }
 
-/// The places in a directory.
+/// The paths inside a storage directory.
 #[derive(Debug, Clone)]
 pub struct Layout {
     /// The directory of the store.
@@ -210,21 +210,21 @@ impl Layout {
         self.dir.join("state")
     }
 
-    /// Holds the directory for this process; the lock lives as long as the file.
+    /// Locks the directory for this process until the returned file is dropped.
     pub(crate) fn lock(&self) -> Result<File, OpenError> {
         durable::create_dir(&self.dir).map_err(io_error("create", &self.dir))?;
         Ok(file::lock(&self.dir)?)
     }
 }
 
-/// What a new storage starts from.
+/// The initial contents of new storage.
 pub(crate) struct Seed<'a, R: IntoIterator<Item = crate::state_machine::Record>> {
     pub(crate) header: &'a Header,
     pub(crate) hard_state: &'a HardState,
     pub(crate) records: R,
 }
 
-/// Makes log and snapshots of a new storage in `at`.
+/// Creates the log and snapshots of new storage in `at`.
 pub(crate) fn lay_out<R>(at: &Layout, wal: WalConfig, seed: Seed<'_, R>) -> Result<Wal, OpenError>
 where
     R: IntoIterator<Item = crate::state_machine::Record>,
@@ -243,8 +243,8 @@ where
     Ok(Wal::create(&at.log(), wal, position, seed.hard_state, rand::random())?)
 }
 
-/// The beginning of a federation: every founder writes the same, as if entry 1 of term 1 had named the voters. A server
-/// that joins later can so never find the log whole without the snapshot that names them.
+/// The initial snapshot metadata and hard state. Every founder writes the same, as if entry 1 of term 1 had named the
+/// voters. A server that joins later therefore always needs the snapshot that names them.
 pub(crate) fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardState) {
     let mut metadata = SnapshotMetadata::default();
     let mut hard_state = HardState::default();
@@ -263,7 +263,7 @@ fn make_storage<M: StateMachine>(
 ) -> Result<(), OpenError> {
     let unfinished = Layout { dir: layout.dir.join(UNFINISHED) };
     if unfinished.dir.exists() {
-        // A crash while founding or joining: nothing here was ever answered to anyone.
+        // Leftovers of a crash during founding or joining. Nothing in them was ever acknowledged.
         for dir in [unfinished.dir.clone(), layout.log(), layout.snapshots(), layout.state()] {
             if dir.exists() {
                 fs::remove_dir_all(&dir).map_err(io_error("remove", &dir))?;
@@ -285,7 +285,7 @@ fn make_storage<M: StateMachine>(
     fs::remove_dir(&unfinished.dir).map_err(io_error("remove", &unfinished.dir))
 }
 
-/// Checks whose directory it is, and makes a new one where that is asked for.
+/// Checks who owns the directory, and creates new storage if the bootstrap mode asks for it.
 fn prepare<M: StateMachine>(
     layout: &Layout,
     config: &Config,
@@ -315,9 +315,9 @@ fn prepare<M: StateMachine>(
     }
 }
 
-/// Opens a replica and starts its thread. Reads the disk: not for an async thread.
+/// Opens a replica and starts its thread. Blocks on disk I/O, so do not call it on an async thread.
 ///
-/// `connect` is given the link on which the transport reports, and gives the transport.
+/// `connect` builds the transport from the link to which it reports.
 pub fn open<M: StateMachine>(
     config: &Config,
     bootstrap: &Bootstrap,

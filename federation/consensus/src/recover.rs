@@ -1,13 +1,12 @@
-//! Making a federation from one surviving disk.
+//! Recovers a federation from one surviving disk.
 //!
-//! The last resort, when a majority is lost for good or what is left refuses to start. What can be read is kept: the
-//! restart image or the newest whole snapshot, whichever is further, and every entry after it, known to be committed
-//! or not, because any of them may have been acknowledged. Entries after damage in the log are lost, and so are commands
-//! that no server can apply, at which each of them would stop; the report says so. The old files stay beside the new ones,
-//! in `before-recovery-<n>`.
+//! This is the last resort when a majority is lost for good or the remaining servers refuse to start. Recovery keeps the
+//! restart image or the newest intact snapshot, whichever is later. It also keeps every entry after that, committed or not,
+//! because any may have been acknowledged. Entries after log damage and commands that no server can apply are lost, and the
+//! report lists them. The old files move to `before-recovery-<n>`.
 //!
-//! Law: everything new is complete and synced in `recovered` before anything old is moved, so a crash in the middle is
-//! finished by running it again.
+//! Invariant: all new files are complete and synced in `recovered` before any old file moves, so running recovery again
+//! finishes an interrupted one.
 
 use crate::driver::{Files, restore};
 use crate::open::{Config, Layout, OpenError, io_error};
@@ -29,43 +28,43 @@ use std::path::{Path, PathBuf};
 const NEW: &str = "recovered";
 const PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
 
-/// What a recovery kept and what it had to give up.
+/// What a recovery kept and what it lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// The index of the state that it starts from.
+    /// The index of the base state.
     pub base: u64,
-    /// The last entry kept.
+    /// The index of the last log entry that was kept.
     pub last: u64,
-    /// What was damaged and passed over.
+    /// Descriptions of the damaged data that was skipped.
     pub damage: Vec<String>,
     /// The commands that no server can apply, and that were left out.
     pub skipped: Vec<Skipped>,
-    /// Where the old files are.
+    /// The directory that the old files were moved to.
     pub kept_in: PathBuf,
 }
 
-/// A command that was left out.
+/// A command that recovery skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Skipped {
-    /// Its entry.
+    /// The log index.
     pub index: u64,
-    /// What it would have done.
+    /// A description of the command.
     pub what: String,
-    /// Why it can not be applied.
+    /// The reason why the command cannot be applied.
     pub why: String,
 }
 
 /// Makes `config.id` the only voter of the federation, with everything that can be read in `config.dir`.
 ///
-/// The marker need not be readable; the ids are those of `config`. An id that no server had is safest: servers of the
-/// old federation that still run then do not take this one for the one they knew.
+/// The marker need not be readable, because the ids come from `config`. An unused server id is safest: surviving servers of
+/// the old federation then cannot mistake this server for their peer.
 pub fn force_new_cluster<M: StateMachine>(config: &Config) -> Result<Recovered, OpenError> {
     let layout = Layout { dir: config.dir.clone() };
     let _lock = layout.lock()?;
     let new = Layout { dir: config.dir.join(NEW) };
     let (damage, skipped) = (Vec::new(), Vec::new());
     let mut report = Recovered { base: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
-    // The marker is written last, and the number only after it: where one of them is, everything is.
+    // The marker is written last and the number file after it, so either one proves that staging is complete.
     let complete = Marker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
     if !complete {
         if new.dir.exists() {
@@ -94,7 +93,7 @@ fn rebuild<M: StateMachine>(
     }
     let mut machine = M::restore(records.into_iter().map(Ok))?;
     report.skipped = apply_all(&mut machine, &entries, config.version)?;
-    // Only now: what the old federation agreed on is to come out as it did there.
+    // Start the generation after the replay, so that old entries give the same results as before.
     machine.part(clock::now());
     lay_down(new, config, &machine, last, last.term.max(salvage.hard_state.term))
 }
@@ -119,7 +118,7 @@ fn read_log(old: &Layout, report: &mut Recovered) -> Result<Salvage, OpenError> 
     Ok(salvage)
 }
 
-/// The furthest state that is whole.
+/// The newest intact state, from the restart image or a snapshot.
 fn base<M: StateMachine>(
     old: &Layout,
     config: &Config,
@@ -148,7 +147,7 @@ fn base<M: StateMachine>(
     Ok(best)
 }
 
-/// The entries that go on from the base. Changes of membership become empty: the new federation is this server alone.
+/// The entries that continue from the base. Membership changes are blanked, because this server will be the only voter.
 fn kept(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
     let mut kept: Vec<Entry> = Vec::new();
     let later = entries.into_iter().skip_while(|e| e.index <= base.index);
@@ -165,8 +164,8 @@ fn kept(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
     kept
 }
 
-/// Applies the commands, but for those that this machine can not apply, and says which. A newer build may be able to, so that
-/// one is needed where an entry says so.
+/// Applies the commands and returns those that failed. Aborts at an entry that needs a newer build, which may be able to
+/// apply it.
 fn apply_all<M: StateMachine>(
     machine: &mut M,
     entries: &[Entry],
@@ -203,7 +202,7 @@ fn swap(layout: &Layout, new: &Layout) -> Result<PathBuf, OpenError> {
     durable::create_dir(&kept_in).map_err(io_error("create", &kept_in))?;
     for part in PARTS {
         let (from, to) = (layout.dir.join(part), kept_in.join(part));
-        // Where the new part is no longer waiting, what stands in the old place is the new part.
+        // If the new part has left the staging directory, the live path already holds it.
         let is_old = part == "state" || new.dir.join(part).exists();
         if is_old && from.exists() && !to.exists() {
             move_durably(&from, &to)?;
@@ -219,7 +218,7 @@ fn swap(layout: &Layout, new: &Layout) -> Result<PathBuf, OpenError> {
     Ok(kept_in)
 }
 
-/// Which `before-recovery-<n>` this recovery uses; noted before anything moves, so that a second run uses the same.
+/// The `n` of this recovery's `before-recovery-<n>`. It is saved before anything moves, so that a rerun uses the same one.
 fn swap_number(layout: &Layout, new: &Layout) -> Result<u32, OpenError> {
     let note = new.dir.join("number");
     if note.exists() {

@@ -1,13 +1,13 @@
-//! The face of consensus: a handle on one replica.
+//! The public API of consensus: a handle to one replica.
 //!
-//! What a caller may rely on:
+//! Guarantees:
 //!
-//! - A proposal that is answered `Ok` is applied here and durable on a majority. [`ProposeError::Unknown`] means that it
-//!   may be applied yet or never; a retry needs a command that the machine knows again. Every other error means that
-//!   it was never in the log.
-//! - [`Replica::state`] never waits and never goes backwards, except across a restart. It may be old: a caller that
-//!   must see what others were acknowledged asks [`Replica::read_index`] first.
-//! - [`Replica::subscribe`] gives every applied round in order, or says that it lagged; then `state()` has it all.
+//! - A proposal that returns `Ok` is applied here and durable on a majority. [`ProposeError::Unknown`] means that it may or
+//!   may not be applied, so only an idempotent command can be retried. Every other error means that it never entered the
+//!   log.
+//! - [`Replica::state`] never blocks and never goes backwards, except across a restart. It may be stale: for a linearizable
+//!   read, call [`Replica::read_index`] first.
+//! - [`Replica::subscribe`] yields every applied round in order, or a lag error, after which `state()` has everything.
 
 use crate::error::{ChangeError, MAX_COMMAND_BYTES, ProposeError, ReadError};
 use crate::inbox::{Control, Inbox, Waiting};
@@ -26,10 +26,10 @@ use tokio::time::{Instant, timeout_at};
 
 /// How far behind the commit index a learner may be when it becomes a voter.
 const PROMOTE_WITHIN: u64 = 64;
-/// How long a change of membership waits for the one before it.
+/// The delay before retrying a membership change while another is in progress.
 const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// What one round of the loop applied.
+/// The commands applied in one iteration of the raft loop.
 #[derive(Debug, Clone)]
 pub struct AppliedRound<M: StateMachine> {
     /// The first index of the round.
@@ -38,13 +38,13 @@ pub struct AppliedRound<M: StateMachine> {
     pub last: u64,
     /// The state after the round.
     pub machine: M,
-    /// The commands' indices and replies, in order. Entries of raft's own have none.
+    /// The commands' indexes and replies, in order. Raft's internal entries are not listed.
     pub replies: Vec<(u64, M::Reply)>,
-    /// Whether the state was replaced by a snapshot: what lies between is not told.
+    /// Whether a snapshot replaced the state. The skipped entries are not reported.
     pub reset: bool,
 }
 
-/// What the handle and the loop share.
+/// The state shared between the replica handle and the raft loop.
 pub(crate) struct Shared<M: StateMachine> {
     pub(crate) inbox: Arc<Inbox<M::Reply>>,
     pub(crate) state: ArcSwap<(u64, M)>,
@@ -67,12 +67,12 @@ impl<M: StateMachine> Clone for Replica<M> {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// This server.
+    /// This server's id.
     pub fn id(&self) -> ServerId {
         self.link.id()
     }
 
-    /// Where peers' messages are handed in.
+    /// The entry point for messages from peers.
     pub fn link(&self) -> Link {
         self.link.clone()
     }
@@ -86,8 +86,8 @@ impl<M: StateMachine> Replica<M> {
         self.shared.status.borrow().leader
     }
 
-    /// Has a command committed and applied; gives its index and the machine's reply. Its place in the order of commands
-    /// is taken by the call, not by awaiting it.
+    /// Commits and applies a command, and returns its index and reply. The command is ordered when this function is called,
+    /// not when the future is awaited.
     pub fn propose(
         &self,
         command: Bytes,
@@ -99,27 +99,27 @@ impl<M: StateMachine> Replica<M> {
         };
         async move {
             taken?;
-            // The loop may have ended between taking the command and answering it.
+            // The raft loop may have stopped after accepting the command and before replying.
             answer.await.unwrap_or(Err(ProposeError::Unknown))
         }
     }
 
-    /// The index that the state has reached, and the state. No lock, no wait.
+    /// The applied index and the state. Lock-free.
     pub fn state(&self) -> Arc<(u64, M)> {
         self.shared.state.load_full()
     }
 
-    /// The applied index as it moves.
+    /// Watches the applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.shared.applied.subscribe()
     }
 
-    /// Every round applied from now on. A subscriber that lags is told so, and finds everything in `state()`.
+    /// Subscribes to every round applied from now on. A slow subscriber gets a lag error and can resync from `state()`.
     pub fn subscribe(&self) -> broadcast::Receiver<Arc<AppliedRound<M>>> {
         self.shared.rounds.subscribe()
     }
 
-    /// Waits until the state holds everything that was acknowledged to anyone before this call; gives the index.
+    /// Linearizable read barrier: waits until the state has every write acknowledged before this call. Returns the index.
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.read(reply)?;
@@ -140,7 +140,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The replica's status as it changes.
+    /// Watches the replica's status.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.subscribe()
     }
@@ -179,10 +179,10 @@ impl<M: StateMachine> Replica<M> {
         self.change(ConfChangeType::AddLearnerNode, server, deadline).await.map(drop)
     }
 
-    /// Waits until a learner has nearly all that is committed. Only on the leader.
+    /// Waits until a learner has replicated nearly all committed entries. Only on the leader.
     pub async fn caught_up(&self, server: ServerId, deadline: Instant) -> Result<(), ChangeError> {
         let mut status = self.status();
-        // Raft takes a new server for active; only what it has on its disk proves that it is there.
+        // Raft marks a new server as active, so only a nonzero matched index proves that it is running.
         let near = |p: &Progress, commit| p.active && p.matched > 0 && p.matched + PROMOTE_WITHIN >= commit;
         let caught_up = |s: &RaftStatus| {
             !s.is_leader()
@@ -208,7 +208,7 @@ impl<M: StateMachine> Replica<M> {
         if now.voters.contains(&server) {
             return Ok(());
         }
-        // Raft would add it anew.
+        // Refuse, because raft would add the removed server again.
         if now.is_leader() && !now.learners.contains(&server) {
             return Err(ChangeError::Refused(format!("server {server} was removed before it could vote")));
         }
@@ -245,13 +245,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Ends the replica: a leader hands over first, and what is on the disk is complete.
+    /// Shuts the replica down. A leader transfers leadership first, and the storage is left complete.
     pub async fn shutdown(&self) {
         self.shared.inbox.shutdown();
         self.stopped().await;
     }
 
-    /// Waits until the replica has ended, and says why. The process should end with it.
+    /// Waits until the replica has stopped, and returns the reason. The process should then exit.
     pub async fn stopped(&self) -> String {
         let mut stopped = self.shared.stopped.subscribe();
         match stopped.wait_for(Option::is_some).await {

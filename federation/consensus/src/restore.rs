@@ -1,6 +1,6 @@
-//! Making the storage of a federation that begins with a state from elsewhere: that of a backup, or of one surviving disk.
+//! Creates the storage of a federation that starts from an existing state: a backup, or one surviving disk.
 //!
-//! What makes it a server's is written last: a storage without a marker is not opened.
+//! The marker is written last, and storage without a marker is never opened.
 
 use crate::open::{Config, Layout, OpenError, Seed, lay_out};
 use crate::state_machine::StateMachine;
@@ -9,20 +9,21 @@ use crate::store::marker::Marker;
 use crate::store::snapshot::Header;
 use raft::eraftpb::{HardState, SnapshotMetadata};
 
-/// The term in which the new log begins: nobody else has a part of it.
+/// The first term of the new log, which no other server shares.
 const TERM: u64 = 1;
 
-/// Lays this machine down in the empty `config.dir`, as if `config.id` alone had agreed on all of it up to `index`.
+/// Writes this machine into the empty `config.dir`, as if `config.id` alone had committed everything up to `index`.
 ///
 /// # Errors
-/// When the directory is in use or can not be written.
+/// Fails if the directory is in use or cannot be written.
 pub fn begin_with<M: StateMachine>(config: &Config, machine: &M, index: u64) -> Result<(), OpenError> {
     let layout = Layout { dir: config.dir.clone() };
     let _lock = layout.lock()?;
     lay_down(&layout, config, machine, Position { index, term: TERM }, TERM)
 }
 
-/// The same in another empty directory, up to an entry of a log. `newest` is the latest term that anybody may know.
+/// Writes single-voter storage at position `last` into the empty directory `at`. `newest` is the highest term that any
+/// server may have seen.
 pub(super) fn lay_down<M: StateMachine>(
     at: &Layout,
     config: &Config,

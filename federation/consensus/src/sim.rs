@@ -1,7 +1,7 @@
-//! The seam for the simulator: a replica without thread, clock, disk and network. No part of the server.
+//! The simulator's interface: a replica without thread, clock, disk or network. The server does not use it.
 //!
-//! Everything between these is the real one: link, inbox, driver, node, actor. One [`Station::step`] is one round of
-//! the driver.
+//! Everything else is the production code: link, inbox, driver, node and effect executor. One [`SimReplica::step`] is one
+//! round of the driver.
 
 pub use crate::driver::{Records, Snapshots};
 pub use crate::fault_injection::Fault;
@@ -30,54 +30,54 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// What a station is put together from.
+/// The components of a simulated replica.
 pub struct Setup<M, L> {
-    /// This server.
+    /// This server's id.
     pub id: ServerId,
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
-    /// The time between ticks.
+    /// The raft tick interval.
     pub tick: Duration,
-    /// Sizes and times of the consensus.
+    /// Raft timeouts and snapshot thresholds.
     pub node: NodeConfig,
-    /// The log.
+    /// The raft log.
     pub log: L,
-    /// The state machine, and how far it has come.
+    /// The state machine.
     pub machine: M,
-    /// How far it has come.
+    /// The state machine's applied position.
     pub applied: SnapshotMetadata,
     /// The restart image.
     pub image: Box<dyn StateStore>,
-    /// What the latest snapshot covers.
+    /// The metadata of the latest snapshot.
     pub snapshot: Option<SnapshotMetadata>,
-    /// The snapshots.
+    /// The snapshot store.
     pub snapshots: Arc<dyn Snapshots>,
-    /// Another in every run.
+    /// The random seed. It must differ in every run.
     pub seed: u64,
-    /// A deliberate defect.
+    /// The fault to inject, if any.
     pub fault: Option<Fault>,
-    /// The time now.
+    /// The current simulated time.
     pub now: Instant,
 }
 
-/// What a proposal is answered.
+/// Receives the result of a proposal.
 pub type Proposed<R> = oneshot::Receiver<Result<(u64, R), ProposeError>>;
-/// What a read is answered.
+/// Receives the read index.
 pub type Asked = oneshot::Receiver<Result<u64, ReadError>>;
 
-/// A replica that runs when it is told to.
+/// A replica that runs only when it is stepped.
 pub struct Station<M: StateMachine, L: RaftLog> {
     driver: Driver<M, L>,
     replica: Replica<M>,
 }
 
-/// What every founder's log and state begin with.
+/// The initial snapshot metadata and hard state of every founder.
 pub fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardState) {
     open::founding(voters)
 }
 
 impl<M: StateMachine, L: RaftLog> Station<M, L> {
-    /// A replica that goes on where its disk stands.
+    /// Creates a replica that resumes from its simulated disk.
     pub fn new(setup: Setup<M, L>, connect: impl FnOnce(Link) -> Arc<dyn Transport>) -> Result<Self, Fatal> {
         let parts = Parts {
             id: setup.id,
@@ -101,59 +101,59 @@ impl<M: StateMachine, L: RaftLog> Station<M, L> {
         Ok(Station { driver, replica })
     }
 
-    /// One round. `before` hears of every effect before it is carried out, and may end the replica there; effects on
-    /// the log are the log's own to refuse.
+    /// Runs one round. `before` sees each effect before it is executed, and may stop the replica there. Log effects fail
+    /// through the log itself.
     pub fn step(
         &mut self,
         now: Instant,
         before: &mut dyn FnMut(&'static str) -> Result<(), Fatal>,
     ) -> Result<(), Fatal> {
-        // What is there is taken without waiting: the time is never in the future.
+        // Drain without blocking: the deadline has already passed.
         let work = self.driver.shared.inbox.take(Instant::now());
         self.driver.step(work, now, &mut |effect| before(name(effect)))
     }
 
-    /// When the next tick is due.
+    /// The time when the next raft tick is due.
     pub fn next_tick(&self) -> Instant {
         self.driver.next_tick()
     }
 
-    /// Hands a command over.
+    /// Queues a proposal.
     pub fn propose(&self, command: Bytes) -> Result<Proposed<M::Reply>, ProposeError> {
         let (reply, answer) = oneshot::channel();
         self.driver.shared.inbox.propose(Waiting { command, reply })?;
         Ok(answer)
     }
 
-    /// Asks for the index that a read must wait for.
+    /// Requests the read index for a linearizable read.
     pub fn read(&self) -> Result<Asked, ReadError> {
         let (reply, answer) = oneshot::channel();
         self.driver.shared.inbox.read(reply)?;
         Ok(answer)
     }
 
-    /// Asks the leader to hand over.
+    /// Asks the leader to transfer leadership.
     pub fn transfer(&self, to: ServerId) {
         self.driver.shared.inbox.control(Control::Input(Input::Transfer(to.0)));
     }
 
-    /// Where messages come in and losses are reported.
+    /// The link that receives peer messages and loss reports.
     pub fn link(&self) -> &Link {
         &self.replica.link
     }
 
-    /// A snapshot came from a peer and rests with the others.
+    /// Tells raft about a peer's snapshot that is already stored.
     pub fn installed(&self, peer: ServerId, message: RaftMessage) -> Result<(), ReceiveError> {
         let federation = self.link().federation();
         self.link().installed(peer, &federation.0, message)
     }
 
-    /// The index that the state has reached, and the state.
+    /// The applied index and the state at that index.
     pub fn state(&self) -> Arc<(u64, M)> {
         self.replica.state()
     }
 
-    /// What the replica says of itself.
+    /// The replica's status.
     pub fn status(&self) -> RaftStatus {
         self.driver.shared.status.borrow().clone()
     }

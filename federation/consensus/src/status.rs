@@ -1,49 +1,49 @@
-//! What a replica says about itself.
+//! The status that a replica publishes.
 
 use sealane_core::identity::ServerId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Beyond this the loop of a replica stands still, and nobody can say how current its state is.
+/// A replica that has not ticked for this long is stalled, and its state may be stale.
 const STALE: Duration = Duration::from_secs(1);
 
-/// A server's part in the current term.
+/// A server's raft role in the current term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks whether it could win an election.
+    /// Runs a pre-vote.
     PreCandidate,
-    /// Stands for election.
+    /// Campaigns in an election.
     Candidate,
-    /// Orders the log.
+    /// Leads the term and appends entries to the log.
     Leader,
 }
 
-/// How far the leader knows a server to have come.
+/// A server's replication progress, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The last entry that it has on disk.
+    /// The last log index that the peer has persisted.
     pub matched: u64,
-    /// Whether it was heard of since the last check of the quorum.
+    /// Whether the server responded since the last quorum check.
     pub active: bool,
-    /// Whether it is being sent a snapshot.
+    /// Whether a snapshot is being sent to the peer.
     pub snapshot: bool,
 }
 
 /// The state of a replica, refreshed every tick and at every change of role, leader or membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This server.
+    /// This server's id.
     pub id: ServerId,
-    /// Its role.
+    /// This server's raft role.
     pub role: Role,
-    /// The term.
+    /// The current raft term.
     pub term: u64,
     /// The leader of the term, if known.
     pub leader: Option<ServerId>,
-    /// The last committed entry known here.
+    /// The highest commit index that this server knows.
     pub commit: u64,
     /// The last applied entry.
     pub applied: u64,
@@ -51,22 +51,21 @@ pub struct RaftStatus {
     pub last: u64,
     /// The first entry still in the log.
     pub first: u64,
-    /// What the latest snapshot file covers; 0 without one.
+    /// The last index covered by the latest snapshot file; 0 if there is none.
     pub snapshot: u64,
-    /// The voters, those on their way out included.
+    /// The voters, including outgoing ones in a joint configuration.
     pub voters: Vec<ServerId>,
-    /// The learners.
+    /// The non-voting members (learners).
     pub learners: Vec<ServerId>,
     /// On the leader: every server's progress.
     pub progress: BTreeMap<ServerId, Progress>,
-    /// How often the loop stood still for more than a second since the start.
+    /// The number of stalls longer than a second since the start.
     pub stalls: u64,
-    /// How long it stood still the last time, in milliseconds.
+    /// The duration of the last stall in milliseconds.
     pub stalled_ms: u64,
-    /// Why the log can not be written until there is space on the disk: this server takes no part in anything then, but
-    /// has its state.
+    /// The log's error while the disk is full. The server then takes no part in consensus, but its state stays readable.
     pub full: Option<String>,
-    /// When the loop last ticked; see [`RaftStatus::is_stalled`].
+    /// The time of the raft loop's last tick; see [`RaftStatus::is_stalled`].
     pub ticked: Instant,
 }
 
@@ -94,22 +93,22 @@ impl RaftStatus {
         }
     }
 
-    /// Whether this server leads.
+    /// Whether this server is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
-    /// Whether the loop makes no progress: its disk, or the machine, may be slow.
+    /// Whether the raft loop has stalled; the disk or the machine may be slow.
     pub fn is_stalled(&self) -> bool {
         self.ticked.elapsed() > STALE
     }
 
-    /// Whether a server votes or learns.
+    /// Whether a server is a voter or a learner.
     pub fn is_member(&self, server: ServerId) -> bool {
         self.voters.contains(&server) || self.learners.contains(&server)
     }
 
-    /// Whether another status differs in what others wait for.
+    /// Whether another status differs in a field that watchers wait for.
     pub(crate) fn turned(&self, other: &Self) -> bool {
         (self.role, self.term, self.leader, self.stalls)
             != (other.role, other.term, other.leader, other.stalls)

@@ -1,6 +1,6 @@
-//! What rests on a server's disk: the marker, the log, snapshot files, and the restart image.
+//! A server's disk storage: the marker, the log, snapshot files, and the restart image.
 //!
-//! The contract, from the anchor outwards:
+//! The durability contract:
 //!
 //! - [`log`] is the anchor of durability. What its `write` returned from is on the disk; everything acknowledged to
 //!   anyone was returned from there on a majority. Damage is refused, never repaired by forgetting.

@@ -1,7 +1,7 @@
-//! The way to the peers: it may lose, delay and repeat messages, but neither invent nor forge them.
+//! The transport to peers. It may lose, delay and duplicate messages, but never invents or forges them.
 //!
-//! Sending never waits. What can not be queued is dropped and the peer reported unreachable, so that raft probes it
-//! instead of believing the window in flight. A snapshot is always reported, delivered or not; until then raft sends
+//! Sending never blocks. A message that cannot be queued is dropped and the peer reported unreachable, so that raft probes
+//! it instead of trusting its in-flight window. Every snapshot transfer is reported, delivered or not; until then raft sends
 //! that follower nothing else.
 
 pub mod grpc;
@@ -13,10 +13,10 @@ use sealane_core::identity::ServerId;
 use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 
-/// Sends to peers.
+/// Sends raft messages to peer servers.
 pub trait Transport: Send + Sync + 'static {
-    /// Queues a message.
+    /// Queues a raft message for a peer.
     fn send(&self, to: ServerId, message: RaftMessage);
-    /// Sends a snapshot message with its file, apart from the others and slower.
+    /// Sends a snapshot message with its file, on a separate, rate-limited path.
     fn send_snapshot(&self, to: ServerId, message: RaftMessage, file: File);
 }

@@ -1,17 +1,17 @@
-//! Raft's own messages to and from ours, field by field.
+//! Converts between raft-rs messages and our protobuf messages, field by field.
 //!
-//! Law: no byte from a peer or a disk reaches raft unless every enum, size and order in it was checked here; message
-//! kinds that only a server may give itself have no number on the wire at all.
+//! Invariant: no byte from a peer or disk reaches raft until every enum, size and ordering in it is validated here. Message
+//! types local to a server have no wire number at all.
 
 use prost::Message as _;
 use raft::eraftpb;
 use sealane_proto::peer::v1 as pb;
 
-/// Entries larger than this are refused wherever they come from.
+/// The maximum size of a log entry from any source.
 pub(crate) const MAX_ENTRY_BYTES: usize = 4 << 20;
-/// The most entries of one message.
+/// Maximum entries per message.
 pub(crate) const MAX_ENTRIES: usize = 65_536;
-/// The size of a read's context: the asking server and its number.
+/// The size of a read-index context: the requesting server and its round number.
 pub(crate) const READ_CONTEXT_BYTES: usize = 16;
 const MAX_CONTEXT_BYTES: usize = 64;
 const MAX_SERVERS: usize = 64;
@@ -22,20 +22,20 @@ pub enum WireError {
     /// An enum or a required field has no known value.
     #[error("{0} is missing or unknown")]
     Unknown(&'static str),
-    /// A field is outside what it may hold.
+    /// A field is out of range.
     #[error("{field} has the value {value}, which is not allowed")]
     OutOfRange {
-        /// The field.
+        /// The field's name.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: u64,
     },
-    /// The bytes are no such message.
+    /// The bytes cannot be decoded.
     #[error("{what} cannot be decoded: {source}")]
     Decode {
-        /// What was being read.
+        /// The name of the message or record being decoded.
         what: &'static str,
-        /// The codec's complaint.
+        /// The decoder's error.
         source: prost::DecodeError,
     },
 }
@@ -48,12 +48,12 @@ fn bounded(field: &'static str, len: usize, most: usize) -> Result<(), WireError
     if len > most { Err(out_of_range(field, len as u64)) } else { Ok(()) }
 }
 
-/// Reads one of our messages.
+/// Decodes a Sealane protobuf message.
 pub(crate) fn decode<M: prost::Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, WireError> {
     M::decode(bytes).map_err(|source| WireError::Decode { what, source })
 }
 
-/// The message as it travels; `None` for a kind that never leaves its server.
+/// Converts a message to its wire form. `None` for local message types.
 pub(crate) fn message_to_wire(mut m: eraftpb::Message) -> Option<pb::RaftMessage> {
     let kind = message_type_to_wire(m.get_msg_type())?;
     let snapshot = m.snapshot.as_ref().filter(|s| s.get_metadata().index > 0);
@@ -76,7 +76,7 @@ pub(crate) fn message_to_wire(mut m: eraftpb::Message) -> Option<pb::RaftMessage
     })
 }
 
-/// The message of a peer, checked so that raft can take it without a panic.
+/// Converts a peer's message, validated so that raft cannot panic on it.
 pub(crate) fn message_from_wire(m: pb::RaftMessage) -> Result<eraftpb::Message, WireError> {
     let kind = pb::MessageType::try_from(m.r#type).map_err(|_| WireError::Unknown("message type"))?;
     let msg_type = message_type_from_wire(kind)?;
@@ -110,7 +110,7 @@ pub(crate) fn message_from_wire(m: pb::RaftMessage) -> Result<eraftpb::Message, 
     Ok(out)
 }
 
-/// What raft takes for granted about a message of this kind.
+/// Checks the preconditions that raft assumes for a message type.
 fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), WireError> {
     use pb::MessageType as T;
     if m.from == 0 {
@@ -121,13 +121,13 @@ fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), WireErr
     }
     bounded("entries", m.entries.len(), MAX_ENTRIES)?;
     bounded("context", m.context.len(), MAX_CONTEXT_BYTES)?;
-    // Raft takes term 0 for a message of its own.
+    // Raft treats term 0 as a local message.
     if m.term == 0 && kind != T::ReadIndex {
         return Err(out_of_range("term", 0));
     }
     match kind {
         T::Append => {
-            // Raft counts on from the index, and takes a term of 0 for that of every entry that it does not have.
+            // Raft adds to the index, which must not overflow, and uses term 0 for entries that it does not have.
             if m.index > u64::MAX - MAX_ENTRIES as u64 - 1 {
                 return Err(out_of_range("index", m.index));
             }
@@ -206,7 +206,7 @@ fn message_type_from_wire(kind: pb::MessageType) -> Result<eraftpb::MessageType,
     })
 }
 
-/// The entry as it travels and rests. The old kind of configuration change is never made here.
+/// Converts an entry to its wire and disk form. Legacy (v1) configuration changes are never created here.
 pub(crate) fn entry_to_wire(e: eraftpb::Entry) -> pb::Entry {
     let kind = match e.get_entry_type() {
         eraftpb::EntryType::EntryNormal => pb::EntryType::Normal,
@@ -217,7 +217,7 @@ pub(crate) fn entry_to_wire(e: eraftpb::Entry) -> pb::Entry {
     pb::Entry { r#type: kind.into(), term: e.term, index: e.index, data: e.data, context: e.context }
 }
 
-/// The entry of a peer or of the log.
+/// Validates and converts an entry from a peer or the log.
 pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError> {
     let kind = match pb::EntryType::try_from(e.r#type) {
         Ok(pb::EntryType::Normal) => eraftpb::EntryType::EntryNormal,
@@ -238,7 +238,7 @@ pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError>
     Ok(eraft_entry(kind, e))
 }
 
-/// A read's context travels as an entry that was never in a log.
+/// A read's context is sent as an entry that is not part of any log.
 fn read_entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, WireError> {
     if e.r#type != i32::from(pb::EntryType::Normal) || e.index != 0 || e.term != 0 {
         return Err(WireError::Unknown("read context"));
@@ -256,7 +256,7 @@ fn eraft_entry(kind: eraftpb::EntryType, e: pb::Entry) -> eraftpb::Entry {
     out
 }
 
-/// The metadata as it travels and rests.
+/// Converts snapshot metadata to its wire and disk form.
 pub(crate) fn metadata_to_wire(m: &eraftpb::SnapshotMetadata) -> pb::SnapshotMetadata {
     pb::SnapshotMetadata {
         conf_state: Some(conf_state_to_wire(m.get_conf_state())),
@@ -265,14 +265,14 @@ pub(crate) fn metadata_to_wire(m: &eraftpb::SnapshotMetadata) -> pb::SnapshotMet
     }
 }
 
-/// The metadata of a peer's or our own snapshot.
+/// Validates and converts snapshot metadata.
 pub(crate) fn metadata_from_wire(m: pb::SnapshotMetadata) -> Result<eraftpb::SnapshotMetadata, WireError> {
     let mut out = eraftpb::SnapshotMetadata { index: m.index, term: m.term, ..Default::default() };
     out.set_conf_state(conf_state_from_wire(m.conf_state.ok_or(WireError::Unknown("conf_state"))?)?);
     Ok(out)
 }
 
-/// The configuration as it travels and rests.
+/// Converts the membership to its wire and disk form.
 pub(crate) fn conf_state_to_wire(c: &eraftpb::ConfState) -> pb::ConfState {
     pb::ConfState {
         voters: c.voters.clone(),
@@ -283,7 +283,7 @@ pub(crate) fn conf_state_to_wire(c: &eraftpb::ConfState) -> pb::ConfState {
     }
 }
 
-/// The configuration of a peer's or our own snapshot or image.
+/// Validates and converts the membership of a snapshot or restart image.
 pub(crate) fn conf_state_from_wire(c: pb::ConfState) -> Result<eraftpb::ConfState, WireError> {
     for ids in [&c.voters, &c.learners, &c.voters_outgoing, &c.learners_next] {
         bounded("servers of a configuration", ids.len(), MAX_SERVERS)?;
@@ -300,17 +300,17 @@ pub(crate) fn conf_state_from_wire(c: pb::ConfState) -> Result<eraftpb::ConfStat
     Ok(out)
 }
 
-/// The hard state as it rests.
+/// Converts the hard state to its disk form.
 pub(crate) fn hard_state_to_wire(h: &eraftpb::HardState) -> pb::HardState {
     pb::HardState { term: h.term, vote: h.vote, commit: h.commit }
 }
 
-/// The hard state that rested.
+/// Converts the hard state from its disk form.
 pub(crate) fn hard_state_from_wire(h: &pb::HardState) -> eraftpb::HardState {
     eraftpb::HardState { term: h.term, vote: h.vote, commit: h.commit, ..Default::default() }
 }
 
-/// The change that an entry holds; no bytes mean leaving a joint configuration.
+/// Decodes an entry's configuration change. Empty bytes mean leaving a joint configuration.
 pub(crate) fn conf_change_from_bytes(bytes: &[u8]) -> Result<eraftpb::ConfChangeV2, WireError> {
     use eraftpb::{ConfChangeTransition as Transition, ConfChangeType as Kind};
     let change: pb::ConfChange = decode("configuration change", bytes)?;

@@ -1,4 +1,5 @@
-//! A server's directory: who it is (`server.json`), its keys (`pki/`), its storage (`store/`), and what changed (`history/`).
+//! A server's data directory: its identity (`server.json`), keys (`pki/`), storage (`store/`) and change history
+//! (`history/`).
 
 use crate::replication::peers::Known;
 use anyhow::{Context, bail};
@@ -14,20 +15,20 @@ const FILE: &str = "server.json";
 pub(super) const STORAGE: &str = "store";
 const MAX_FILE: u64 = 64 * 1024;
 
-/// Who a server is, as `init` or `join` wrote it.
+/// A server's identity, as written by `init` or `join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
-    /// Its trust domain.
+    /// The federation's trust domain.
     pub trust_domain: TrustDomain,
-    /// This server.
+    /// This server's id.
     pub server: ServerId,
-    /// Where it is dialled.
+    /// The advertised gRPC address.
     pub address: String,
-    /// Where its status API is reached.
+    /// The advertised address of the status API.
     pub status_address: String,
-    /// Where other servers were when this one joined.
+    /// The other servers' addresses at the time this one joined.
     pub peers: Known,
 }
 
@@ -50,20 +51,20 @@ struct Peer {
     address: String,
 }
 
-/// A directory with its identity.
+/// A server's data directory and the identity stored in it.
 #[derive(Debug, Clone)]
 pub struct Directory {
-    /// Where.
+    /// The directory's path.
     pub path: PathBuf,
-    /// Whose.
+    /// The server's identity.
     pub identity: Identity,
 }
 
 impl Directory {
-    /// Reads what `init` or `join` wrote.
+    /// Loads the data directory that `init` or `join` created.
     ///
     /// # Errors
-    /// When it is missing or damaged.
+    /// Fails if `server.json` is missing or damaged.
     pub fn load(path: &Path) -> anyhow::Result<Self> {
         let file = path.join(FILE);
         let bytes = match file::read(&file, MAX_FILE) {
@@ -85,10 +86,10 @@ impl Directory {
         Ok(Directory { path: path.to_owned(), identity })
     }
 
-    /// Writes who the server is; the last step of `init` and `join`.
+    /// Writes `server.json`. This is the last step of `init` and `join`.
     ///
     /// # Errors
-    /// When the file can not be written.
+    /// Fails if the file cannot be written.
     pub fn store(&self) -> anyhow::Result<()> {
         let me = &self.identity;
         let text = Text {
@@ -103,20 +104,20 @@ impl Directory {
         Ok(file::write(&self.path.join(FILE), &bytes, Access::Public)?)
     }
 
-    /// Where the storage is.
+    /// The path of the raft storage.
     #[must_use]
     pub fn storage(&self) -> PathBuf {
         self.path.join(STORAGE)
     }
 
-    /// Where the history of changes is.
+    /// The path of the change history.
     #[must_use]
     pub fn history(&self) -> PathBuf {
         self.path.join("history")
     }
 }
 
-/// Makes an empty directory of mode 0700; it may exist if it holds nothing but what `spared` names.
+/// Creates an empty directory with mode 0700. An existing one may contain only the entry `allowed`.
 pub(super) fn make_empty(path: &Path, spared: Option<&Path>) -> anyhow::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -124,7 +125,7 @@ pub(super) fn make_empty(path: &Path, spared: Option<&Path>) -> anyhow::Result<(
     for entry in fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))? {
         let name = entry?.file_name();
         if spared.is_none_or(|s| s.as_os_str() != name) {
-            // The last thing that is written of a server: without it none ever ran here.
+            // `server.json` is written last, so without it no server ever ran here.
             let unfinished = path.join("pki").exists() && !path.join(FILE).exists();
             let way_out = match unfinished {
                 true => {

@@ -1,7 +1,7 @@
-//! `init`: a new federation whose first server this is.
+//! `init`: creates a new federation with this server as its first.
 //!
-//! The storage is made here and not by `run`, so that a server whose storage was lost never founds a second
-//! federation under the same id.
+//! `init` creates the storage, not `run`, so that a server that lost its storage never founds a second federation with the
+//! same id.
 
 use super::data_dir::{Directory, Identity, make_empty};
 use crate::args::InitArgs;
@@ -33,10 +33,10 @@ const FIRST: ServerId = ServerId(1);
 /// How long the only voter may take to elect itself and commit three commands.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Makes a federation.
+/// Creates a federation with this server as its first member.
 ///
 /// # Errors
-/// When a directory is not empty or can not be written.
+/// Fails if a directory is not empty or cannot be written.
 pub async fn init(args: InitArgs) -> anyhow::Result<()> {
     args.addresses.check()?;
     make_empty(&args.dir, None)?;

@@ -1,7 +1,7 @@
-//! `join`: become a further server.
+//! `join`: adds this server to an existing federation.
 //!
-//! The key is on the disk before the token is spent, so that a join whose answer was lost, or that was interrupted at any
-//! step, can be repeated: the federation knows the key that consumed the token.
+//! The key is saved before the token is consumed. A join that lost its reply or was interrupted can then be retried, because
+//! the federation knows which key consumed the token.
 
 use super::data_dir::{Directory, Identity, STORAGE, make_empty};
 use super::init::open_alone;
@@ -28,15 +28,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const MAX_TOKEN: u64 = 16 * 1024;
-/// The file of `pki` that is there while the storage is made: until it is gone no server ever ran on that storage.
+/// A marker file in `pki` that exists while the storage is being created. While it exists, no server has run on that
+/// storage.
 const UNFINISHED: &str = "joining";
-/// How long one server may take.
+/// Timeout for the join request to one server.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Joins a federation.
+/// Adds this server to an existing federation.
 ///
 /// # Errors
-/// When no server of the token admits this one.
+/// Fails if none of the token's servers admits this one.
 pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     let token = read_token(&args.token_file)?;
     if token.kind != TokenKind::Server {
@@ -72,7 +73,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
         );
     }
     let peers = known(&joined);
-    // Not refused: who lost its disk comes back to its address, as another server.
+    // Only a warning: a server that lost its disk rejoins at the same address with a new id.
     if let Some((other, address)) = peers.iter().find(|(_, address)| **address == args.addresses.address) {
         tracing::warn!(
             %address, server = %other,
@@ -109,7 +110,7 @@ fn read_token(path: &Path) -> anyhow::Result<JoinToken> {
     Ok(text.parse()?)
 }
 
-/// The key of an earlier try, or a new one that is kept.
+/// Loads the key of an earlier attempt, or creates and saves one.
 fn kept_key(dir: &Path) -> anyhow::Result<PrivateKey> {
     let path = dir.join("pki").join("issuer.key");
     if path.exists() {
@@ -121,7 +122,7 @@ fn kept_key(dir: &Path) -> anyhow::Result<PrivateKey> {
     Ok(key)
 }
 
-/// Any server can consume the token, but only one that holds the root's key can admit a server.
+/// Tries each server in the token. Any server can consume the token, but only one with the root key can admit a server.
 async fn ask_each(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
     let mut refusals = Vec::new();
     for endpoint in &token.endpoints {
@@ -132,7 +133,7 @@ async fn ask_each(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
             JoinRequest { secret: token.secret().to_vec(), csr: csr.der().to_vec(), projected: None };
         match timeout(PATIENCE, EnrollClient::new(channel).join(request)).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
-            // Why no answer came names the server already.
+            // A transport error already names the server.
             Ok(Err(status)) if status.source().is_some() => refusals.push(causes(&status)),
             Ok(Err(status)) => refusals.push(format!("{endpoint}: {}", causes(&status))),
             Err(_) => refusals.push(format!("{endpoint}: no answer within {} s", PATIENCE.as_secs())),

@@ -1,7 +1,7 @@
-//! A server's own place in the federation: its addresses recorded, its vote asked for, and the word that it was removed.
+//! Maintains this server's membership: records its addresses, requests voter status, and detects its own removal.
 //!
-//! Law: whoever is recorded was a member of the consensus before. One who is recorded and is no member (any more) was
-//! removed, and whoever leads forgets the record: a removal that a leader left half done is completed by the next.
+//! Invariant: every server with a record was once a raft member. So a recorded server that is not a member was removed, and
+//! the leader deletes its record. The next leader thereby completes a half-finished removal.
 
 use super::data_dir::Identity;
 use crate::context::Serving;
@@ -17,19 +17,19 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
-/// The pause between two rounds of looking.
+/// The interval between membership checks.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long one server may take to take this one in: the leader waits until it caught up.
+/// Timeout for one `AddServer` request. The leader replies only after this server has caught up.
 const PATIENCE: Duration = Duration::from_secs(65);
-/// How long one server may take to say whether it still knows this one.
+/// Timeout for asking one server whether this one is still a member.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Sees to it that this server votes and that its addresses are recorded, for as long as it runs; returns when the
-/// federation refuses it, or has taken it out: then it says why, for the server has no use.
+/// Keeps this server a voter with recorded addresses for as long as it runs. If the federation refuses or removes the
+/// server, sends the reason on `refused` and returns.
 pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sender<Option<String>>) {
     let (mut said, capacity) = (None, memory_limit::for_state());
     loop {
-        // First of all, so that the replica has read its own disk before it is asked.
+        // Sleep first, so that the replica has loaded its disk before its status is read.
         sleep(PAUSE).await;
         let status = serving.replica.status().borrow().clone();
         let asked = match status.leader {
@@ -62,8 +62,8 @@ pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sende
     }
 }
 
-/// Records where this server is and how much state it can hold, and as leader forgets those who were removed, or lost
-/// before a recovery.
+/// Records this server's addresses and state capacity. On the leader, also deletes the records of servers that were removed,
+/// or lost before a recovery.
 async fn keep_records(
     serving: &Serving,
     me: &Identity,
@@ -105,13 +105,13 @@ enum Asked {
     NotYet(String),
 }
 
-/// Every other server that is known here.
+/// The ids of all other servers that this server knows.
 fn others(serving: &Serving, me: &Identity) -> BTreeSet<ServerId> {
     let recorded = serving.state().servers.keys().copied().collect::<BTreeSet<ServerId>>();
     recorded.into_iter().chain(me.peers.keys().copied()).filter(|id| *id != serving.id).collect()
 }
 
-/// Asks every other server to take this one in; the leader among them does.
+/// Asks every other server to add this one as a voter. Only the leader does.
 async fn ask_in(serving: &Serving, me: &Identity) -> Asked {
     let mut reason = "no other server is known".to_owned();
     for id in others(serving, me) {
@@ -126,8 +126,8 @@ async fn ask_in(serving: &Serving, me: &Identity) -> Asked {
     Asked::NotYet(reason)
 }
 
-/// A voter that hears of no leader may have been removed while it stood still or was cut off: nobody sends it anything
-/// then, and it would stand for election for ever. Those who know of the removal refuse whatever it asks.
+/// Checks whether a voter without a leader was removed while it was paused or partitioned. It would then receive no messages
+/// and campaign forever. Servers that know of the removal refuse all its requests.
 async fn ask_whether_known(serving: &Serving, me: &Identity) -> Asked {
     for id in others(serving, me) {
         let Ok(channel) = serving.peers.channel(id) else { continue };

@@ -1,4 +1,4 @@
-//! The metrics over plain HTTP, for a scraper on the same machine: few connections, one kind of request.
+//! Serves metrics over plain HTTP for a scraper on the same machine.
 
 use crate::context::{Serving, scrape};
 use bytes::Bytes;
@@ -14,13 +14,14 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Connections at a time; more wait. With [`HEAD`] it bounds how long silent ones can keep a scraper waiting.
+/// Maximum concurrent connections; more wait. With [`HEADER_READ_TIMEOUT`] this bounds how long idle connections can delay a
+/// scraper.
 const CONNECTIONS: usize = 512;
-/// How long one may last.
+/// Maximum lifetime of one connection.
 const LIFE: Duration = Duration::from_secs(60);
 const HEAD: Duration = Duration::from_secs(2);
 
-/// Serves until the token is cancelled.
+/// Serves metrics until `stop` is cancelled.
 pub(super) async fn serve(listener: TcpListener, serving: Serving, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
@@ -45,7 +46,7 @@ pub(super) async fn serve(listener: TcpListener, serving: Serving, stop: Cancell
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(16 * 1024);
-            // Whatever ends it, the scraper comes again.
+            // Ignore errors: the scraper reconnects.
             let _ = timeout(LIFE, http.serve_connection(TokioIo::new(stream), service)).await;
         });
     }

@@ -1,4 +1,4 @@
-//! `recover`: a federation of one from the last surviving disk.
+//! `recover`: builds a single-server federation from the last surviving disk.
 
 use super::data_dir::Directory;
 use crate::args::RecoverArgs;
@@ -7,10 +7,10 @@ use anyhow::bail;
 use sealane_federation_consensus::open::Config;
 use sealane_federation_consensus::recover::{Skipped, force_new_cluster};
 
-/// Recovers.
+/// Recovers the federation from one server's directory.
 ///
 /// # Errors
-/// When nothing usable is left, or the server still runs.
+/// Fails if no usable data is left, or the server is still running.
 pub async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
     if !args.force_new_cluster {
         bail!("give --force-new-cluster to confirm that this federation forgets all its other servers");

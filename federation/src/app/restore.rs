@@ -1,8 +1,7 @@
-//! `restore`: the first server of a federation that was lost, from a backup.
+//! `restore`: creates the first server of a lost federation from a backup.
 //!
-//! Law: nothing is written before the backup was read to its end and found whole, and the root's key found to be that of its
-//! federation. The revisions that follow are of a later generation than any that was told before, so that agents take them for
-//! what they are.
+//! Invariant: nothing is written until the whole backup is verified and the root key matches its federation. New revisions
+//! have a later generation than any sent before, so that agents recognize the restore.
 
 use super::data_dir::{Directory, Identity, make_empty};
 use super::init::write_context;
@@ -22,16 +21,16 @@ use std::path::Path;
 /// The largest `context.json` that is read.
 const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
 
-/// What a restore cannot know.
+/// The warning about revocations made after the backup.
 const UNKNOWN_REVOCATIONS: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
     agent keys and dropped roots are revoked again when an agent that knows of them connects. If no such agent is left, they \
     count again: check `sealane clusters`, and repeat `sealane cluster remove`. No agent knows of later changes to which \
     clusters may join by their issuer's tokens: repeat those";
 
-/// Makes a server that begins with what a backup holds.
+/// Creates a server from a backup.
 ///
 /// # Errors
-/// When the key is not that of the backup's federation, or a directory is not empty or can not be written.
+/// Fails if the key does not belong to the backup's federation, or a directory is not empty or cannot be written.
 pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
     args.addresses.check()?;
     let root = root_of(&args, &backup)?;
@@ -79,7 +78,7 @@ fn is_context_of(directory: &Path, federation: FederationId) -> bool {
     context["federation"] == federation.to_string()
 }
 
-/// The root under which the new servers are: the backup's own, whose key the caller must have, or that of a clone.
+/// The root CA for the new servers: the backup's own, whose key the caller must supply, or a new one for a clone.
 fn root_of(args: &RestoreArgs, backup: &Backup) -> Result<Authority> {
     let Some(path) = &args.root_key else {
         return Ok(found_root(&backup.machine.state.meta.trust_domain)?);

@@ -1,4 +1,4 @@
-//! A running server: what is started, in which order, and how it ends.
+//! Starts and stops a server's tasks and listeners.
 
 use super::data_dir::Directory;
 use super::{membership, metrics_listener};
@@ -48,50 +48,49 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a leader may take to hand over.
+/// Timeout for transferring leadership at shutdown.
 const HAND_OVER: Duration = Duration::from_secs(5);
-/// How long a removed member's streams, or the connection by which it comes back, may tell it so before its connections
-/// are closed.
+/// How long a removed member's connections stay open, so that it can receive the removal error.
 pub(super) const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Where a server listens.
+/// A server's bound listeners.
 #[derive(Debug)]
 pub struct Listeners {
-    /// Servers, agents and administrators.
+    /// The gRPC listener for servers, agents and administrators.
     pub grpc: TcpListener,
-    /// The status API.
+    /// The status API listener.
     pub status: TcpListener,
-    /// Metrics, over plain HTTP.
+    /// The plain HTTP metrics listener.
     pub metrics: TcpListener,
 }
 
-/// A server that runs.
+/// A handle to a running server.
 #[derive(Debug)]
 pub struct Running {
-    /// Where it listens.
+    /// The gRPC listen address.
     pub address: SocketAddr,
-    /// Where its status API listens.
+    /// The listen address of the status API.
     pub status_address: SocketAddr,
-    /// Where its metrics are.
+    /// The metrics listen address.
     pub metrics_address: SocketAddr,
-    /// Where teams sign in, if anywhere.
+    /// The listen address of the web UI with sign-in, if enabled.
     pub web_address: Option<SocketAddr>,
-    /// What its handlers work with.
+    /// The state shared by request handlers.
     pub serving: Serving,
     tasks: TaskTracker,
-    /// Why the federation does not take this server in.
+    /// The reason, once the federation refuses this server.
     refused: watch::Receiver<Option<String>>,
-    /// Ends what accepts connections, and the loops.
+    /// Stops the listeners and background tasks.
     stop: CancellationToken,
 }
 
 impl Running {
-    /// Waits until this server can not go on, and says why.
+    /// Waits until this server fails, and returns the reason.
     pub async fn stopped(&mut self) -> String {
         let refused = async {
             match self.refused.wait_for(Option::is_some).await {
                 Ok(why) => why.clone().unwrap_or_default(),
-                // It was taken in, and nobody will say otherwise.
+                // The membership task ended without a refusal, so none will come.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -101,7 +100,7 @@ impl Running {
         }
     }
 
-    /// Ends in order: agents' streams, leadership, other servers' streams, listeners.
+    /// Shuts down in order: agent streams, leadership, peer streams, listeners.
     pub async fn stop(self) {
         self.serving.drain.cancel();
         if timeout(HAND_OVER, self.serving.replica.shutdown()).await.is_err() {
@@ -118,23 +117,23 @@ impl Running {
 /// Starts a server from its directory.
 ///
 /// # Errors
-/// When its keys, its storage or a listener refuse.
+/// Fails if the keys or storage cannot be loaded, or a listener cannot be opened.
 pub async fn start(directory: Directory, listeners: Listeners) -> anyhow::Result<Running> {
     start_with(directory, listeners, Settings::default()).await
 }
 
-/// What an operator may set.
+/// The operator's settings for a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Sizes and times of the consensus.
+    /// Raft sizes and timeouts.
     pub node: NodeConfig,
-    /// Sizes of the log.
+    /// Write-ahead log sizes.
     pub wal: WalConfig,
-    /// How long the certificates of agents and of this server last.
+    /// The lifetime of agent certificates and of this server's certificate.
     pub certificate_ttl: Duration,
-    /// An administrator's context whose certificate this server keeps from ending.
+    /// An administrator's context whose certificate this server renews.
     pub renew_admin: Option<PathBuf>,
-    /// The listener for teams.
+    /// The web UI listener with sign-in.
     pub web: Option<web::Config>,
 }
 
@@ -145,10 +144,10 @@ impl Default for Settings {
     }
 }
 
-/// The same, with other settings.
+/// Like [`start`], with explicit settings.
 ///
 /// # Errors
-/// As [`start`].
+/// Like [`start`], with explicit settings.
 pub async fn start_with(
     directory: Directory,
     listeners: Listeners,
@@ -300,7 +299,7 @@ fn status(
     }
 }
 
-/// Exchanges this server's leaf at half of its life.
+/// Renews this server's leaf certificate at half of its lifetime.
 async fn keep_leaf(pki: Arc<Pki>) {
     loop {
         let left = Duration::from_millis(pki.identity.current().half_life().since(clock::now()));
@@ -316,7 +315,7 @@ async fn keep_leaf(pki: Arc<Pki>) {
     }
 }
 
-/// Exchanges the certificate of an administrator's context at half of its life.
+/// Renews an administrator context's certificate at half of its lifetime.
 async fn keep_admin(pki: Arc<Pki>, context: PathBuf) {
     loop {
         match pki.renew_admin(&context, clock::now()) {
@@ -332,9 +331,9 @@ async fn keep_admin(pki: Arc<Pki>, context: PathBuf) {
     }
 }
 
-/// Keeps the rule by which connections of removed members are closed.
+/// Keeps the revocation rule up to date, which closes the connections of removed members.
 async fn revoke(serving: Serving, revocations: Revocations) {
-    // Membership changes move at least one of these; ids are never given twice.
+    // Every membership change alters at least one of these numbers, because ids are never reused.
     let shape = |s: &State| {
         let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
         let next = (s.meta.next_cluster, s.meta.next_server);
@@ -346,11 +345,11 @@ async fn revoke(serving: Serving, revocations: Revocations) {
         let state = serving.state();
         if known != Some(shape(&state)) {
             sleep(FAREWELL).await;
-            // As it is now: a member that came meanwhile must not be judged by a state that does not know it.
+            // Reload the state, so that a member that joined during the sleep is not treated as removed.
             let state = serving.state();
             known = Some(shape(&state));
             let federation = serving.trust_domain.clone();
-            // The maps alone: the rule must not hold on to old catalogs.
+            // Keep only the membership maps, so that the rule does not pin old catalogs in memory.
             let rule = State {
                 shards: Default::default(),
                 exported: Default::default(),

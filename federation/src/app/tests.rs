@@ -1,4 +1,4 @@
-//! Whole servers in this process, on loopback, with real TLS: what agents, administrators and programs meet.
+//! Tests of whole in-process servers on loopback with real TLS, as agents, administrators and programs see them.
 
 mod api;
 mod ask;

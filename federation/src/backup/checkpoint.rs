@@ -1,4 +1,4 @@
-//! Membership checkpoints: which revocations a restored state lacks. Pure.
+//! Membership checkpoints: computes which revocations a restored state is missing. Pure: no I/O.
 //!
 //! Servers sign the membership, and every agent stores the latest version. After a restore or a recovery, agents return it.
 //! A checkpoint can only revoke, and only what a server revoked before, so an old or repeated one does no harm.
@@ -13,7 +13,7 @@ use sealane_proto::federation::v1::{Checkpoint, CheckpointMember};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A revocation that a checkpoint has and the state lacks.
+/// A revocation that is in a checkpoint but not in the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Revocation {
     /// The cluster was removed.
@@ -24,7 +24,7 @@ pub(crate) enum Revocation {
     Roots { cluster: ClusterName, id: ClusterId, session: SessionId, sequence: u64, bundle: Bundle },
 }
 
-/// The checkpoint of a state.
+/// Builds the membership checkpoint of a state.
 pub(crate) fn checkpoint(state: &State) -> Checkpoint {
     let member = |cluster: &Arc<Cluster>| CheckpointMember {
         id: cluster.id.0,

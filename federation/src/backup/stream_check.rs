@@ -1,10 +1,10 @@
-//! Whether a backup that only passes by is whole, for who can not keep it to read it again.
+//! Verifies the checksum of a streamed backup without buffering it.
 
 use sha2::{Digest, Sha256};
 
 const DIGEST: usize = 32;
 
-/// What was seen of a backup so far. A few bytes of it, however long it is.
+/// The running checksum of a streamed backup, in constant memory.
 #[derive(Debug, Default)]
 pub struct Passing {
     digest: Sha256,
@@ -12,7 +12,7 @@ pub struct Passing {
 }
 
 impl Passing {
-    /// Looks at the next piece.
+    /// Feeds the next chunk.
     pub fn see(&mut self, piece: &[u8]) {
         self.last.extend_from_slice(piece);
         let before = self.last.len().saturating_sub(DIGEST);
@@ -20,7 +20,7 @@ impl Passing {
         self.last.drain(..before);
     }
 
-    /// Whether that was all of it: its end is the checksum of everything before.
+    /// Whether the backup is complete: its last bytes are the checksum of everything before.
     #[must_use]
     pub fn is_whole(self) -> bool {
         self.last[..] == *self.digest.finalize()

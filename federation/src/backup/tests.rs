@@ -44,7 +44,7 @@ impl Made {
     }
 }
 
-/// One backup for every case of a property.
+/// One backup shared by all property test cases.
 static BACKUP_BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| Made::new().backup());
 
 #[test]

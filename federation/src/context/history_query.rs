@@ -1,4 +1,4 @@
-//! What the servers remember together: whoever knows most answers, and all add what they saw of the servers.
+//! History queries across servers: the one with the longest complete history answers, and all add their observations.
 
 use super::Serving;
 use crate::history::{Entry, MOST, Memory, Query, server_events};
@@ -13,27 +13,27 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// How long other servers may take to say since when they know everything and what they saw of the servers,
+/// Timeout for asking a peer how far back its history is complete, and for its observations.
 const GLANCE: Duration = Duration::from_millis(500);
-/// and how long one of them may take to say what.
+/// Timeout for fetching a peer's entries.
 const ANSWER: Duration = Duration::from_secs(5);
-/// The largest answer: entries are short, but for their longest sentences.
+/// Maximum response size. Entries are short, apart from rare long messages.
 const BYTES: usize = 32 << 20;
 
-/// Who answered, what, and who did not.
+/// A history response, with its source and the servers that did not respond.
 #[derive(Debug)]
 pub(crate) struct Answer {
-    /// The server whose memory it is.
+    /// The server whose history was used.
     pub(crate) server: ServerId,
-    /// What it remembers.
+    /// The entries.
     pub(crate) memory: Memory,
-    /// Servers that did not say what they know.
+    /// The servers that did not respond.
     pub(crate) silent: Vec<ServerId>,
 }
 
 impl Serving {
-    /// What the server remembers that knows most. Others are asked if this one does not know everything, and whenever the servers
-    /// themselves are asked about.
+    /// Queries the server with the most complete history. Peers are asked if the local history does not cover the period, or
+    /// if the query includes server events.
     pub(crate) async fn remembered(&self, query: Query) -> Answer {
         let since = |known: Option<Millis>| known.unwrap_or(Millis(u64::MAX));
         let own = since(self.history.complete_since());
@@ -69,7 +69,7 @@ impl Serving {
         Answer { server: self.id, memory: server_events::merge(memory, seen, &query), silent }
     }
 
-    /// What this server remembers itself.
+    /// Queries this server's own history.
     async fn own_memory(&self, query: Query) -> Memory {
         let history = self.history.clone();
         let read = spawn_blocking(move || history.read(&query)).await;
@@ -99,7 +99,7 @@ impl Serving {
         Ok(Memory::of(reply.into_inner()))
     }
 
-    /// Another server asks what this one remembers.
+    /// Serves a peer's history request.
     pub(crate) async fn recall(&self, request: RememberRequest) -> Result<RememberReply, Status> {
         let invalid = |error: NameError| Status::invalid_argument(error.to_string());
         let text = |text: String| Some(text).filter(|text| !text.is_empty());

@@ -5,7 +5,7 @@ use crate::history;
 use sealane_core::diagnostics::history::{Change, leads, started};
 
 impl Serving {
-    /// Has the history write down what this server sees now.
+    /// Records observations in the history.
     pub(crate) fn observe(&self, changes: impl IntoIterator<Item = Change>) {
         let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
         let by = format!("server {}", self.id);
@@ -13,9 +13,9 @@ impl Serving {
     }
 }
 
-/// Writes down that this server started, and each leader from then on.
+/// Records this server's start, and every later leader.
 pub(crate) async fn follow_leaders(serving: Serving) {
-    // Its own clock may be wrong.
+    // Wait for the agreed time, because the local clock may be wrong.
     while !serving.writer.clock().is_agreed() {
         serving.writer.clock().agreed().await;
     }
@@ -24,7 +24,7 @@ pub(crate) async fn follow_leaders(serving: Serving) {
     loop {
         let elected = status.wait_for(|status| status.leader.is_some() && Some(status.term) != known).await;
         let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
-        // The first one that it finds may have led for long.
+        // Skip the first leader found, which may have led for a long time, unless it is this server.
         if known.replace(term).is_some() || leader == serving.id {
             serving.observe([leads(leader, term)]);
         }

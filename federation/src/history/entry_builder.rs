@@ -1,6 +1,6 @@
-//! Entries, made of notes. Pure: what is read and written is elsewhere.
+//! Turns notes into history entries. Pure: no I/O.
 //!
-//! Law: everything up to the revision of a [`Mark`] is written, or an entry says that it is missing.
+//! Invariant: every change up to the revision of a [`HistoryWatermark`] is written, or covered by a gap entry.
 
 use crate::replication::change_queue::{Missed, Note, Taken};
 use sealane_core::diagnostics::history::{Change, EndpointChange, SERVERS, Withdrawn};
@@ -12,81 +12,81 @@ use sealane_trust::clock::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The code of an entry that tells of missing ones.
+/// The code of an entry that marks missing changes.
 pub(super) const GAP: &str = "gap";
-/// The kind of a subject that is a cluster.
+/// The `kind` of a history entry about a cluster.
 pub(super) const CLUSTER: &str = "cluster";
-/// The kind of a subject that is a service.
+/// The `kind` of a history entry about a service.
 pub(super) const SERVICE: &str = "service";
-/// The longest sentence. Only ports and names without end would make a longer one.
+/// Maximum message length. Only very long port or name lists reach it.
 const LONGEST: usize = 2_000;
-/// How often in a minute it is told at once that a service lost its last ready endpoint in a cluster, or got its first.
+/// How many outage starts and ends per minute, service and cluster are recorded immediately instead of aggregated.
 const TURNS: u8 = 6;
 
-/// One change, as it is written and read.
+/// One history entry, in its stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The revision that it led to; of what a server saw for itself, the one that it had then.
+    /// The resulting revision. For an observation, the server's revision at that time.
     pub revision: String,
-    /// When, by the servers' common time, in milliseconds.
+    /// The time of the change in milliseconds, by the servers' shared clock.
     pub at: u64,
-    /// Who did it.
+    /// The author.
     pub by: String,
-    /// What kind of change it is.
+    /// The code for the type of change.
     pub code: String,
-    /// What changed, as a sentence.
+    /// A one-sentence description of the change.
     pub what: String,
-    /// What kind of thing was changed.
+    /// The kind of the changed object.
     pub kind: String,
-    /// Its name.
+    /// The name of the changed object.
     pub name: String,
-    /// The cluster that it is in, if that is said.
+    /// The subject's cluster, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
 
-/// How far the history is written.
+/// The position up to which the history has been written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
-    /// Everything up to this revision is told.
+    /// Everything up to this revision is recorded.
     pub(super) revision: Revision,
-    /// When that was, by the log's time.
+    /// The log time of the watermark.
     pub(super) at: Millis,
-    /// Since when nothing is missing.
+    /// The time since which the history has no gaps.
     pub(super) complete_since: Millis,
 }
 
-/// What was told so far, and what waits to be summed.
+/// Tracks how far the history is recorded, and the pending endpoint aggregates.
 #[derive(Debug)]
 pub(super) struct Ledger {
     server: ServerId,
-    /// Up to where everything is told or waits here; `None` before the first machine is known.
+    /// How far changes are recorded or pending here. `None` before the first state is known.
     reached: Option<Mark>,
-    /// Whether a machine was followed already since this process began.
+    /// Whether this process has already followed a state machine.
     follows: bool,
     withdrawn: Withdrawn,
     doubts: Doubts,
     sums: BTreeMap<(ServiceKey, ClusterName), Sum>,
-    /// How many turns were told at once since the sums were written.
+    /// The number of outage entries written immediately since the last flush.
     turns: BTreeMap<(ServiceKey, ClusterName), u8>,
     ready: Vec<Entry>,
     marked: Option<Mark>,
 }
 
-/// The clusters on which the verdict may have turned. It is looked at once for all commands of a round: when many clusters fail
-/// at once, each of the others says so by commands of its own.
+/// The clusters whose standing may have changed. They are checked once per round, because in a mass failure every witness
+/// sends its own commands.
 #[derive(Debug, Default)]
 struct Doubts {
-    /// Those of commands that are told already.
+    /// From replayed commands that are already recorded.
     told: BTreeSet<ClusterId>,
     news: BTreeSet<ClusterId>,
-    /// The revision of the latest of these commands.
+    /// The revision of the latest command that needs a standing check.
     latest: Revision,
-    /// Whether commands are missing, so that all verdicts are unknown.
+    /// Whether commands are missing, so that all standings must be recomputed.
     lost: bool,
 }
 
-/// The changes of some endpoints within a minute.
+/// One minute's endpoint changes of a service in a cluster.
 #[derive(Debug)]
 struct Sum {
     first: Revision,
@@ -103,7 +103,7 @@ impl Sum {
 }
 
 impl Ledger {
-    /// Goes on after what was written before.
+    /// Continues from the stored watermark.
     pub(super) fn new(server: ServerId, written: Option<Mark>) -> Self {
         Ledger {
             server,
@@ -118,7 +118,7 @@ impl Ledger {
         }
     }
 
-    /// Takes up what was noted.
+    /// Processes drained notes.
     pub(super) fn take(&mut self, taken: Taken) {
         if let Some(state) = &taken.begun {
             self.begin(state);
@@ -133,12 +133,12 @@ impl Ledger {
         }
     }
 
-    /// Takes up entries that come from no command.
+    /// Adds entries that come from no command.
     pub(super) fn add(&mut self, entries: Vec<Entry>) {
         self.ready.extend(entries);
     }
 
-    /// A machine began with this state: after a start, or with a snapshot.
+    /// Handles a new state machine, after a start or a snapshot install.
     fn begin(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
         let generation = self.reached.map(|reached| reached.revision.generation);
@@ -150,7 +150,7 @@ impl Ledger {
             true => "this server was so far behind that it was sent the whole state",
         };
         match self.reached {
-            // Nothing was missed where nothing was.
+            // An empty previous state leaves no gap.
             Some(reached) if reached.revision.generation > 0 => self.gap(revision, at, why),
             _ => self.reached = Some(Mark { revision, at, complete_since: at }),
         }
@@ -182,7 +182,7 @@ impl Ledger {
         }
     }
 
-    /// Adds a change of endpoints to those before it. The beginning and the end of an outage are not summed: people look for them.
+    /// Aggregates an endpoint change. The start and end of an outage get their own entries, because operators look for them.
     fn sum(&mut self, new: Sum) {
         let key = (new.change.service.clone(), new.change.cluster.clone());
         if new.change.is_turn {
@@ -204,7 +204,7 @@ impl Ledger {
         }
     }
 
-    /// What lies between is not known.
+    /// Records a gap up to revision `to`.
     fn gap(&mut self, to: Revision, at: Millis, why: &str) {
         let Some(reached) = self.reached.filter(|reached| reached.revision < to) else { return };
         self.reached = Some(Mark { revision: to, at, complete_since: at });
@@ -225,10 +225,10 @@ impl Ledger {
         });
     }
 
-    /// The machine got to this state, and everything that was noted up to there was taken.
+    /// Advances to `state`. All notes up to it must have been processed.
     pub(super) fn reach(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
-        // Notes may be newer than the state; then the next one decides.
+        // If the notes are newer than the state, wait for the next state.
         if self.doubts.latest <= revision {
             let Doubts { mut told, news, lost, .. } = std::mem::take(&mut self.doubts);
             if lost {
@@ -245,12 +245,12 @@ impl Ledger {
         }
     }
 
-    /// How many services have endpoints that changed.
+    /// The number of services with changed endpoints.
     pub(super) fn sums(&self) -> usize {
         self.sums.len().max(self.turns.len())
     }
 
-    /// What is to be written now: entries, with the sums where it is time for them, and how far they tell everything.
+    /// The entries to write now and their watermark. Includes the aggregates if `flush_aggregates` is set.
     pub(super) fn lines(&mut self, is_time: bool) -> Option<(Vec<Entry>, Mark)> {
         if is_time {
             self.ready.extend(std::mem::take(&mut self.sums).into_values().map(Sum::entry));
@@ -265,7 +265,7 @@ impl Ledger {
         Some((std::mem::take(&mut self.ready), mark))
     }
 
-    /// Whatever waits to be summed is not told yet.
+    /// The watermark, which stops before the oldest pending aggregate.
     fn mark(&self) -> Option<Mark> {
         let mark = self.reached?;
         let waits = self.sums.values().map(|sum| sum.first).min();

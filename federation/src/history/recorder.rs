@@ -1,5 +1,5 @@
-//! Takes notes from the machine, and writes what they make. What the disk does not take is tried again, and meanwhile the notes
-//! wait in their queue.
+//! Takes notes from the state machine and writes their entries. A failed write is retried, and meanwhile new notes stay
+//! queued.
 
 use super::entry_builder::{Entry, Ledger, Mark};
 use super::segments::Segments;
@@ -11,11 +11,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long changes of endpoints are summed,
+/// How long endpoint changes are aggregated.
 const MINUTE: Duration = Duration::from_secs(60);
-/// and of how many services at most.
+/// Maximum number of services with pending aggregates.
 const SUMS: usize = 20_000;
-/// How long it waits before it tries again to write.
+/// The delay before retrying a failed write.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// Writes the history of one server.
@@ -24,23 +24,23 @@ pub(super) struct Keeper {
     server: ServerId,
     history: History,
     open: Option<(Segments, Ledger)>,
-    /// The notes that are followed.
+    /// The note queue of the current state machine.
     notes: Option<Arc<Notes>>,
     summed: Instant,
-    /// What the disk has not taken yet.
+    /// The entries of a failed write.
     unwritten: Option<(Vec<Entry>, Mark)>,
-    /// When it last refused.
+    /// When a write last failed.
     refused: Option<Instant>,
 }
 
 impl Keeper {
-    /// Has written nothing yet.
+    /// Creates a writer. The files are opened in the first round.
     pub(super) fn new(server: ServerId, history: History) -> Self {
         let (open, notes, unwritten, refused) = (None, None, None, None);
         Keeper { server, history, open, notes, summed: Instant::now(), unwritten, refused }
     }
 
-    /// Writes what a machine changed since the last round. While the server itself has no room on its disk nothing is written.
+    /// Writes the changes since the last round. Writes nothing while the server's disk is full.
     pub(super) fn round(&mut self, machine: &Machine, has_room: bool, is_last: bool) {
         let is_early = self.refused.is_some_and(|at| at.elapsed() < AGAIN) && !is_last;
         if is_early || !has_room {

@@ -1,4 +1,4 @@
-//! The files of the history: lines of text, so that people can read them where no server runs any more.
+//! The history's files. They are text lines, so that they can be read without a running server.
 //!
 //! ```text
 //! sealane-history 1 BEGUN
@@ -6,10 +6,10 @@
 //! CRC32C {"mark":{"revision":…,"at":…,"complete_since":…}}
 //! ```
 //!
-//! Law: a line counts only as a whole. What follows a damaged one in the newest file is cut off; in an older file it is passed
-//! over, and the history is complete only since the next file. The files have at most 64 MiB together, and nothing that is
-//! older than seven days is read. They are not synced: only the end of the machine can take the latest lines, and the next
-//! start notices it.
+//! Invariant: only complete lines count. In the newest file, everything from a damaged line on is truncated. In an older
+//! file it is skipped, and the history counts as complete only from the next file. The files total at most 64 MiB, and
+//! entries older than seven days are not read. They are not fsynced: only a machine crash can lose the latest lines, and the
+//! next start detects that.
 
 use super::Query;
 use super::entry_builder::{Entry, GAP, Mark};
@@ -23,37 +23,37 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The version of the format.
+/// The version of the history file format.
 const VERSION: &str = "1";
-/// What a file begins with.
+/// The first word of a history file's header.
 const NAME: &str = "sealane-history";
 const EXTENSION: &str = "history";
-/// How large a file becomes, and how old, before the next one begins.
+/// The size and the age at which a new file is started.
 const SEGMENT: u64 = 4 << 20;
 const DAY: u64 = 86_400_000;
-/// How much all files have together.
+/// Maximum total size of all files.
 const TOTAL: u64 = 64 << 20;
-/// How long entries are kept.
+/// The retention period of history entries.
 const KEPT: u64 = 7 * DAY;
-/// Sums are written so much later than what they sum.
+/// How much later than their changes aggregates can be written.
 const LATE: u64 = 2 * 60_000;
 
-/// One file.
+/// One history segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Segment {
     number: u64,
-    /// The log's time when it was begun; 0 where it can not be read.
+    /// The log time at which the file was started. 0 if unreadable.
     begun: Millis,
     bytes: u64,
 }
 
-/// The files, of which the last one grows.
+/// The history files. Only the last is appended to.
 #[derive(Debug)]
 pub(super) struct Segments {
     directory: PathBuf,
     all: VecDeque<Segment>,
     last: Option<File>,
-    /// The latest entries that the server saw for itself.
+    /// The server's latest observations.
     observed: Arc<Vec<Entry>>,
 }
 
@@ -71,10 +71,10 @@ impl Segment {
 }
 
 impl Segments {
-    /// Opens the files, and says how far they tell everything.
+    /// Opens the files and returns their watermark.
     ///
     /// # Errors
-    /// When the directory can not be made or read.
+    /// Fails if the directory cannot be created or read.
     pub(super) fn open(directory: &Path) -> io::Result<(Self, Option<Mark>)> {
         fs::create_dir_all(directory)?;
         let mut all = Vec::new();
@@ -97,10 +97,10 @@ impl Segments {
         Ok((segments, mark))
     }
 
-    /// Reads where each file begins, and the last one as a whole.
+    /// Scans the files for their start times and the watermark, and truncates a damaged tail.
     fn recover(&mut self) -> io::Result<Option<Mark>> {
         let (mut mark, count) = (None, self.all.len());
-        // The file after one that is damaged.
+        // The index of the first file after the last damaged one.
         let mut sound = 0;
         for (place, segment) in self.all.iter_mut().enumerate() {
             let path = segment.path(&self.directory);
@@ -143,10 +143,10 @@ impl Segments {
         Ok(mark.map(|mark: Mark| Mark { complete_since: mark.complete_since.max(complete), ..mark }))
     }
 
-    /// Writes entries, and how far everything is told: all of it or nothing.
+    /// Appends entries and their watermark, all or nothing.
     ///
     /// # Errors
-    /// When the disk does not take it.
+    /// Fails if the write fails.
     pub(super) fn append(&mut self, entries: &[Entry], mark: Mark) -> io::Result<()> {
         let is_old = |segment: &Segment| mark.at.since(segment.begun) > DAY;
         if self.last.is_none() || self.all.back().is_none_or(|last| last.bytes >= SEGMENT || is_old(last)) {
@@ -162,7 +162,7 @@ impl Segments {
             return Err(io::Error::other("the history has no file"));
         };
         if let Err(error) = file.write_all(&text) {
-            // What was written of it would damage the file; if it can not be cut off, the next file begins.
+            // Remove the partial write. If that fails, start a new file.
             if file.set_len(segment.bytes).is_err() {
                 self.last = None;
             }
@@ -179,7 +179,7 @@ impl Segments {
         let mut segment = Segment { number, begun, bytes: 0 };
         let path = segment.path(&self.directory);
         let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
-        // What an earlier attempt left there.
+        // Discard the leftovers of an earlier attempt.
         file.set_len(0)?;
         let header = format!("{NAME} {VERSION} {}\n", begun.0);
         file.write_all(header.as_bytes())?;
@@ -189,7 +189,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Deletes the oldest files, as long as there is too much, or the next one already covers what is kept.
+    /// Deletes the oldest files while the total is too large or the next file already covers the retention period.
     fn prune(&mut self, now: Millis) {
         while let (Some(oldest), Some(next)) = (self.all.front().copied(), self.all.get(1).copied()) {
             let total: u64 = self.all.iter().map(|segment| segment.bytes).sum();
@@ -208,17 +208,17 @@ impl Segments {
         }
     }
 
-    /// The files as they are now.
+    /// The current list of segment files.
     pub(super) fn all(&self) -> Vec<Segment> {
         self.all.iter().copied().collect()
     }
 
-    /// The latest entries that the server saw for itself.
+    /// The server's latest observations.
     pub(super) fn observed(&self) -> Arc<Vec<Entry>> {
         Arc::clone(&self.observed)
     }
 
-    /// Since when nothing is missing, by what is told and by what was deleted; and since when entries are kept.
+    /// Returns since when the history is complete, allowing for deleted files, and the start of the retention period.
     pub(super) fn since(&self, mark: Mark) -> (Millis, Millis) {
         let first = self.all.front().filter(|first| first.number > 1).map_or(Millis(0), |first| first.begun);
         let kept = Millis(mark.at.0.saturating_sub(KEPT));
@@ -226,7 +226,7 @@ impl Segments {
     }
 }
 
-/// Keeps an entry in memory, if the server saw it for itself.
+/// Caches an entry in memory if it is an observation.
 fn remember(latest: &mut Arc<Vec<Entry>>, entry: &Entry) {
     if entry.is_observed() {
         let latest = Arc::make_mut(latest);
@@ -235,7 +235,7 @@ fn remember(latest: &mut Arc<Vec<Entry>>, entry: &Entry) {
     }
 }
 
-/// The entries of these files that were asked for, in order, and whether earlier ones were left out.
+/// Reads the matching entries in order, and whether the limit cut off earlier ones.
 pub(super) fn read(directory: &Path, segments: &[Segment], query: &Query) -> (Vec<Entry>, bool) {
     let mut found: VecDeque<Entry> = VecDeque::new();
     let mut more = false;
@@ -244,7 +244,7 @@ pub(super) fn read(directory: &Path, segments: &[Segment], query: &Query) -> (Ve
         if next.is_some_and(|next| next.begun.0.saturating_add(LATE) < query.since.0) {
             continue;
         }
-        // It may have been deleted meanwhile, because it was the oldest.
+        // The file may have been pruned in the meantime.
         let Ok(bytes) = fs::read(segment.path(directory)) else { continue };
         let Some((_, mut at)) = header(&bytes) else { continue };
         while let Some((line, end)) = line(&bytes, at) {
@@ -260,10 +260,10 @@ pub(super) fn read(directory: &Path, segments: &[Segment], query: &Query) -> (Ve
         }
     }
     let mut found = Vec::from(found);
-    // Sums come later than what they sum.
+    // Sort, because aggregates are written after later entries.
     let order = |entry: &Entry| (entry.at, entry.revision.parse::<Revision>().unwrap_or_default());
     found.sort_by_key(order);
-    // What a server applied again after a start may be there twice.
+    // Commands replayed after a restart may be recorded twice.
     found.dedup_by(|later, earlier| later == earlier && later.code != GAP);
     (found, more)
 }
@@ -276,7 +276,7 @@ fn encode(line: &Line, text: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// When a file was begun, and where its first line is; `None` if it is not of this version.
+/// Parses a file's header into its start time and the offset of its first line. `None` for another format version.
 fn header(bytes: &[u8]) -> Option<(Millis, usize)> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     let text = std::str::from_utf8(bytes.get(..end)?).ok()?;
@@ -284,7 +284,7 @@ fn header(bytes: &[u8]) -> Option<(Millis, usize)> {
     Some((Millis(begun.parse().ok()?), end + 1))
 }
 
-/// The line that begins there, and where the next one does; `None` at the end and where it is damaged.
+/// Parses the line at `at`, and returns it with the next offset. `None` at the end or on damage.
 fn line(bytes: &[u8], at: usize) -> Option<(Line, usize)> {
     let rest = bytes.get(at..)?;
     let end = rest.iter().position(|byte| *byte == b'\n')?;

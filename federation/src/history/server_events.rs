@@ -1,6 +1,8 @@
-//! What servers see of each other: starts, losses and leaders. The log has none of it, so each server writes down what it sees.
+//! Observations of servers about each other: starts, losses and leaders. They are not in the log, so each server records its
+//! own.
 //!
-//! Law: no server has seen all of it, least of all its own absence. So an answer has what all servers saw, and each event once.
+//! Invariant: no server observes everything, least of all its own downtime. So a response merges the observations of all
+//! servers and lists each event once.
 
 use super::entry_builder::Entry;
 use super::{Memory, Query};
@@ -8,13 +10,13 @@ use sealane_core::diagnostics::history::Kind;
 use sealane_core::time::{Millis, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many of the latest a server keeps in memory, to tell them at once. Older ones are only in its files.
+/// How many recent observations a server keeps in memory. Older ones are only in its files.
 pub(super) const KEPT: usize = 1_000;
-/// Within so many milliseconds, all servers that run have noticed the same.
+/// All running servers notice the same event within this window.
 const TOGETHER_MS: u64 = 60_000;
 
 impl Entry {
-    /// Whether a server saw this for itself.
+    /// Whether this entry is a server's observation.
     pub(super) fn is_observed(&self) -> bool {
         Kind::OBSERVED.iter().any(|kind| self.is(*kind))
     }
@@ -24,12 +26,13 @@ impl Entry {
     }
 }
 
-/// What to ask the servers for. It begins earlier, so that what one saw before the asked time and another after it is not told.
+/// Starts a query earlier by the dedup window, so that an event seen by one server before `since` and by another after it is
+/// omitted.
 pub(crate) fn widened(query: &Query) -> Query {
     Query { since: Millis(query.since.0.saturating_sub(TOGETHER_MS)), ..query.clone() }
 }
 
-/// What one server remembers, with what all of them saw.
+/// Merges one server's history with the observations of all servers.
 pub(crate) fn merge(memory: Memory, seen: Vec<Entry>, query: &Query) -> Memory {
     let (mut seen_there, mut entries): (Vec<Entry>, Vec<Entry>) =
         memory.entries.into_iter().partition(Entry::is_observed);
@@ -41,12 +44,12 @@ pub(crate) fn merge(memory: Memory, seen: Vec<Entry>, query: &Query) -> Memory {
     Memory { entries, more: memory.more || surplus > 0, ..memory }
 }
 
-/// Each event as the server tells it that saw it first.
+/// Keeps the earliest observation of each event.
 fn once(mut seen: Vec<Entry>) -> Vec<Entry> {
     seen.sort_by(|one, other| (one.at, &one.by, &one.code).cmp(&(other.at, &other.by, &other.code)));
     seen.dedup();
     let mut elections = BTreeSet::new();
-    // By server: whether it was lost by the last that was told of it, and when that was.
+    // By server: whether its last kept entry was a loss, and that entry's time.
     let mut last = BTreeMap::<String, (bool, u64)>::new();
     seen.retain(|entry| {
         if entry.is(Kind::LeaderElected) {

@@ -57,7 +57,7 @@ fn mark(n: u64) -> Mark {
     Mark { revision: at(1, n), at: Millis(1_000 + n), complete_since: Millis(1_001) }
 }
 
-/// What a ledger makes of all notes of a machine.
+/// Feeds all of a machine's notes to a ledger, and returns the entries and the watermark.
 fn told(ledger: &mut Ledger, machine: &Machine) -> (Vec<String>, Option<Mark>) {
     ledger.take(machine.notes().take());
     ledger.reach(&machine.state);
@@ -78,7 +78,7 @@ fn a_new_federation_is_told_from_its_beginning() {
 
 #[test]
 fn a_server_that_starts_again_tells_nothing_twice_and_names_what_it_missed() {
-    // Its machine begins where the disk has it, and applies the rest of the log once more.
+    // The machine starts from its stored state and replays the rest of the log.
     let mut machine = Machine::restore(founded().records().map(Ok)).unwrap();
     server(&mut machine, 2);
     server(&mut machine, 3);
@@ -113,7 +113,7 @@ fn what_finds_no_room_is_counted() {
     let action = Action::Found { federation: FederationId([1; 16]), trust_domain, limits: Limits::default() };
     let command = Command { min_version: 1, at: Millis(1), principal: None, action };
     before.meta.revision = at(1, 0);
-    // Each has one change, and weighs two.
+    // Each command has one change and a weight of two.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
         notes.note(&before, &command, &after, &sealane_core::apply::events::Events::default());
@@ -193,7 +193,7 @@ fn a_damaged_end_is_cut_off_and_the_rest_stays() {
     drop(written(directory.path(), 1..=3));
     let file = fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
     let bytes = fs::read(&file).unwrap();
-    // In the middle of the last mark.
+    // Truncate the file in the middle of the last watermark.
     fs::write(&file, &bytes[..bytes.len() - 5]).unwrap();
     let (mut segments, known) = Segments::open(directory.path()).unwrap();
     assert_eq!(known, Some(mark(2)));

@@ -1,4 +1,4 @@
-//! Warnings about certificates that end soon, or have ended: which, when, and what to do.
+//! Warnings about expired or expiring certificates: which one, when, and what to do.
 
 use crate::identity::pki::Pki;
 use sealane_core::diagnostics::problem::{Certificates, Health, Server};
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long before its end a server's issuer is named.
+/// How long before its expiry a server's issuer certificate gets a warning.
 const ISSUER: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The servers by what each says of itself, and which of them is this one.
+/// This server's id, and the health reports of all servers.
 type Servers<'a> = (ServerId, &'a BTreeMap<ServerId, Server>);
 
-/// All that is to say now.
+/// All current certificate warnings.
 pub(crate) fn warnings(pki: &Pki, state: &State, (me, servers): Servers<'_>, now: Millis) -> Vec<String> {
     let late = late_of_agents(pki, servers);
     let agents = state.clusters.values().filter_map(|cluster| {
@@ -35,7 +35,7 @@ pub(crate) fn warnings(pki: &Pki, state: &State, (me, servers): Servers<'_>, now
     of_server(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
 }
 
-/// What the state does not say of certificates.
+/// The certificate expiries that are not in the state.
 pub(crate) fn ends_of(pki: &Pki, state: &State, servers: &BTreeMap<ServerId, Server>) -> Certificates {
     let last =
         |cluster: &Arc<Cluster>| Some((cluster.id, roots_of(cluster).map(|root| root.not_after).max()?));
@@ -46,29 +46,29 @@ pub(crate) fn ends_of(pki: &Pki, state: &State, servers: &BTreeMap<ServerId, Ser
     }
 }
 
-/// When the roots are valid that a cluster published.
+/// The validity periods of a cluster's published roots.
 fn roots_of(cluster: &Cluster) -> impl Iterator<Item = Validity> {
     let roots = cluster.bundle.iter().flat_map(|bundle| &bundle.roots);
     roots.filter_map(|root| Validity::of(&CertificateDer::from(root.as_slice())))
 }
 
-/// What is renewed at half of its life is late by then, however short that is.
+/// The remaining lifetime below which renewal is overdue. Certificates are renewed at half of their TTL, however short.
 fn late(pki: &Pki) -> Duration {
     pki.ttl / 4
 }
 
-/// An agent's certificate may be from any server, and lasts for as long as that one issues them: the shortest time counts.
+/// The warning period for agents. Any server may have issued an agent's certificate, so the shortest TTL applies.
 fn late_of_agents(pki: &Pki, servers: &BTreeMap<ServerId, Server>) -> Duration {
     let said = servers.values().filter_map(|server| late_of(server.health.as_ref()?));
     said.fold(late(pki), Duration::min)
 }
 
-/// The same of another server; older ones do not say for how long they issue certificates.
+/// The warning period of another server. `None` for older servers, which do not report their certificate TTL.
 fn late_of(health: &Health) -> Option<Duration> {
     Some(Duration::from_millis(health.certificate_ttl_ms) / 4).filter(|late| !late.is_zero())
 }
 
-/// What is to say of another server's certificates.
+/// Warnings about another server's certificates.
 fn of_other(id: ServerId, health: &Health, now: Millis) -> impl Iterator<Item = String> + use<> {
     let own = ends(health.certificate, now, late_of(health).unwrap_or_default());
     let own = own
@@ -79,7 +79,7 @@ fn of_other(id: ServerId, health: &Health, now: Millis) -> impl Iterator<Item = 
     own.into_iter().chain(issuer)
 }
 
-/// What is to say of this server's own certificates, and of the federation's root.
+/// Warnings about this server's certificates and the federation's root.
 pub(crate) fn of_server(pki: &Pki, now: Millis) -> Vec<String> {
     let (leaf, issuer) = (pki.identity.current().not_after, pki.issuer.not_after());
     let own = ends(leaf, now, late(pki));
@@ -95,7 +95,7 @@ pub(crate) fn of_server(pki: &Pki, now: Millis) -> Vec<String> {
     own.into_iter().chain(root).chain(issuer).collect()
 }
 
-/// Of a cluster's roots the one counts that ends last: another one may just be exchanged.
+/// Warns about a cluster's root. Only the last to expire counts, because another may be in rotation.
 fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Millis) -> Option<String> {
     let last = roots.max_by_key(|root| root.not_after).filter(|root| root.is_ending(now))?;
     let ends = ends(last.not_after, now, Duration::MAX)?;
@@ -105,7 +105,7 @@ fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Milli
     ))
 }
 
-/// When a certificate ends that has less than this left, or has ended.
+/// Describes the expiry of a certificate that has expired or has less than `left` to go.
 fn ends(end: Millis, now: Millis, left: Duration) -> Option<String> {
     match u128::from(end.since(now)) {
         0 => Some(format!("expired on {}", rfc3339(end))),
@@ -114,7 +114,7 @@ fn ends(end: Millis, now: Millis, left: Duration) -> Option<String> {
     }
 }
 
-/// `added`: the cluster joins again by tokens of its issuer.
+/// Warns about an agent's certificate. `added` means that the cluster rejoins with tokens of its issuer.
 fn of_agent(name: &ClusterName, (end, now, late): (Millis, Millis, Duration), added: bool) -> Option<String> {
     let ends = ends(end, now, late)?;
     let last = last_renewal(end);
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_certificate_from_a_server_with_a_shorter_time_is_not_late_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        // It issues for a week, and server 2 for half a day.
+        // This server's certificate TTL is a week, and server 2's is half a day.
         let pki = Pki::found(dir.path(), &"fed.test".parse().unwrap(), ServerId(1)).unwrap();
         let half_a_day = 12 * 3_600_000;
         let health = Health { certificate_ttl_ms: half_a_day, ..Health::default() };

@@ -1,8 +1,8 @@
-//! The keys of issuers that are fetched: asked for when a token comes, kept for a while, and asked for again when a token
-//! names a key that is not among them.
+//! A cache of OIDC issuers' keys (JWKS). Keys are fetched when a token arrives, and again when they expire or a token names
+//! an unknown key.
 //!
-//! Law: what strangers send makes an issuer be asked once in [`PAUSE`] at most, by one request at a time, whoever else
-//! waits for it; an answer is bounded in time and size. Issuers and what they are verified by come from an administrator.
+//! Invariant: unauthenticated requests trigger at most one fetch per issuer in [`MIN_FETCH_INTERVAL`], and concurrent
+//! callers share it. Responses are bounded in time and size. Only an administrator configures issuers and their CAs.
 
 mod discovery;
 
@@ -14,28 +14,28 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long keys are taken without asking again: for so long a key that the issuer withdrew is still believed.
+/// How long keys are used without refetching. A key that the issuer withdrew stays trusted for this long.
 const FRESH: Duration = Duration::from_secs(300);
-/// How long keys are taken while the issuer does not answer.
+/// How long stale keys are used while the issuer is unreachable.
 const KEPT: Duration = Duration::from_secs(3_600);
-/// The least time between two requests to one issuer.
+/// The minimum interval between fetches from one issuer.
 const PAUSE: Duration = Duration::from_secs(10);
-/// The most issuers whose keys are kept; those that were asked for longest ago give way.
+/// Maximum number of cached issuers. The least recently fetched is evicted.
 const ISSUERS: usize = 256;
 
-/// An issuer, and the only authorities (DER) that it is verified by; none for those of this machine.
+/// An issuer, and the only CAs (DER) trusted for it. With none, the system roots are used.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source {
-    /// Its https URL.
+    /// The issuer's HTTPS URL.
     pub(crate) url: String,
-    /// The authorities.
+    /// The CA certificates that verify the issuer.
     pub(crate) authorities: Vec<Vec<u8>>,
 }
 
-/// Keys of an issuer.
+/// The signing keys (JWKS) of an OIDC issuer.
 pub(crate) type Keys = Arc<Vec<IssuerKey>>;
 
-/// The issuer gave no keys. It is logged here; a stranger is told no more than this.
+/// The issuer's keys could not be fetched. The cause is only logged, because the caller is unauthenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this server cannot fetch the keys of the cluster's issuer at the moment (its log says why): try again later"
@@ -44,7 +44,7 @@ pub(crate) struct Unavailable;
 
 type Flight = Shared<BoxFuture<'static, Option<Keys>>>;
 
-/// The keys that are known. Clones share them.
+/// The cache of issuer keys. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Issuers(Arc<Mutex<BTreeMap<Source, Entry>>>);
 
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Issuers {
     }
 }
 
-/// What is known of one issuer.
+/// The cache entry of one issuer.
 #[derive(Clone, Default)]
 struct Entry {
     keys: Option<(Keys, Instant)>,
@@ -62,7 +62,7 @@ struct Entry {
     flight: Option<Flight>,
 }
 
-/// What to do for a token.
+/// What the cache does for a token.
 enum Step {
     Use(Keys),
     Wait(Flight),
@@ -71,7 +71,7 @@ enum Step {
 }
 
 impl Entry {
-    /// `among` says whether the token's key is among some keys.
+    /// Decides the next action. `has_key` checks whether a key set contains the token's key.
     fn step(&self, among: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> Step {
         let within = |at: Instant, span| now.saturating_duration_since(at) < span;
         let known = self.keys.as_ref();
@@ -93,10 +93,10 @@ impl Entry {
 }
 
 impl Issuers {
-    /// The keys of an issuer, for a token of which `among` says whether its key is among some.
+    /// Returns an issuer's keys for a token. `has_key` checks whether a key set contains the token's key.
     ///
     /// # Errors
-    /// When the issuer does not answer, and nothing is known of it from before.
+    /// Fails if the issuer is unreachable and no usable keys are cached.
     pub(crate) async fn keys(
         &self,
         source: &Source,
@@ -127,7 +127,7 @@ impl Issuers {
         kept.filter(|(_, at)| at.elapsed() < KEPT).map(|(keys, _)| keys).ok_or(Unavailable)
     }
 
-    /// Knows these keys of an issuer already.
+    /// Creates a cache that already holds these keys.
     #[cfg(test)]
     pub(crate) fn knowing(source: Source, keys: Vec<IssuerKey>) -> Self {
         let now = Instant::now();
@@ -135,7 +135,7 @@ impl Issuers {
         Issuers(Arc::new(Mutex::new(BTreeMap::from([(source, entry)]))))
     }
 
-    /// Asks, to the end: also when whoever wanted to know is gone.
+    /// Spawns a fetch, which completes even if the caller goes away.
     fn ask(&self, source: Source) -> Flight {
         let this = self.clone();
         let asking = tokio::spawn(async move {
@@ -168,7 +168,7 @@ fn make_room(entries: &mut BTreeMap<Source, Entry>, wanted: &Source) {
     while entries.len() >= ISSUERS && !entries.contains_key(wanted) {
         let idle = entries.iter().filter(|(_, entry)| entry.flight.is_none());
         let oldest = idle.min_by_key(|(_, entry)| entry.asked).map(|(source, _)| source.clone());
-        // With a request under way to each, one more is kept for as long as it lasts.
+        // If every entry has a fetch in flight, exceed the limit until one finishes.
         let Some(oldest) = oldest else { return };
         entries.remove(&oldest);
     }

@@ -1,7 +1,7 @@
-//! The keys and certificates of a server, in DIR/pki: the federation's root (its key only where it was made), this
-//! server's own issuer under it, and the leaf that it presents.
+//! A server's keys and certificates in DIR/pki: the federation's root (with its key only on the founding server), this
+//! server's intermediate issuer, and the leaf that it presents.
 //!
-//! Law: a key file is 0600 and never leaves the machine; nothing of this is in the replicated state.
+//! Invariant: key files have mode 0600 and never leave the machine. None of this is in the replicated state.
 
 use sealane_core::identity::{ClusterId, Principal, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
@@ -23,94 +23,94 @@ use std::time::Duration;
 pub const ROOT_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How long a server's issuer is valid.
 pub const ISSUER_VALIDITY: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
-/// How long the certificates of agents and servers are valid at most; renewed at half of it.
+/// The maximum lifetime of agent and server certificates. They are renewed after half of it.
 pub const MEMBER_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long the certificate of an administrator or a reader is valid.
 pub const ADMIN_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 
-/// The largest file of keys or certificates.
+/// Maximum size of a key or certificate file.
 pub const MAX_FILE: u64 = 256 * 1024;
 
-/// Why keys and certificates could not be made, read or kept.
+/// An error creating, reading or storing keys and certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    /// A file.
+    /// A file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A directory.
+    /// A directory cannot be created.
     #[error("cannot create {path}: {}", system(.source), path = .path.display())]
     Directory {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// The system's complaint.
+        /// The OS error.
         source: std::io::Error,
     },
-    /// A key.
+    /// A key cannot be generated, read or written.
     #[error("{path}: {source}", path = .path.display())]
     Key {
-        /// Its file.
+        /// The path of the key file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the key is invalid.
         source: KeyFileError,
     },
-    /// A certificate file.
+    /// A certificate file is invalid.
     #[error("{path}: {source}", path = .path.display())]
     Pem {
-        /// The file.
+        /// The path of the PEM file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the PEM file is invalid.
         source: PemError,
     },
-    /// An authority.
+    /// A CA is invalid or cannot sign.
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// The root.
+    /// The root bundle is invalid.
     #[error(transparent)]
     Bundle(#[from] BundleError),
-    /// Our own certificate.
+    /// This server's own certificate is invalid.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The issuer was signed by another root than the one beside it.
+    /// The issuer was not signed by the root in the same directory.
     #[error(
         "the issuer's certificate in {dir} was not signed by the root certificate in the same directory",
         dir = .0.display()
     )]
     ForeignIssuer(PathBuf),
-    /// A certificate to be renewed is no administrator's.
+    /// The certificate to renew is not an administrator's.
     #[error("{path} is not an administrator's certificate of this federation", path = .0.display())]
     NoAdmin(PathBuf),
 }
 
-/// What a server holds.
+/// A server's keys and certificates.
 #[derive(Debug)]
 pub struct Pki {
     dir: PathBuf,
-    /// The federation's roots.
+    /// The federation's root certificates.
     pub bundle: Bundle,
-    /// The root with its key, where the federation was made.
+    /// The root CA with its key, present only on the founding server.
     pub root: Option<Authority>,
-    /// This server's issuer.
+    /// This server's intermediate CA.
     pub issuer: Authority,
-    /// What this server presents. Exchanged in place when it is renewed.
+    /// The leaf that this server presents. Renewal replaces it in place.
     pub identity: Identity,
-    /// How long what it issues to agents and to itself is valid.
+    /// The TTL of the certificates that this server issues to agents and itself.
     pub ttl: Duration,
     id: ServerId,
 }
 
 impl Pki {
-    /// Makes a root and the first server's issuer and leaf.
+    /// Creates the federation's root, and the first server's issuer and leaf certificate.
     ///
     /// # Errors
-    /// When a file can not be written.
+    /// Fails if a file cannot be written.
     pub fn found(dir: &Path, trust_domain: &TrustDomain, id: ServerId) -> Result<Self, PkiError> {
         Self::found_under(dir, &found_root(trust_domain)?, id)
     }
 
-    /// The same under a root that there is already, which this server holds from now on.
+    /// Like `create`, under an existing root whose key this server then stores.
     ///
     /// # Errors
-    /// When a file can not be written.
+    /// Fails if a file cannot be written.
     pub fn found_under(dir: &Path, root: &Authority, id: ServerId) -> Result<Self, PkiError> {
         let dir = make_dir(dir)?;
         write_key(&dir.join("root.key"), root.key())?;
@@ -120,10 +120,10 @@ impl Pki {
         Self::load_from(dir, id)
     }
 
-    /// Keeps the issuer that the root's holder signed, and makes this server's leaf.
+    /// Stores the issuer certificate signed by the root's holder, and creates this server's leaf.
     ///
     /// # Errors
-    /// When the chain is not an issuer's, or a file can not be written.
+    /// Fails if the chain is not an issuer's, or a file cannot be written.
     pub fn join(
         dir: &Path,
         key: PrivateKey,
@@ -135,10 +135,10 @@ impl Pki {
         Self::load_from(dir, id)
     }
 
-    /// Reads what `found` or `join` wrote; a leaf that is missing or past half of its life is made anew.
+    /// Loads the files that `create` or `join` wrote, and issues a fresh leaf.
     ///
     /// # Errors
-    /// When a file is missing, damaged or open to others.
+    /// Fails if a file is missing, damaged or readable by others.
     pub fn load(dir: &Path, id: ServerId) -> Result<Self, PkiError> {
         Self::load_from(dir.join("pki"), id)
     }
@@ -162,10 +162,10 @@ impl Pki {
         Ok(Pki { dir, bundle, root, issuer, identity, ttl, id })
     }
 
-    /// The same, issuing for another time than the longest, also to itself.
+    /// Sets the certificate TTL, and reissues this server's leaf with it.
     ///
     /// # Errors
-    /// When the issuer's own time is over.
+    /// Fails if the issuer has expired.
     pub fn issuing_for(mut self, ttl: Duration) -> Result<Self, PkiError> {
         self.ttl = ttl;
         let (chain, key) = server_leaf(&self.issuer, self.id, ttl)?;
@@ -173,22 +173,22 @@ impl Pki {
         Ok(self)
     }
 
-    /// What a join token pins.
+    /// The root hash that join tokens pin.
     #[must_use]
     pub fn root_hash(&self) -> RootHash {
         RootHash::of(self.issuer.root_certificate())
     }
 
-    /// The roots as DER.
+    /// The root certificates in DER.
     #[must_use]
     pub fn roots(&self) -> Vec<Vec<u8>> {
         vec![self.issuer.root_certificate().to_vec()]
     }
 
-    /// Exchanges this server's leaf once half of its life is over; says whether it did.
+    /// Renews this server's leaf after half of its lifetime. Returns whether it did.
     ///
     /// # Errors
-    /// When the issuer's own time is over.
+    /// Fails if the issuer has expired.
     pub fn renew(&self, now: Millis) -> Result<bool, PkiError> {
         if now < self.identity.current().half_life() {
             return Ok(false);
@@ -201,7 +201,7 @@ impl Pki {
     /// Issues a certificate to a cluster's agent, for a key of this generation.
     ///
     /// # Errors
-    /// When the issuer's own time is over.
+    /// Fails if the issuer has expired.
     pub fn issue_agent(
         &self,
         key: &PublicKey,
@@ -213,10 +213,10 @@ impl Pki {
         self.issuer.issue_of(key, &leaf, generation)
     }
 
-    /// Issues a certificate to somebody who may read, and nothing else.
+    /// Issues a read-only user certificate.
     ///
     /// # Errors
-    /// When the issuer's own time is over.
+    /// Fails if the issuer has expired.
     pub fn issue_reader(
         &self,
         key: &PublicKey,
@@ -227,10 +227,10 @@ impl Pki {
         self.issuer.issue(key, &Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })
     }
 
-    /// Signs the issuer of another server; `None` when the root's key is not here.
+    /// Signs the issuer certificate of another server; `None` if this server does not have the root key.
     ///
     /// # Errors
-    /// When the root's own time is over.
+    /// Fails if the root has expired.
     pub fn certify_server(
         &self,
         key: &PublicKey,
@@ -243,16 +243,17 @@ impl Pki {
     /// Writes an administrator's certificate, key and the roots into a directory.
     ///
     /// # Errors
-    /// When a file can not be written.
+    /// Fails if a file cannot be written.
     pub fn write_admin(&self, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
         write_admin(&self.issuer, out, name)
     }
 
-    /// Exchanges an administrator's certificate, in the directory that [`Pki::write_admin`] or the chart's `enter` made, once
-    /// half of its life is over; says whether it did. Its key stays, so that one file changes and no reader finds two halves.
+    /// Renews an administrator's certificate after half of its lifetime, in a directory made by [`ServerPki::write_admin`]
+    /// or the chart's `enter`. Returns whether it did. The key is kept, so only one file changes and no reader sees a
+    /// mismatched pair.
     ///
     /// # Errors
-    /// When the directory holds no administrator's certificate, or it can not be written.
+    /// Fails if the directory holds no administrator's certificate, or cannot be written.
     pub fn renew_admin(&self, context: &Path, now: Millis) -> Result<bool, PkiError> {
         let path = context.join("identity.pem");
         let key = read_key(&context.join("identity.key"))?;
@@ -269,17 +270,17 @@ impl Pki {
         Ok(true)
     }
 
-    /// Where the files are.
+    /// The directory that holds the keys and certificates.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// Makes the root of a new federation.
+/// Creates the root CA of a new federation.
 ///
 /// # Errors
-/// When the operating system gives no random bytes.
+/// Fails if the operating system provides no random bytes.
 pub fn found_root(trust_domain: &TrustDomain) -> Result<Authority, IssueError> {
     let validity = Validity::starting(clock::now(), ROOT_VALIDITY);
     Authority::root(trust_domain, "Sealane federation root", validity)
@@ -288,7 +289,7 @@ pub fn found_root(trust_domain: &TrustDomain) -> Result<Authority, IssueError> {
 /// Writes an administrator's certificate, key and the roots into a directory.
 ///
 /// # Errors
-/// When the issuer's own time is over, or a file can not be written.
+/// Fails if the issuer has expired, or a file cannot be written.
 pub fn write_admin(issuer: &Authority, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
     let key = new_key(out)?;
     let issued = issuer.issue(key.public(), &admin_leaf(issuer, name, clock::now()))?;
@@ -298,7 +299,7 @@ pub fn write_admin(issuer: &Authority, out: &Path, name: &ServiceAccount) -> Res
     Ok(file::write(&out.join("roots.pem"), roots.as_bytes(), Access::Public)?)
 }
 
-/// What is certified of somebody who may read what the status API tells, and nothing else.
+/// The leaf parameters for a read-only user of the status API.
 #[must_use]
 pub fn reader_leaf(issuer: &Authority, name: &ServiceAccount) -> Leaf {
     person(SpiffeId::reader(issuer.trust_domain(), name), clock::now())
@@ -313,10 +314,10 @@ fn person(spiffe_id: SpiffeId, now: Millis) -> Leaf {
     Leaf { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() }
 }
 
-/// How often a server looks at least whether its leaf is due: the wall clock may be set meanwhile, or the machine was suspended
-/// for longer than the leaf lives, and nobody trusts an expired one.
+/// The maximum interval between renewal checks. The wall clock may jump, or the machine may be suspended for longer than the
+/// leaf's lifetime.
 pub const LOOK: Duration = Duration::from_secs(15);
-/// The least time between two renewals, whatever the certificates say.
+/// The minimum interval between renewals, whatever the certificates' lifetimes.
 pub const LEAST_BETWEEN: Duration = Duration::from_millis(500);
 
 fn issuer_name(id: ServerId) -> String {
@@ -331,7 +332,7 @@ fn server_leaf(
     let key = new_key(Path::new("server.key"))?;
     let spiffe_id = SpiffeId::server(issuer.trust_domain(), id);
     let now = clock::now();
-    // It begins long before now: a server that starts with a clock that is ahead must be reached, to be told so.
+    // Backdate generously: a server that starts with a fast clock must stay reachable, so that it can learn of the skew.
     let Validity { not_after, .. } = Validity::starting(now, ttl);
     let not_before = Millis(now.0.saturating_sub(not_after.since(now) / 3));
     let validity = Validity { not_before, not_after };
@@ -439,7 +440,7 @@ mod tests {
         let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let pki = Pki::found(dir.path(), &domain(), ServerId(1)).unwrap();
         let name = ServiceAccount::parse("kubernetes").unwrap();
-        // By the root, as `sealane kubernetes enter` does it.
+        // Issue it from the root, as `sealane kubernetes enter` does.
         write_admin(pki.root.as_ref().unwrap(), out.path(), &name).unwrap();
         let read = || {
             let certificates = read_certificates(&out.path().join("identity.pem")).unwrap();

@@ -1,5 +1,5 @@
-//! The loop around the leases: what was heard here goes to the leader's table, in memory if this is the leader, else
-//! in a batch every 250 ms; the leader proposes what the leases say.
+//! The lease loop. Heartbeats go to the leader's lease table: in memory on the leader, otherwise in a batch every 250 ms.
+//! The leader proposes the resulting lease actions.
 
 use super::{Action, BEAT, Leases, Pulse};
 use crate::replication::peers::Peers;
@@ -21,52 +21,52 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long the leader may take to answer.
+/// Timeout for one heartbeat batch to the leader.
 const ANSWER: Duration = Duration::from_secs(1);
-/// In how many beats the leader's table is asked for once.
+/// A follower fetches the leader's contact table once in this many ticks.
 const TABLE_EVERY: u32 = 4;
-/// The longest error of an agent that is kept: what agents say, and how many more there are.
+/// Maximum stored size of an agent's error text, including its overflow count.
 const MAX_ERROR: usize = service_errors::MOST + 96;
-/// The longest version of an agent's build that is kept.
+/// Maximum stored length of an agent's version.
 const MAX_VERSION: usize = 64;
-/// How many bytes of them servers tell each other at once: a message may have twice as many.
+/// Maximum total size of agent errors in one message between servers. This is half the message limit.
 const ERRORS: usize = 2 << 20;
 
-/// What is known of the contact with a cluster.
+/// The last contact with a cluster's agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contact {
-    /// When it was last heard, by this process's clock.
+    /// The time of the last heartbeat, by this process's clock.
     pub heard: Option<Instant>,
-    /// The server that heard it.
+    /// The server that received it.
     pub server: ServerId,
-    /// The view revision that its agent said it applied, and what went wrong.
+    /// The view revision that the agent last applied, and its error text.
     pub applied: Option<(Revision, String)>,
-    /// Of which version the agent's build is; empty where it did not say.
+    /// The agent's build version. Empty if unreported.
     pub version: String,
-    /// When it said so, by this process's clock.
+    /// When the agent reported `applied`, by this process's clock.
     pub said: Option<Instant>,
 }
 
-/// The contacts with all clusters.
+/// The last contact with each cluster's agent.
 pub type Contacts = BTreeMap<ClusterId, Contact>;
 
-/// This server does not lead.
+/// This server is not the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this server is not the leader")]
 pub struct NotLeader;
 
-/// Keeps leases and contacts. Clones share it.
+/// Tracks leases and agent contacts. Clones share it.
 #[derive(Clone)]
 pub struct Leasing(Arc<Inner>);
 
-/// What the loop works with.
+/// The dependencies of the lease loop.
 #[derive(Clone)]
 pub struct LeasingParts {
-    /// The replica.
+    /// This server's raft replica.
     pub replica: Replica<Machine>,
-    /// The way of writes.
+    /// Proposes lease commands.
     pub writer: Writer,
-    /// The way to the leader.
+    /// The channels to the other servers.
     pub peers: Arc<Peers>,
 }
 
@@ -80,22 +80,22 @@ struct Inner {
 struct Book {
     leases: Leases,
     pulse: Pulse,
-    /// Heard at this server, or told to it as the leader.
+    /// Contacts received by this server, directly or relayed to it as the leader.
     own: Contacts,
-    /// What the leader last told, and how long it suspects itself.
+    /// The leader's last contact table, and since when the leader suspects itself.
     leaders: Contacts,
     suspected: Option<Instant>,
-    /// To be told to the leader.
+    /// Heartbeats and applied revisions to relay to the leader.
     heard: BTreeMap<ClusterId, SessionId>,
     applied: BTreeSet<ClusterId>,
-    /// The term whose leader was told all that agents said.
+    /// The term whose leader has been sent all agent reports.
     term: u64,
     beats: u32,
-    /// When each server last told something, on the leader, and the command version that it then understood.
+    /// On the leader: when each server last reported, and the command version it supports.
     servers: BTreeMap<ServerId, (Instant, u32)>,
-    /// What their clocks said then.
+    /// The clock readings in those reports.
     clocks: BTreeMap<ServerId, Reading>,
-    /// When this server last led, or was answered by the leader.
+    /// The last time this server was the leader or got a reply from the leader.
     current: Option<Instant>,
 }
 
@@ -106,7 +106,7 @@ impl fmt::Debug for Leasing {
 }
 
 impl Leasing {
-    /// Nothing heard yet.
+    /// Creates a manager with no contacts.
     #[must_use]
     pub fn new(parts: LeasingParts) -> Self {
         Leasing(Arc::new(Inner { parts, start: Instant::now(), book: Mutex::default() }))
@@ -120,7 +120,7 @@ impl Leasing {
         self.0.start.elapsed()
     }
 
-    /// A sign of life from a session connected here.
+    /// Records a heartbeat from a session connected to this server.
     pub fn heard(&self, cluster: ClusterId, session: SessionId) {
         let me = self.0.parts.replica.id();
         let action = {
@@ -137,7 +137,7 @@ impl Leasing {
         self.propose(action);
     }
 
-    /// An agent connected here says what it applied, and what went wrong. Says whether that is news.
+    /// Records a connected agent's applied revision and error text. Returns whether the error text changed.
     pub fn applied(
         &self,
         cluster: ClusterId,
@@ -157,7 +157,7 @@ impl Leasing {
         news
     }
 
-    /// What is known here of the contacts with all clusters.
+    /// All agent contacts known to this server.
     #[must_use]
     pub fn contacts(&self) -> Contacts {
         let book = self.book();
@@ -170,7 +170,7 @@ impl Leasing {
         all
     }
 
-    /// Since when the leader suspects itself, as far as this server knows.
+    /// The time when the leader began to suspect that it is cut off, as far as this server knows.
     #[must_use]
     pub fn suspected(&self) -> Option<Instant> {
         let book = self.book();
@@ -180,30 +180,29 @@ impl Leasing {
         }
     }
 
-    /// When this server last knew itself to be up to date: it led, or the leader answered it.
+    /// The last time this server was known to be up to date: it was the leader, or got a reply from the leader.
     #[must_use]
     pub fn current(&self) -> Option<Instant> {
         self.book().current
     }
 
-    /// When this server, as the leader, was last told something by another.
+    /// On the leader: when another server last reported.
     #[must_use]
     pub fn server_heard(&self, server: ServerId) -> Option<Instant> {
         let book = self.book();
         book.leases.leads().and_then(|_| book.servers.get(&server)).map(|(heard, _)| *heard)
     }
 
-    /// The command version that all these servers understand, as they last told this one as the leader; 0 where one did
-    /// not.
+    /// On the leader: the highest command version that all these servers reported. 0 if one has not reported.
     pub(crate) fn understood_by(&self, servers: impl Iterator<Item = ServerId>) -> u32 {
         let book = self.book();
         servers.map(|id| book.servers.get(&id).map_or(0, |(_, version)| *version)).min().unwrap_or(VERSION)
     }
 
-    /// An operator confirms that the silent clusters are gone. Gives how many leases lapse.
+    /// Handles an operator's confirmation that the silent clusters are down. Returns the number of leases that expire.
     ///
     /// # Errors
-    /// When this server does not lead.
+    /// Fails if this server is not the leader.
     pub fn confirm(&self) -> Result<usize, NotLeader> {
         let actions = {
             let mut book = self.book();
@@ -215,10 +214,10 @@ impl Leasing {
         Ok(count)
     }
 
-    /// What a follower heard, told to this server as the leader.
+    /// Handles a follower's heartbeat batch on the leader.
     ///
     /// # Errors
-    /// When this server does not lead.
+    /// Fails if this server is not the leader.
     pub fn told(&self, by: ServerId, beat: pb::BeatRequest) -> Result<pb::BeatReply, NotLeader> {
         let (now, instant) = (self.now(), Instant::now());
         let mut book = self.book();
@@ -242,7 +241,7 @@ impl Leasing {
         for applied in beat.applied.into_iter().filter(|a| member(a.cluster)) {
             let cluster = ClusterId(applied.cluster);
             let Some(revision) = applied.revision.and_then(|r| Revision::from_wire(r).ok()) else { continue };
-            // An older server tells it once, as soon as it hears it.
+            // An older server sends no age, and relays each report once on receipt.
             let said = instant.checked_sub(Duration::from_millis(applied.age_ms.unwrap_or(0)));
             let (version, applied) = (applied.version, Some((revision, applied.error)));
             let told = Contact { heard: None, server: by, applied, version, said };
@@ -261,7 +260,7 @@ impl Leasing {
         Ok(pb::BeatReply { term, table, suspected_ms, now_ms })
     }
 
-    /// The leader's comparison of all clocks that it knows of.
+    /// On the leader: derives the agreed time from all known server clocks.
     fn compare(&self, book: &Book) {
         let others = book.clocks.values().copied().map(by_now);
         if let Some(time) = middle(others.chain([clock::now()])) {
@@ -269,7 +268,7 @@ impl Leasing {
         }
     }
 
-    /// Runs until the token is cancelled.
+    /// Runs the lease loop until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let mut beat = tokio::time::interval(BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -285,7 +284,7 @@ impl Leasing {
                         let (me, done) = (self.clone(), done.clone());
                         tokio::spawn(async move {
                             me.tell(leader, batch).await;
-                            // The loop has ended when nobody takes this.
+                            // The send fails only if the loop has ended.
                             let _ = done.send(()).await;
                         });
                     }
@@ -294,14 +293,14 @@ impl Leasing {
         }
     }
 
-    /// One beat: the leader's decisions, or what a follower has to tell.
+    /// Runs one tick. The leader proposes lease actions; a follower returns its batch for the leader.
     fn beat(&self, telling: bool) -> Option<(ServerId, pb::BeatRequest)> {
         let status = self.0.parts.replica.status().borrow().clone();
         let state = self.0.parts.replica.state();
         let state = &state.1.state;
         let mut book = self.book();
         if book.pulse.beat(self.now()) {
-            // Heard before it.
+            // Discard heartbeats from before the stall.
             book.heard.clear();
         }
         book.own.retain(|id, _| state.clusters.contains_key(id));
@@ -351,7 +350,7 @@ impl Leasing {
         match answer {
             Ok(Ok(reply)) => {
                 let reply = reply.into_inner();
-                // An older leader does not compare them.
+                // An older leader sends no agreed time.
                 let time = reply.now_ms.map_or_else(clock::now, Millis);
                 self.0.parts.writer.clock().agree(time);
                 book.learn(reply);
@@ -381,7 +380,7 @@ impl Leasing {
                 }
             };
             let Ok(command) = writer.command(None, command) else { continue };
-            // Tried once: the leases propose it again while it shows no effect.
+            // Try only once: the lease table repeats a proposal that has no effect.
             tokio::spawn(async move {
                 if let Err(error) = writer.attempt(command).await {
                     tracing::debug!(%error, "cannot write the change of a lease");
@@ -410,14 +409,14 @@ impl Book {
         contact
     }
 
-    /// This server leads now, and goes on with what the leader before it knew.
+    /// On becoming leader, adopts the previous leader's contact table.
     fn succeed(&mut self) {
         for (cluster, theirs) in std::mem::take(&mut self.leaders) {
             add(&mut self.own, cluster, theirs);
         }
     }
 
-    /// The leader of another term may have missed what agents said before: it is told all of it.
+    /// On a new term, queues all agent reports again, because the new leader may have missed them.
     fn follow(&mut self, term: u64) {
         if self.term != term {
             self.term = term;
@@ -448,7 +447,7 @@ impl Book {
             return;
         }
         let rows = reply.table.into_iter().map(|row| {
-            // An older leader does not say when: it counts as said at the last sign of life.
+            // An older leader sends no report age, so use the last heartbeat's.
             let said = row.applied.as_ref().and_then(|a| a.age_ms.or(row.heard_ms)).and_then(ago);
             let version = row.applied.as_ref().map(|a| a.version.clone()).unwrap_or_default();
             let applied = row.applied.and_then(|a| Some((Revision::from_wire(a.revision?).ok()?, a.error)));
@@ -459,7 +458,8 @@ impl Book {
     }
 }
 
-/// Adds what another server knows of a cluster: the newest sign of life counts, and the newest report, whoever heard them.
+/// Merges another server's contact with a cluster. The newest heartbeat and the newest report win, whichever server received
+/// them.
 fn add(contacts: &mut Contacts, cluster: ClusterId, theirs: Contact) {
     let Some(known) = contacts.get_mut(&cluster) else {
         contacts.insert(cluster, theirs);
@@ -473,7 +473,7 @@ fn add(contacts: &mut Contacts, cluster: ClusterId, theirs: Contact) {
     }
 }
 
-/// What the agent of a cluster said, with so many bytes of the error at most.
+/// Converts an agent's report for the wire, truncating its error to `max` bytes.
 fn to_applied(cluster: ClusterId, contact: &Contact, now: Instant, most: usize) -> Option<pb::Applied> {
     let (revision, error) = contact.applied.as_ref()?;
     let revision: types::v1::Revision = revision.to_wire();

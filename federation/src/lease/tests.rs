@@ -65,7 +65,7 @@ impl Bench {
         self.state.apply(self.index, &command).unwrap();
     }
 
-    /// Runs for a while in beats of 250 ms in which the given clusters are heard; the actions are applied and listed.
+    /// Runs for `span` in 250 ms ticks with heartbeats from the given clusters. Applies and returns the actions.
     fn run(&mut self, span: Duration, heard: &[u64]) -> Vec<Action> {
         let end = self.now + span;
         let mut all = Vec::new();
@@ -154,7 +154,7 @@ fn most_going_silent_at_once_is_our_own_fault_until_they_are_heard() {
 #[test]
 fn phases_of_heartbeats_do_not_let_the_first_of_many_slip_through() {
     let mut bench = Bench::new(4);
-    // The last heartbeats of the four lie up to a second apart.
+    // The last heartbeats of the four clusters are up to a second apart.
     assert_eq!(bench.run(ms(250), &[1, 2, 3, 4]), []);
     assert_eq!(bench.run(ms(250), &[2, 3, 4]), []);
     assert_eq!(bench.run(ms(250), &[3, 4]), []);
@@ -212,7 +212,7 @@ fn a_new_session_and_a_removed_cluster_start_afresh() {
     let mut bench = Bench::new(3);
     bench.run(TTL - ms(250), &[1, 2]);
     bench.open(3, session(7));
-    // It is noticed by the next beat.
+    // The next tick notices the change.
     assert_eq!(bench.run(TTL, &[1, 2]), []);
     assert_eq!(bench.run(ms(250), &[1, 2]), [Action::Lapse(ClusterId(3), session(7))]);
 }
@@ -248,7 +248,7 @@ fn what_is_read_after_the_process_stood_still_is_no_sign_of_life() {
     };
     beats(&mut pulse, 250, 5_000);
     assert!(pulse.hears(ms(6_250)), "a late beat is no stall yet");
-    // Whatever is read first, the loop's turn or what waited in the sockets.
+    // This holds whether the tick or the socket backlog comes first.
     assert!(!pulse.hears(ms(9_000)));
     assert!(pulse.beat(ms(9_001)));
     assert!(!pulse.hears(ms(9_002)));

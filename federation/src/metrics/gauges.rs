@@ -1,4 +1,4 @@
-//! What a server finds out when it looks at the whole federation: problems, servers, services.
+//! Metrics from a server's federation-wide health check: problems, servers and services.
 
 use super::seconds;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -15,23 +15,23 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Services that have a label of their own. The others are summed up under [`OTHER`].
+/// Maximum number of services with their own label. The others are summed under [`OVERFLOW_SERVICE_LABEL`].
 const NAMED: usize = 200;
 const OTHER: &str = "_other";
-/// For how long an administrator counts who asks nothing any more.
+/// How long an administrator is tracked after their last request.
 const LATELY: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Administrators that are remembered.
+/// Maximum number of tracked administrators.
 const ADMINISTRATORS: usize = 1_000;
 
-/// What was found.
+/// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Watched {
     pub(crate) problems: BTreeMap<(Code, Severity), i64>,
     pub(crate) reachable: BTreeMap<ServerId, bool>,
     pub(crate) own: Option<Health>,
-    /// In how many properties the exports of a service disagree, where they do.
+    /// The number of conflicting properties of each service that has any.
     pub(crate) conflicts: BTreeMap<ServiceKey, i64>,
-    /// Services that somebody exports, and that nobody can call.
+    /// Exported services without a serving endpoint.
     pub(crate) empty: BTreeMap<ServiceKey, i64>,
 }
 
@@ -51,7 +51,7 @@ struct ServiceLabel {
     service: String,
 }
 
-/// Gauges whose labels come and go.
+/// A gauge family whose label sets are added and removed over time.
 #[derive(Debug)]
 struct Changing<L> {
     family: Family<L, Gauge>,
@@ -65,7 +65,7 @@ impl<L: Clone + Eq + Hash> Default for Changing<L> {
 }
 
 impl<L: Clone + Ord + Hash> Changing<L> {
-    /// Sets what there is, then removes what is gone: whoever scrapes between the two finds no gap.
+    /// Sets the current series before removing stale ones, so that a concurrent scrape sees no gap.
     fn set(&self, now: &BTreeMap<L, i64>) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         for (label, value) in now {
@@ -78,7 +78,7 @@ impl<L: Clone + Ord + Hash> Changing<L> {
     }
 }
 
-/// The gauges.
+/// The gauges set by the federation-wide health check.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     problems: Changing<ProblemLabel>,
@@ -89,7 +89,7 @@ pub(super) struct Gauges {
     disk_size: Gauge,
     clock_offset: Gauge<f64, AtomicU64>,
     administrator_not_after: Gauge<f64, AtomicU64>,
-    /// The end of each administrator's certificate, and when they last asked something.
+    /// Each administrator's certificate expiry and last request time.
     administrators: Mutex<BTreeMap<String, (Millis, Instant)>>,
 }
 
@@ -119,7 +119,7 @@ impl Gauges {
     }
 
     pub(super) fn set(&self, watched: &Watched) {
-        // All of them, so that alerts and dashboards also find those that nobody has.
+        // Emit every series, so that alerts and dashboards also find the zeros.
         let severities = [Severity::Notice, Severity::Warning, Severity::Error];
         let kinds = Code::ALL.iter().flat_map(|code| severities.map(|severity| (*code, severity)));
         let counted = kinds.map(|kind| {
@@ -146,7 +146,7 @@ impl Gauges {
         self.administrators.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An administrator asked something, by a certificate that ends then.
+    /// Records an administrator's request and certificate expiry.
     pub(super) fn asked_by(&self, name: &str, not_after: Millis, now: Instant) {
         let mut all = self.administrators();
         if all.len() < ADMINISTRATORS || all.contains_key(name) {
@@ -154,7 +154,7 @@ impl Gauges {
         }
     }
 
-    /// What changes with the time alone.
+    /// Updates the gauges that depend only on time.
     pub(super) fn refresh(&self, now: Instant) {
         let mut all = self.administrators();
         all.retain(|_, (_, asked)| now.saturating_duration_since(*asked) < LATELY);
@@ -163,7 +163,7 @@ impl Gauges {
     }
 }
 
-/// By name for the first [`NAMED`], and one sum for the rest.
+/// Labels the first [`NAMED`] services by name, and sums the rest into one series.
 fn by_service(counts: &BTreeMap<ServiceKey, i64>) -> BTreeMap<ServiceLabel, i64> {
     let named = counts.iter().take(NAMED);
     let mut labelled: BTreeMap<_, _> =

@@ -1,8 +1,8 @@
-//! What one cluster is sent: the latest value of every item of its view, in the order of change.
+//! One cluster's view as a change log: the latest value of every item, ordered by its last change.
 //!
-//! A watcher is a place in that order, so a slow one costs nothing but its place. Law: an item has one place, that of
-//! its latest change; what was deleted leaves a tombstone, of which only the latest few thousand are kept, and nobody
-//! may resume below the oldest that was forgotten.
+//! A watcher is only a position in that order, so a slow one costs nothing. Invariant: each item has one position, that of
+//! its latest change. A deletion leaves a tombstone. Only the latest few thousand are kept, and no watcher may resume from
+//! before a pruned one.
 
 mod item_cache;
 
@@ -17,14 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// How many deletions can be resumed over.
+/// Maximum number of tombstones, which bounds how many deletions a resume can span.
 const TOMBSTONES: usize = 8_192;
-/// The bytes of items in one delta; a single larger item goes alone.
+/// Maximum item bytes per delta. A larger item is sent alone.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The items and deletions in one delta.
+/// Maximum upserts and deletions per delta.
 const CHUNK_ITEMS: usize = 1_000;
 
-/// A place in the order of change.
+/// A position in the change order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Place {
     revision: Revision,
@@ -40,7 +40,7 @@ impl Place {
 #[derive(Debug)]
 struct Slot {
     place: Place,
-    /// `None` is a tombstone.
+    /// The encoded view item; `None` is a tombstone.
     value: Option<Arc<Encoded>>,
 }
 
@@ -49,21 +49,21 @@ struct Slot {
 pub struct Channel {
     slots: BTreeMap<ViewKey, Slot>,
     order: BTreeMap<Place, ViewKey>,
-    /// The places of the tombstones.
+    /// The positions of the tombstones.
     dead: BTreeSet<Place>,
     floor: Revision,
     head: Revision,
 }
 
 impl Channel {
-    /// An empty one, as of a revision.
+    /// Creates an empty channel at a revision.
     #[must_use]
     pub fn new(at: Revision) -> Self {
         let (slots, order, dead) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         Channel { slots, order, dead, floor: at, head: at }
     }
 
-    /// Up to which revision it is complete.
+    /// The revision up to which the channel is complete.
     #[must_use]
     pub fn head(&self) -> Revision {
         self.head
@@ -74,12 +74,12 @@ impl Channel {
         self.slots.iter().filter(|(_, slot)| slot.value.is_some()).map(|(key, _)| key)
     }
 
-    /// Everything up to this revision was put.
+    /// Marks the channel as complete up to this revision.
     pub fn advance(&mut self, to: Revision) {
         self.head = self.head.max(to);
     }
 
-    /// The value of an item as of a revision; says whether that is news.
+    /// Sets or deletes an item at a revision. Returns whether it changed.
     pub fn put(&mut self, at: Revision, key: &ViewKey, value: Option<Arc<Encoded>>) -> bool {
         let known = self.slots.get(key);
         let same = match (known.and_then(|k| k.value.as_deref()), &value) {
@@ -105,7 +105,7 @@ impl Channel {
         true
     }
 
-    /// Forgets the oldest tombstones; what is alive is not looked at.
+    /// Prunes the oldest tombstones without scanning live items.
     fn forget(&mut self) {
         while self.dead.len() > TOMBSTONES
             && let Some(place) = self.dead.pop_first()
@@ -118,52 +118,51 @@ impl Channel {
     }
 }
 
-/// Why a watcher can not go on from where it was.
+/// Why a watcher cannot resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ResumeError {
-    /// Deletions since then are forgotten, or this server computes this view since a later revision only.
+    /// Deletions since that revision were pruned, or this server started the view at a later revision.
     #[error("revision {asked} is older than {oldest}, the oldest that this server can resume from")]
     Compacted {
-        /// The revision asked for.
+        /// The revision that the client asked to resume from.
         asked: Revision,
-        /// The oldest possible.
+        /// The oldest resumable revision.
         oldest: Revision,
     },
-    /// This server went over it in one step, or so long ago that it does not know.
+    /// This server skipped that revision, or no longer remembers it.
     #[error("this server no longer knows the view of revision {asked}")]
     Between {
-        /// The revision asked for.
+        /// The revision that the client asked to resume from.
         asked: Revision,
     },
-    /// This server has not applied that much yet.
+    /// This server has not applied the requested revision yet.
     #[error("this server is at revision {head} and has not reached {asked} yet")]
     Ahead {
-        /// The revision asked for.
+        /// The revision that the client asked to resume from.
         asked: Revision,
-        /// This server's.
+        /// This server's revision.
         head: Revision,
     },
 }
 
-/// One watcher: how far it was sent.
+/// One watcher's position in a channel.
 #[derive(Debug)]
 pub struct Cursor {
     sent: Place,
-    /// What is being sent now goes up to here.
+    /// The revision that the current series of deltas leads to.
     target: Option<Revision>,
-    /// A first run through everything, up to where the digests were compared: the places, in order, whose items the
-    /// watcher proved to hold. An item that changes later has a later place.
+    /// During a full sync: the sorted positions of the items whose digests matched. An item that changes later gets a later
+    /// position.
     held: Option<Vec<Place>>,
-    /// What it holds in vain, until it took note of that.
+    /// Deletions still to send, for items that the watcher holds but that no longer exist.
     deletes: Vec<types::ViewKey>,
-    /// Whether the watcher still waits for its `Synced`, and of which kind.
+    /// Set while the watcher awaits its `Synced`. True for a full sync.
     syncing: Option<bool>,
     told: Revision,
 }
 
 impl Cursor {
-    /// A watcher that gets everything but what it proves to hold, as of now. Of the digests nothing is kept but what
-    /// came of them.
+    /// Starts a full sync that skips the items whose digests match. The digests themselves are not kept.
     #[must_use]
     pub fn full(channel: &Channel, held: BTreeMap<ViewKey, Digest>) -> Self {
         let (mut same, mut deletes) = (Vec::new(), Vec::new());
@@ -185,10 +184,10 @@ impl Cursor {
         }
     }
 
-    /// A watcher that goes on after a revision.
+    /// Resumes after a revision.
     ///
     /// # Errors
-    /// When this channel does not reach so far, in either direction.
+    /// Fails if the revision is too old or too new for this channel.
     pub fn resume(channel: &Channel, after: Revision) -> Result<Self, ResumeError> {
         if after < channel.floor {
             return Err(ResumeError::Compacted { asked: after, oldest: channel.floor });
@@ -200,10 +199,10 @@ impl Cursor {
         Ok(Cursor { sent, target: None, held: None, deletes: Vec::new(), syncing: Some(false), told: after })
     }
 
-    /// The next message for the watcher; `None` when it has everything.
+    /// The next message for the watcher; `None` if the watcher is up to date.
     ///
     /// # Errors
-    /// When it was so slow that deletions that it was not sent are forgotten.
+    /// Fails if the watcher was so slow that unsent deletions were pruned.
     pub fn next(&mut self, channel: &Channel) -> Result<Option<pb::watch_reply::Kind>, ResumeError> {
         while self.target.is_some() || self.sent < Place::end_of(channel.head) {
             if self.held.is_none() && self.sent < Place::end_of(channel.floor) {
@@ -228,7 +227,7 @@ impl Cursor {
         Ok(self.syncing.take().map(|full| self.tell(full)))
     }
 
-    /// Tells an idle watcher how far it is, if that is news to it.
+    /// A progress message for an idle watcher, if its revision advanced.
     pub fn progress(&mut self) -> Option<pb::watch_reply::Kind> {
         let news = self.target.is_none() && self.syncing.is_none() && self.told < self.sent.revision;
         news.then(|| self.tell(false))
@@ -239,7 +238,7 @@ impl Cursor {
         pb::watch_reply::Kind::Synced(pb::Synced { revision: Some(self.told.to_wire()), full })
     }
 
-    /// Fills a delta; says whether everything up to the target is in it or before it.
+    /// Fills a delta. Returns whether all changes up to `target` are in this delta or an earlier one.
     fn fill(&mut self, channel: &Channel, target: Revision, delta: &mut pb::ViewDelta) -> bool {
         let now = self.deletes.len().min(CHUNK_ITEMS);
         delta.deletes.extend(self.deletes.drain(..now));
@@ -256,7 +255,7 @@ impl Cursor {
                     bytes += value.bytes.len();
                     delta.upserts.push(value.bytes.clone());
                 }
-                // Of what was gone when the digests were compared, `deletes` has what matters.
+                // In a full sync, `deletes` already has the deletions that the watcher needs.
                 None if self.held.is_some() => {}
                 None => delta.deletes.push(key.to_wire()),
             }

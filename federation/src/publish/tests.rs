@@ -11,7 +11,7 @@ use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 
-/// A machine that is driven by commands, and the publisher that follows it.
+/// A test fixture: a state machine driven by commands, and its view publisher.
 struct Bench {
     machine: Machine,
     publisher: Publisher,
@@ -92,7 +92,7 @@ impl Bench {
     }
 }
 
-/// Everything that a watcher is sent now, laid over what it holds.
+/// Applies all pending messages of a watcher to its items.
 fn drain(watcher: &mut Watcher, items: &mut BTreeMap<ViewKey, ViewItem>) {
     while let Some(kind) = watcher.pull().unwrap() {
         let Kind::Delta(delta) = kind else { continue };
@@ -123,7 +123,7 @@ fn a_watcher_holds_what_compute_says_after_every_change_and_after_a_gap() {
         drain(&mut watcher, &mut items);
         assert_eq!(items, bench.truth(1), "step {step}");
     }
-    // A snapshot replaced the machine: its journal says nothing of what lies between.
+    // Replace the machine as a snapshot would, so that its journal lacks the intermediate changes.
     bench.export(1, "shop/late");
     bench.machine = Machine::restore(bench.machine.records().map(Ok)).unwrap();
     bench.admin(99, AdminAction::RemoveCluster { name: Bench::name(2) });
@@ -161,7 +161,7 @@ fn who_watches_does_not_wait_for_who_computes() {
     let bench = Bench::new(2);
     let mut watcher = bench.publisher.watch(ClusterId(1)).unwrap();
     watcher.restart(BTreeMap::new()).unwrap();
-    // Somebody computes something large.
+    // Simulate a long computation.
     let _computing = bench.publisher.computing();
     assert!(watcher.pull().unwrap().is_some());
     assert!(bench.publisher.watch(ClusterId(1)).is_ok());
@@ -203,7 +203,7 @@ fn an_idle_watcher_is_told_of_its_own_clusters_writes_and_seldom_of_others() {
     bench.export(2, "other/x");
     bench.publish();
     assert_eq!(watcher.progress(News::Own).unwrap(), None);
-    // It changes nothing in the view, and the agent wants to know that the view covers it.
+    // This write does not change the view, but the agent waits for a view that covers it.
     bench.write(1, CatalogChange::Synced { services: BTreeSet::new() });
     bench.publish();
     assert_eq!(watcher.progress(News::Own).unwrap(), synced(&bench));
@@ -248,7 +248,7 @@ fn who_holds_what_a_view_was_between_two_rounds_does_not_go_on_from_there() {
     bench.export(1, "shop/a");
     bench.publish();
     let before = bench.machine.revision();
-    // Another server published this, where the export is gone; this one sees that it is as it was.
+    // Another server published the revision without the export. This one skips it and sees no change.
     let service = ServiceKey::parse("shop/a").unwrap();
     bench.write(1, CatalogChange::RemoveExport { service });
     let between = bench.machine.revision();

@@ -1,4 +1,4 @@
-//! What the state machine leaves for the history. It never waits: what finds no room is counted instead.
+//! The queue from the state machine to the history. It never blocks: on overflow, commands are only counted.
 
 use sealane_core::apply::events::Events;
 use sealane_core::command::Command;
@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How many changes wait at most: about 10 MB. A catalog of 10,000 services comes in writes of 1,000 changes.
+/// Maximum queued changes, about 10 MB. A catalog of 10,000 services arrives in writes of 1,000 changes.
 const MOST: usize = 32_768;
 
-/// The notes on one state machine, from where it began.
+/// The queued notes of one state machine.
 #[derive(Debug)]
 pub(crate) struct Notes(Mutex<Kept>);
 
@@ -24,41 +24,41 @@ struct Kept {
     missed: Option<Missed>,
 }
 
-/// What one command changed.
+/// The changes made by one command.
 #[derive(Debug, Clone)]
 pub(crate) struct Note {
-    /// The revision that it led to.
+    /// The revision after the command.
     pub(crate) revision: Revision,
-    /// When, by the log's time.
+    /// The log time of the command.
     pub(crate) at: Millis,
-    /// What it changed.
+    /// The changes that the command made.
     pub(crate) told: Told,
 }
 
-/// Commands that found no room.
+/// Commands whose notes were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Missed {
-    /// How many.
+    /// The number of commands.
     pub(crate) commands: u64,
-    /// The revision that the last of them led to.
+    /// The revision after the last dropped command.
     pub(crate) to: Revision,
-    /// When that was.
+    /// The log time of the last dropped command.
     pub(crate) at: Millis,
 }
 
-/// What was noted since it was taken last.
+/// The notes since the last drain.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
-    /// Where the machine began; given once.
+    /// The machine's initial state. Returned only once.
     pub(crate) begun: Option<State>,
     /// The notes, in order.
     pub(crate) notes: Vec<Note>,
-    /// What came after them, and found no room.
+    /// The commands after these notes that were dropped.
     pub(crate) missed: Option<Missed>,
 }
 
 impl Notes {
-    /// On a machine that begins with a state.
+    /// Creates the queue for a machine with this initial state.
     pub(crate) fn new(begun: State) -> Self {
         Notes(Mutex::new(Kept { begun: Some(begun), notes: VecDeque::new(), weight: 0, missed: None }))
     }
@@ -67,7 +67,7 @@ impl Notes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what a command changed. A defect in that must not stop the replica.
+    /// Queues what a command changed. Catches panics, because a bug here must not stop the replica.
     pub(crate) fn note(&self, before: &State, command: &Command, after: &State, events: &Events) {
         let (revision, at) = (after.meta.revision, after.meta.now);
         let told = catch_unwind(AssertUnwindSafe(|| tell(before, command, after, events))).ok();
@@ -80,7 +80,7 @@ impl Notes {
                 kept.weight += 1 + told.changes.len() + told.endpoints.len();
                 kept.notes.push_back(Note { revision, at, told });
             }
-            // Whatever comes now is left out until the notes are taken, so that there is one gap and not many.
+            // Drop everything until the next drain, so that there is one gap instead of many.
             None => {
                 let commands = kept.missed.map_or(0, |missed| missed.commands) + 1;
                 kept.missed = Some(Missed { commands, to: revision, at });
@@ -88,7 +88,7 @@ impl Notes {
         }
     }
 
-    /// Takes everything.
+    /// Drains the queue.
     pub(crate) fn take(&self) -> Taken {
         let mut kept = self.lock();
         kept.weight = 0;

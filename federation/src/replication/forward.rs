@@ -1,7 +1,7 @@
-//! Commands on their way to the leader: one stream to each server that leads or led.
+//! Forwards commands from a follower to the leader, with one stream per current or former leader.
 //!
-//! Law: commands keep their order as far as the leader's log, because a session's writes are numbered and one that
-//! overtakes another is refused. What was never sent is told from what may be applied yet.
+//! Invariant: commands keep their order up to the leader's log, because a session's writes are numbered and reordered ones
+//! are refused. Errors distinguish a command that was never sent from one that may still be applied.
 
 use crate::replication::writer::{WriteError, Written};
 use bytes::Bytes;
@@ -21,17 +21,17 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Commands that wait for a stream; beyond, writers are told to come later.
+/// Maximum queued commands per stream. Beyond that, writers get `Busy`.
 const QUEUE: usize = 1024;
-/// Commands of a stream whose outcome is awaited.
+/// Maximum unanswered commands per stream.
 const UNDER_WAY: usize = 4096;
-/// Commands in one message.
+/// Maximum commands per batch.
 const BATCH: usize = 128;
-/// The bytes of commands in one message, so that it stays below what a server decodes.
+/// Maximum command bytes per batch, to stay below the server's decoding limit.
 const BATCH_BYTES: usize = 1 << 20;
-/// Messages on their way into the connection.
+/// Maximum batches buffered per connection.
 const IN_FLIGHT: usize = 4;
-/// How often a stream that waits for answers alone looks for writers who went away.
+/// How often a full stream checks for writers that gave up.
 const LOOK: Duration = Duration::from_secs(1);
 
 type Outcome = Result<Written, WriteError>;
@@ -43,30 +43,30 @@ struct Passed {
 }
 
 impl Passed {
-    /// It was never sent.
+    /// Fails a command that was never sent.
     fn refuse(self) {
-        // A writer that went away is not an error, here and below.
+        // Ignore send errors, here and below, if the writer has stopped waiting.
         let _ = self.answer.send(Err(WriteError::NoLeader));
     }
 }
 
-/// The streams to the others.
+/// Holds the forwarding streams to the other servers.
 pub(crate) struct Forwarder {
     dial: Dial,
     streams: Mutex<BTreeMap<ServerId, mpsc::Sender<Passed>>>,
 }
 
 impl Forwarder {
-    /// No stream yet.
+    /// Creates a forwarder without streams.
     pub(crate) fn new(dial: Dial) -> Self {
         Forwarder { dial, streams: Mutex::default() }
     }
 
-    /// Has the leader commit a command. It takes its place in the order of commands at the first poll.
+    /// Forwards a command for the leader to commit. The command is ordered at the first poll.
     pub(crate) async fn forward(&self, leader: ServerId, command: Bytes) -> Outcome {
         let (answer, outcome) = oneshot::channel();
         self.hand_over(leader, Passed { command, answer })?;
-        // The stream may end between taking the command and its answer.
+        // The stream may end after the command is sent and before its reply arrives.
         outcome.await.unwrap_or(Err(WriteError::Unknown))
     }
 
@@ -82,7 +82,7 @@ impl Forwarder {
         }
         let channel = (self.dial)(leader).ok_or(WriteError::NoLeader)?;
         let (queue, commands) = mpsc::channel(QUEUE);
-        // There is room in an empty queue.
+        // The queue is empty, so the send cannot fail.
         let _ = queue.try_send(passed);
         tokio::spawn(carry(leader, channel, commands));
         streams.insert(leader, queue);
@@ -96,14 +96,14 @@ impl fmt::Debug for Forwarder {
     }
 }
 
-/// Keeps one stream until it breaks or nobody can hand commands over any more.
+/// Runs one stream until it breaks or all senders are gone.
 async fn carry(leader: ServerId, channel: Channel, mut commands: mpsc::Receiver<Passed>) {
     let reason = match exchange(channel, &mut commands).await {
         Ok(()) => None,
         Err(status) => Some(sealane_runtime::error_text::causes(&status)),
     };
     tracing::debug!(%leader, reason, "the stream of commands to the leader ended");
-    // Whoever is handing a command over just now still gets it in: it is waited for.
+    // Drain after closing, so that a command being queued right now is refused too.
     commands.close();
     while let Some(unsent) = commands.recv().await {
         unsent.refuse();
@@ -117,7 +117,7 @@ async fn exchange(channel: Channel, commands: &mut mpsc::Receiver<Passed>) -> Re
     let mut sent = Sent::default();
     let mut looks = tokio::time::interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // What could not be sent yet stays in the queue: of that it is known that it was never sent.
+    // Reserve before dequeuing, so that a command still in the queue is known to be unsent.
     let mut permit = None;
     loop {
         tokio::select! {
@@ -133,13 +133,13 @@ async fn exchange(channel: Channel, commands: &mut mpsc::Receiver<Passed>) -> Re
                 let (Some(first), Some(permit)) = (first, permit.take()) else { return Ok(()) };
                 permit.send(pb::ForwardBatch { commands: sent.batch(first, commands) });
             }
-            // Writers whose patience ended make room, though no answer comes.
+            // Writers that timed out free their slots even if no reply comes.
             _ = looks.tick(), if !sent.has_room() => {}
         }
     }
 }
 
-/// What was sent and is not answered, by number.
+/// The sent, unanswered commands, by number.
 #[derive(Default)]
 struct Sent {
     waiting: HashMap<u64, oneshot::Sender<Outcome>>,
@@ -147,7 +147,7 @@ struct Sent {
 }
 
 impl Sent {
-    /// Whether another may be sent. Those whose writers went away are forgotten only when room is needed.
+    /// Whether another command may be sent. Abandoned commands are dropped only when a slot is needed.
     fn has_room(&mut self) -> bool {
         if self.waiting.len() >= UNDER_WAY {
             self.waiting.retain(|_, answer| !answer.is_closed());
@@ -155,7 +155,7 @@ impl Sent {
         self.waiting.len() < UNDER_WAY
     }
 
-    /// One message of what waits.
+    /// Builds one batch from the queued commands.
     fn batch(&mut self, first: Passed, commands: &mut mpsc::Receiver<Passed>) -> Vec<pb::Forward> {
         let mut bytes = 0;
         let mut batch = Vec::new();

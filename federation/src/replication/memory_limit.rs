@@ -1,14 +1,14 @@
-//! How much state this server can hold: a part of the memory that it may use.
+//! The server's state capacity: a fraction of the memory that it may use.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// A restart holds the state twice for a moment, and the views of the connected clusters come on top.
+/// The state may use a third of the memory: a restart briefly holds it twice, and the connected clusters' views come on top.
 const PART: u64 = 3;
-/// What the kernel says where nothing is known: a small machine's memory.
+/// The assumed memory if the kernel does not report it.
 const UNKNOWN: u64 = 2 << 30;
 
-/// In bytes.
+/// The state capacity in bytes.
 pub(crate) fn for_state() -> u64 {
     let said = |path: &Path| read_to_string(path).ok();
     let machine = said(Path::new("/proc/meminfo")).and_then(|text| total(&text)).unwrap_or(UNKNOWN);
@@ -17,14 +17,14 @@ pub(crate) fn for_state() -> u64 {
     limits.fold(machine, u64::min) / PART
 }
 
-/// What the machine has, by `/proc/meminfo`.
+/// Parses the total memory from `/proc/meminfo`.
 fn total(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// Where the limits of the control groups of a process are, its own group first, by `/proc/self/cgroup`. In a container
-/// the root of the tree is the container's own group.
+/// The memory limit files of a process's cgroups, own group first, from `/proc/self/cgroup`. In a container the root of the
+/// tree is the container's own group.
 fn limits(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {

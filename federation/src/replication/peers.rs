@@ -1,4 +1,4 @@
-//! Channels to the other servers: mTLS, each bound to the identity of the server that is meant.
+//! mTLS channels to the other servers, each pinned to that server's identity.
 
 use crate::replication::state_machine::Machine;
 use sealane_core::identity::{Principal, ServerId};
@@ -14,21 +14,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::transport::Channel;
 
-/// Why there is no channel to a server.
+/// An error creating a channel to another server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Its address is not known here yet.
+    /// The server's address is not known yet.
     #[error("this server does not know the address of server {0}")]
     Unknown(ServerId),
-    /// Its address is unusable.
+    /// The server's address is unusable.
     #[error(transparent)]
     Channel(#[from] ChannelError),
 }
 
-/// Where servers are, beside what the state says: a joining server has no state yet.
+/// Server addresses from outside the state, because a joining server has no state yet.
 pub type Known = BTreeMap<ServerId, String>;
 
-/// Channels to the other servers, made when needed and kept.
+/// Channels to the other servers, created on demand and cached.
 pub struct Peers {
     identity: Identity,
     bundle: Bundle,
@@ -38,20 +38,20 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// No channel yet.
+    /// Creates an empty channel cache.
     #[must_use]
     pub fn new(identity: Identity, bundle: Bundle, known: Known) -> Arc<Self> {
         let (replica, channels) = (std::sync::OnceLock::new(), Mutex::default());
         Arc::new(Peers { identity, bundle, known, replica, channels })
     }
 
-    /// From now on the replicated state says where servers are.
+    /// Makes the replicated state the source of server addresses.
     pub fn attach(&self, replica: Replica<Machine>) {
-        // A second call changes nothing; there is one replica a process.
+        // A second call has no effect: each process has one replica.
         let _ = self.replica.set(replica);
     }
 
-    /// Where a server is dialled.
+    /// The address at which a server is dialled.
     #[must_use]
     pub fn address(&self, server: ServerId) -> Option<String> {
         let state = self.replica.get().map(Replica::state);
@@ -59,10 +59,10 @@ impl Peers {
         recorded.or_else(|| self.known.get(&server).cloned())
     }
 
-    /// A channel to a server. It dials when it is used.
+    /// Returns a channel to a server. The channel connects on first use.
     ///
     /// # Errors
-    /// When the server's address is not known or unusable.
+    /// Fails if the server's address is unknown or unusable.
     pub fn channel(&self, server: ServerId) -> Result<Channel, PeerError> {
         let address = self.address(server).ok_or(PeerError::Unknown(server))?;
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,11 +78,11 @@ impl Peers {
         Ok(made)
     }
 
-    /// What a server's clock says, also where it is so far from the one here that the two refuse each other's certificates. Good
-    /// for telling people, and for nothing else.
+    /// Reads a server's clock, even if the skew is so large that the two reject each other's certificates. Use it only for
+    /// diagnostics.
     ///
     /// # Errors
-    /// When the server's address is not known, or nobody answers there.
+    /// Fails if the server's address is unknown or the server does not respond.
     pub async fn time_of(&self, server: ServerId) -> std::io::Result<Millis> {
         let address =
             self.address(server).ok_or(PeerError::Unknown(server)).map_err(std::io::Error::other)?;

@@ -1,8 +1,8 @@
-//! The domain as the consensus sees it: bytes in, records out.
+//! Adapts the domain state to the consensus layer: command bytes in, records out.
 //!
-//! Beside the replicated state it keeps a journal of what the latest commands changed, so that the publisher
-//! recomputes nothing but that. The journal is no part of the state: a restored machine begins with an empty one, and
-//! whoever followed the former sees that it is another. The notes for the [`crate::history`] are kept in the same way.
+//! Beside the replicated state, the machine keeps a journal of recent change events, so that the publisher recomputes only
+//! what changed. The journal is not replicated: a restored machine starts with an empty one, and readers of the previous one
+//! detect the switch. The notes for the change history work the same way.
 
 use crate::replication::change_queue::Notes;
 use sealane_core::apply::events::Events;
@@ -16,37 +16,36 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What to do about an entry at which every server stops.
+/// The advice for an entry at which every server stops.
 const WAY_OUT: &str =
     ". `sealane-federation recover --force-new-cluster` leaves it out and says what is lost";
-/// What to do about one that this version cannot read.
+/// The advice for an entry that this version cannot decode.
 const UNREAD: &str = ". If no version can: `sealane-federation recover --force-new-cluster` leaves it out and says what is lost";
 
-/// How many commands' changes are kept apart for a publisher that lags. Of one that lags more the oldest are kept together,
-/// so that a long computation costs it none.
+/// Maximum number of journal entries. Beyond that the oldest are merged, so a lagging publisher loses no change.
 const JOURNAL: usize = 4_096;
 
 /// The replicated state with its journal. Clones share structure.
 #[derive(Debug, Clone)]
 pub struct Machine {
-    /// The state.
+    /// The replicated federation state.
     pub state: State,
     journal: Arc<Journal>,
     notes: Arc<Notes>,
 }
 
-/// What the latest commands changed, in order.
+/// The change events of recent commands, in order.
 #[derive(Debug, Default)]
 struct Journal(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
     entries: VecDeque<Changes>,
-    /// Everything up to this index was taken.
+    /// The log index up to which changes have been drained from the journal.
     taken: u64,
 }
 
-/// What the commands of these indices changed together.
+/// The merged events of the commands from `first` to `last`.
 #[derive(Debug)]
 struct Changes {
     first: u64,
@@ -54,7 +53,7 @@ struct Changes {
     events: Events,
 }
 
-/// What an action would do, in a few words.
+/// A short description of an action, for recovery reports.
 fn describe(action: &Action) -> String {
     match action {
         Action::Found { .. } => "the founding of the federation".to_owned(),
@@ -104,12 +103,12 @@ impl Machine {
         self.state.meta.revision
     }
 
-    /// What the latest commands changed, for people.
+    /// The queue of notes for the change history.
     pub(crate) fn notes(&self) -> Arc<Notes> {
         self.notes.clone()
     }
 
-    /// What changed from an earlier state of the same machine to this one; `None` when that is not known.
+    /// The changes between an earlier state of the same machine and this one; `None` if they are unknown.
     #[must_use]
     pub fn changes_since(&self, before: &Machine) -> Option<Events> {
         if !Arc::ptr_eq(&self.journal, &before.journal) {
@@ -136,8 +135,8 @@ impl Journal {
         }
     }
 
-    /// Takes the changes after one index up to another; `None` where one of the two is in the middle of what is kept
-    /// together. Nothing of before stays: it would be kept together with what comes next.
+    /// Takes the events after index `after` up to `to`. `None` if either falls inside a merged entry. Earlier entries are
+    /// always removed, or they would be merged with later ones.
     fn take(&self, after: u64, to: u64) -> Option<Events> {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_known = kept.taken <= after;
@@ -164,7 +163,7 @@ impl StateMachine for Machine {
             Fatal::mended_by(format_args!("entry {index} of the log cannot be read: {e}"), UNREAD)
         })?;
         let before = self.state.clone();
-        // What panics here does so on every server, and raft has no part in it.
+        // A panic here is deterministic on every server, so report it as an apply failure, not a raft failure.
         let applied = catch_unwind(AssertUnwindSafe(|| self.state.apply(index, &command)));
         let applied = applied.map_err(|_| {
             let what = "cannot be applied, because of a defect in Sealane: please report it";

@@ -1,8 +1,8 @@
-//! The way of every write: to the local replica when it leads, else one hop to the leader.
+//! The write path: proposes a command to the local replica if it is the leader, or else forwards it one hop to the leader.
 //!
-//! Law: a command is answered when it is applied, or refused, or its fate is said to be unknown. Every command of ours
-//! is one that the state knows again (a session's sequence, an administrator's key, a token with its key), so that
-//! this server may retry through an election, and so may its client afterwards.
+//! Invariant: a write returns when its command is applied or rejected, or reports that the outcome is unknown. The state
+//! deduplicates every command (by session sequence number, administrator's idempotency key, or token and key). So this
+//! server may retry during an election, and its client may retry afterwards.
 
 pub mod clock;
 
@@ -25,43 +25,43 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// How long a write is tried again while there is no leader.
+/// How long a write is retried while there is no leader.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The first pause between two tries, doubled each time.
+/// The initial backoff between attempts. It doubles after each attempt.
 const PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(320);
-/// How long one hop may take while no other server leads.
+/// The timeout for a forwarded write while the leader does not change.
 const HOP: Duration = Duration::from_secs(4);
-/// How long a former leader's answers may still be on their way once another leads.
+/// How long to wait for in-flight replies from the previous leader after a new one is elected.
 const LAST_WORDS: Duration = Duration::from_millis(20);
 
-/// Why a write has no reply.
+/// The reason why a write failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// There was no leader for long; nothing was written.
+    /// No leader was elected before the timeout; nothing was written.
     #[error("the federation has no leader at the moment. Nothing was written: try again")]
     NoLeader,
-    /// Leadership changed while the write was under way.
+    /// The leader changed while the write was in flight, so its outcome is unknown.
     #[error("it is not known whether the write was done, or still will be: repeat it with the same key")]
     Unknown,
-    /// Too much is under way.
+    /// Too many writes are in flight.
     #[error("the federation has too many unfinished writes. Nothing was written: try again later")]
     Busy,
-    /// The disk of the server that had to write it is full. Another server may lead soon.
+    /// The leader's disk is full. Another server may become leader soon.
     #[error(
         "the disk of the federation server is full. Nothing was written: make room on it, then try again"
     )]
     Full,
-    /// The command is larger than the log takes.
+    /// The command was rejected before it reached the log, for example because it is too large.
     #[error("{0}")]
     Refused(String),
-    /// This server is about to end.
+    /// This server is shutting down.
     #[error("this server stopped: {0}")]
     Stopped(String),
 }
 
 impl WriteError {
-    /// Whether another try may do better.
+    /// Whether a retry may succeed.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         matches!(self, WriteError::NoLeader | WriteError::Unknown | WriteError::Busy | WriteError::Full)
@@ -82,16 +82,16 @@ impl From<WriteError> for tonic::Status {
     }
 }
 
-/// A write that was applied.
+/// The result of a write that was committed and applied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Written {
-    /// Where in the log.
+    /// The log index of the command.
     pub index: u64,
-    /// What it was answered.
+    /// The state machine's reply to the command.
     pub reply: Reply,
 }
 
-/// Writes commands. Clones share it.
+/// Writes commands to the Raft log. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Writer {
     replica: ReplicaHandle,
@@ -100,7 +100,7 @@ pub struct Writer {
     clock: Arc<Clock>,
 }
 
-/// The replica, which does not print.
+/// Wraps the replica to give it a `Debug` implementation.
 #[derive(Clone)]
 struct ReplicaHandle(Replica<Machine>);
 
@@ -110,65 +110,65 @@ impl std::fmt::Debug for ReplicaHandle {
     }
 }
 
-/// A command of a time as bytes, checked to be one that every replica takes.
+/// Encodes a command with the given timestamp, and checks that every replica will accept it.
 ///
 /// # Errors
-/// When it breaks a rule of its message.
+/// Fails if the command does not pass validation.
 pub fn command(at: Millis, principal: Option<Principal>, action: Action) -> Result<Bytes, WriteError> {
-    // In the lowest version that has all of it: a federation is not above what its oldest server understands.
+    // Use the lowest version that can express the action: the federation's version is at most that of its oldest server.
     let command = Command { min_version: action.version(), at, principal, action };
     command.encode_checked().map(Bytes::from).map_err(|e| WriteError::Refused(e.to_string()))
 }
 
 impl Writer {
-    /// Writes through this replica.
+    /// Creates a writer that writes through `replica`.
     #[must_use]
     pub fn new(replica: Replica<Machine>, peers: Arc<Peers>, metrics: Arc<Metrics>) -> Self {
         Self::dialling(Arc::new(move |leader| peers.channel(leader).ok()), replica, metrics)
     }
 
-    /// The same, with a way to the other servers.
+    /// Like `new`, with a custom dialer for the other servers.
     pub(crate) fn dialling(dial: Dial, replica: Replica<Machine>, metrics: Arc<Metrics>) -> Self {
         let (forwarder, clock) = (Arc::new(Forwarder::new(dial)), Arc::default());
         Writer { replica: ReplicaHandle(replica), forwarder, metrics, clock }
     }
 
-    /// The servers' common time.
+    /// The clock that the servers agree on.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
 
-    /// A command of now as bytes.
+    /// Encodes a command with the current agreed time.
     ///
     /// # Errors
-    /// When it breaks a rule of its message, or some servers could not apply it; or the servers' clocks were not compared
-    /// yet. One that is years ahead would push the time of the log there, which never goes back.
+    /// Fails if the command is invalid, if some servers could not apply it, or if the servers' clocks have not been compared
+    /// yet. A clock that is years ahead would advance the log's time, which never goes back.
     pub fn command(&self, principal: Option<Principal>, action: Action) -> Result<Bytes, WriteError> {
         self.understood(&action)?;
         command(self.clock.common().ok_or(WriteError::NoLeader)?, principal, action)
     }
 
-    /// The revision of an index, by this server's generation.
+    /// Returns the revision of a log index in this server's generation.
     #[must_use]
     pub fn revision(&self, index: u64) -> Revision {
         let generation = self.replica.0.state().1.revision().generation;
         Revision { generation, index }
     }
 
-    /// Has an action committed and applied; tries again for some seconds while there is no leader.
+    /// Commits and applies an action. Retries for a few seconds while there is no leader.
     ///
     /// # Errors
-    /// When it was refused before the log, or there was no leader all that time.
+    /// Fails if the command is rejected before it reaches the log, or if no leader is elected in time.
     pub async fn write(&self, principal: Option<Principal>, action: Action) -> Result<Written, WriteError> {
         self.clock.agreed().await;
         self.retry(self.command(principal, action)?).await
     }
 
-    /// Whether the servers agreed on a version that has this.
+    /// Checks that the federation's command version supports the action.
     fn understood(&self, action: &Action) -> Result<(), WriteError> {
         let (needs, at) = (action.version(), self.replica.0.state().1.state.meta.cluster_version);
-        // 0: this server has not heard of the federation's beginning yet, and whoever leads has.
+        // Version 0 means that this server has not yet applied the federation's initialization. The leader has.
         if at == 0 || needs <= at {
             return Ok(());
         }
@@ -178,10 +178,10 @@ impl Writer {
         )))
     }
 
-    /// The same for a command that is bytes already.
+    /// Commits and applies an encoded command, with retries.
     ///
     /// # Errors
-    /// As [`Writer::write`].
+    /// Fails in the same cases as `write`.
     pub async fn retry(&self, command: Bytes) -> Result<Written, WriteError> {
         let end = Instant::now() + PATIENCE;
         let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE).with_jitter(Jitter::None);
@@ -193,17 +193,17 @@ impl Writer {
                     may_be_done |= error == WriteError::Unknown;
                     self.leader_or(Instant::now() + pause).await;
                 }
-                // A leader sends a command to the others before it finds that its disk is full.
+                // A leader replicates a command before it finds that its own disk is full.
                 Err(WriteError::Full) if may_be_done => return Err(WriteError::Unknown),
                 done => return done,
             }
         }
     }
 
-    /// Tries once. What is tried first is committed first, as far as it is committed at all.
+    /// Makes one attempt to commit a command. Commands that are committed keep the order of their attempts.
     ///
     /// # Errors
-    /// When this server and the leader that it knows of could not have it committed.
+    /// Fails if neither this server nor the known leader could commit the command.
     pub async fn attempt(&self, command: Bytes) -> Result<Written, WriteError> {
         let started = Instant::now();
         let (replica, end) = (&self.replica.0, started + HOP);
@@ -231,16 +231,16 @@ impl Writer {
         result
     }
 
-    /// Waits until another leads and what this one answered has come. One that was lost without a word answers nothing,
-    /// and its connection breaks long after its successor's election.
+    /// Waits until another server is leader and the old leader's replies have had time to arrive. A leader that vanishes
+    /// never replies, and its connection breaks long after its successor is elected.
     async fn succeeded(&self, leader: ServerId) {
         let mut status = self.replica.0.status();
-        // Where the replica ended there is nobody to wait for either.
+        // If the replica has stopped, there is no new leader to wait for.
         let _ = status.wait_for(|s| s.leader.is_some_and(|now| now != leader)).await;
         sleep(LAST_WORDS).await;
     }
 
-    /// Waits until the leader that is known changes, at most until then.
+    /// Waits until the known leader changes, or until `until`.
     async fn leader_or(&self, until: Instant) {
         let mut status = self.replica.0.status();
         let before = status.borrow_and_update().leader;

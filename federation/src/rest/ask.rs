@@ -1,4 +1,5 @@
-//! `/ask`: puts a question to a cluster. For administrators alone: it makes proxies call, and logs name what people do.
+//! `/ask`: sends a diagnostic query to a cluster. Only administrators may, because it makes proxies connect and logs reveal
+//! user activity.
 
 use super::Refused;
 use super::auth::Administrator;
@@ -33,19 +34,19 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// How long a cluster may take to answer: its agent gives up before.
+/// Timeout for a cluster's response. The agent times out earlier.
 const LONGEST: Duration = Duration::from_secs(45);
-/// What asks for the logs of the agent and of all its proxies.
+/// The program name that selects the logs of the agent and all its proxies.
 const ALL: &str = "*";
-/// Of how many proxies that another replica of the agent has the logs are asked for.
+/// Maximum number of proxies on other agent replicas whose logs are requested.
 const MOST: usize = 48;
-/// Parts that wait for a client that reads slowly.
+/// Response parts buffered for a slow client.
 const WAITING: usize = 4;
-/// Where the kinds of questions are listed for whoever wrote another one.
+/// Points the sender of an invalid query to the valid kinds.
 const SEE: &str = "see /api/v1/openapi.json";
 
-/// Puts a question to a cluster: to test a call as one of its proxies makes it, or to read logs. The answer has a JSON object on
-/// each line.
+/// Sends a diagnostic query to a cluster: test a call from one of its proxies, or read logs. The response has one JSON
+/// object per line.
 #[utoipa::path(post, path = "/api/v1/ask/{cluster}", request_body = Question,
     params(("cluster" = String, Path, description = "The cluster's name")),
     responses((status = 200, body = AnswerPart, content_type = "application/x-ndjson",
@@ -58,7 +59,7 @@ pub(super) async fn ask(
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Refused> {
-    // A browser that has the certificate shows it for every site whose page asks.
+    // Refuse browsers: they present the client certificate for cross-site requests too.
     if headers.contains_key("sec-fetch-site") {
         let message = "browsers may not ask clusters: use `sealane check` or `sealane diagnose`".to_owned();
         return Err(Refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message));
@@ -83,7 +84,7 @@ pub(super) async fn ask(
     })?;
     let (to, parts) = mpsc::channel(WAITING);
     tokio::spawn(async move {
-        // A client that has left is told nothing.
+        // Ignore the error if the client has disconnected.
         if timeout(LONGEST, pass_on(&serving, id, &ask, answers, &to)).await.is_err() {
             let why = format!("the answer was not whole after {} s", LONGEST.as_secs());
             let _ = to.try_send(Ok(line(&AnswerPart::Refused(why))));
@@ -93,7 +94,7 @@ pub(super) async fn ask(
     Ok((kind, Body::from_stream(ReceiverStream::new(parts))).into_response())
 }
 
-/// Why a cluster with this lease could not be asked, by a server that knows a leader or not.
+/// Explains why a query could not be sent, given the cluster's lease and whether there is a leader.
 fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &AskError) -> String {
     match (error, lease) {
         (AskError::NoAgent, _) if !has_leader => format!(
@@ -108,10 +109,10 @@ fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &As
     }
 }
 
-/// Where the parts of an answer go.
+/// Sends response parts to the HTTP client.
 type Client = mpsc::Sender<Result<Bytes, Infallible>>;
 
-/// Passes on what comes. Where all logs are wanted, those follow that another replica of the agent has.
+/// Streams the agent's response. If all logs are requested, also fetches those of proxies on other agent replicas.
 async fn pass_on(
     serving: &Serving,
     cluster: ClusterId,
@@ -141,10 +142,10 @@ async fn pass_on(
     Some(())
 }
 
-/// The connected proxies whose logs did not come.
+/// The connected proxies whose logs are missing from the response.
 fn unheard(summary: &Summary, heard: &BTreeSet<String>) -> Vec<String> {
     let is_heard = |pod: &str| {
-        // Where it has no pod, its address follows.
+        // The name of a proxy without a pod is followed by its address.
         heard.iter().any(|name| {
             name.strip_prefix(pod).is_some_and(|rest| rest.is_empty() || rest.starts_with(" at "))
         })
@@ -153,7 +154,7 @@ fn unheard(summary: &Summary, heard: &BTreeSet<String>) -> Vec<String> {
     connected.map(|proxy| &proxy.pod).filter(|pod| !is_heard(pod)).take(MOST).cloned().collect()
 }
 
-/// Passes on one answer, and gives the names of the programs in it; `None` when the client has left.
+/// Relays one response and returns the program names in it. `None` if the client has disconnected.
 async fn relay(
     mut answers: ReceiverStream<Result<pb::Answer, Status>>,
     program: Option<&str>,
@@ -176,12 +177,12 @@ async fn relay(
     Some(heard)
 }
 
-/// What an answer is of which this version does not know the kind.
+/// The placeholder for a response kind unknown to this version.
 fn unknown() -> AnswerPart {
     AnswerPart::Refused("the answer is of a newer version than this server: upgrade the server".to_owned())
 }
 
-/// One object on one line.
+/// Encodes one response part as a line of JSON.
 fn line(part: &AnswerPart) -> Bytes {
     match serde_json::to_string(part) {
         Ok(text) => Bytes::from(visible(text) + "\n"),
@@ -209,7 +210,7 @@ fn to_wire(question: Question) -> Result<Asked, NameError> {
     })
 }
 
-/// A question as the log names it.
+/// Describes a query for the log.
 fn about(kind: &Asked) -> String {
     match kind {
         Asked::Call(call) => {

@@ -1,4 +1,4 @@
-//! Who asks: by the certificate of the connection, or by the token with which they signed in at the listener for teams.
+//! Authenticates API callers by their client certificate, or by their sign-in token on the web listener.
 
 use super::Refused;
 use crate::context::Serving;
@@ -15,17 +15,17 @@ use sealane_federation_ui::Authenticator;
 use sealane_runtime::acceptor::Peer;
 use std::sync::Arc;
 
-/// Somebody who may ask. Whoever may not, is none of these.
+/// An authorized API caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Who {
-    /// An administrator: their name, and the end of their certificate, if they have one.
+    /// An administrator's name, and their certificate expiry if they used a certificate.
     Administrator(String, Option<Millis>),
-    /// Somebody who may only read.
+    /// A read-only user.
     Reader,
 }
 
 impl Who {
-    /// By what is known of a request.
+    /// Identifies the caller from the request's extensions.
     pub(crate) fn of(serving: &Serving, request: &Extensions) -> Option<Self> {
         if let Some(person) = request.get::<SignedIn>() {
             return Some(match person.role {
@@ -41,7 +41,7 @@ impl Who {
         }
     }
 
-    /// The name of an administrator, and the end of the certificate that they have to renew.
+    /// An administrator's name and certificate expiry.
     pub(super) fn certificate(self) -> Option<(String, Millis)> {
         match self {
             Who::Administrator(name, end) => Some((name, end?)),
@@ -63,7 +63,7 @@ impl FromRequestParts<Serving> for Who {
     }
 }
 
-/// Lets administrators and readers ask.
+/// Middleware that admits only administrators and readers.
 pub(super) async fn authorize(
     State(serving): State<Serving>,
     who: Who,
@@ -76,7 +76,7 @@ pub(super) async fn authorize(
     next.run(request).await
 }
 
-/// An administrator, by name.
+/// An extractor that requires an administrator, and holds their name.
 pub(super) struct Administrator(pub(super) String);
 
 impl FromRequestParts<Serving> for Administrator {
@@ -94,7 +94,7 @@ impl FromRequestParts<Serving> for Administrator {
 pub(crate) fn ui_authenticator(serving: Serving) -> Authenticator {
     Arc::new(move |request: &Extensions| {
         Who::of(&serving, request)?;
-        // Who it is, and nothing of what the router noted about this request.
+        // Copy only the caller's identity, not the router's extensions for this request.
         let mut who = Extensions::new();
         if let Some(peer) = request.get::<Peer>() {
             who.insert(peer.clone());

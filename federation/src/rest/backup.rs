@@ -1,4 +1,4 @@
-//! `/backup`: everything that the federation agreed on, as one file that is made while it is sent.
+//! `/backup`: streams the replicated state as one backup file, generated while it is sent.
 
 use super::{Reading, Refused};
 use crate::backup;
@@ -18,18 +18,18 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// How much is sent at a time.
+/// The size of one response chunk.
 const PIECE: usize = 64 * 1024;
-/// How many pieces wait for a client that reads slowly; the next one is made when there is room.
+/// Chunks buffered for a slow client. Generation pauses while the buffer is full.
 const WAITING: usize = 4;
-/// How long a client may read nothing.
+/// The timeout for a client that has stopped reading the backup.
 const STALLED: Duration = Duration::from_secs(60);
-/// For how long a backup waits for its client in all: 1 GiB at 1.2 MB a second.
+/// The total timeout of a download: 1 GiB at 1.2 MB a second.
 const LONGEST: Duration = Duration::from_secs(15 * 60);
-/// Backups at a time. Each takes as long as its client, so none takes a turn of those who read.
+/// Maximum concurrent backups. They have their own limit, because each lasts as long as its client needs.
 pub const BACKUPS: usize = 2;
 
-/// A backup for `sealane restore`. Its end proves that it is whole.
+/// A backup for `sealane restore`. Its trailing checksum proves that it is complete.
 #[utoipa::path(get, path = "/api/v1/backup", params(super::openapi::Consistent),
     responses((status = 200, description = "The backup, as bytes"), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -38,7 +38,7 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
         let message = "this server has not received the state of the federation yet".to_owned();
         return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message));
     }
-    // Nothing else of the reading is kept: it has a turn that others wait for.
+    // Drop the read context, because it holds a read permit.
     let serving = reading.serving.clone();
     drop(reading);
     let Ok(turn) = Arc::clone(&serving.backups).try_acquire_owned() else {
@@ -53,7 +53,7 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
         let state = serving.replica.state();
         if let Err(error) = backup::write(&state.1, &serving.pki, clock::now(), &mut pieces) {
             tracing::warn!(%error, "a backup ended before it was whole");
-            // Where there is no room for it, the missing end says the same.
+            // If the buffer is full, the missing checksum signals the failure.
             let _ = pieces.to.try_send(Err(error));
         }
     });
@@ -61,12 +61,12 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
     Ok((kind, Body::from_stream(ReceiverStream::new(body))).into_response())
 }
 
-/// What a client reads, from the thread that makes it.
+/// Writes the response body from the blocking thread that generates it.
 struct Pieces {
     runtime: Handle,
     to: mpsc::Sender<io::Result<Bytes>>,
     gathered: Vec<u8>,
-    /// After this nobody waits for the client any more.
+    /// The deadline of the whole download.
     until: Instant,
 }
 
@@ -103,7 +103,7 @@ mod tests {
         let (runtime, until) = (Handle::current(), Instant::now());
         let mut pieces = Pieces { runtime, to, gathered: Vec::new(), until };
         let made = tokio::task::spawn_blocking(move || {
-            // There is room for the first piece.
+            // The first chunk fits the buffer.
             pieces.write_all(&vec![1; PIECE])?;
             pieces.write_all(&vec![2; PIECE])
         });

@@ -1,4 +1,4 @@
-//! `/clusters`.
+//! `/clusters`: lists clusters, or returns one cluster.
 
 use super::Json;
 use super::pagination::{Asked, OneOf, Paging};
@@ -24,17 +24,17 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// Which clusters are listed.
+/// Filters for the cluster list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Which {
-    /// Only the clusters of these names, with commas between them.
+    /// Only clusters with these names, separated by commas.
     name: Option<String>,
-    /// Only clusters of these standings, with commas between them: `joining`, `live`, `suspect`, `withdrawn`.
+    /// Only clusters with these standings, separated by commas: `joining`, `live`, `suspect`, `withdrawn`.
     standing: Option<String>,
 }
 
-/// The clusters, by name.
+/// Lists the clusters, sorted by name.
 #[utoipa::path(get, path = "/api/v1/clusters", params(Which, Paging, super::openapi::Consistent),
     responses((status = 200, body = api::Clusters), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -55,7 +55,7 @@ pub(super) async fn clusters(
             (fits && state.clusters.contains_key(id)).then(|| name.clone())
         };
         let part = page.cut(state.by_name.iter().filter_map(listed));
-        // Whoever has not joined has no standing.
+        // A cluster that has not joined has no standing.
         let is_added = |name: &ClusterName| {
             let fits = standings.is_all() || part.keys.binary_search(name).is_ok();
             fits && part.spans(name) && names.admits(|| name.clone())
@@ -89,7 +89,7 @@ fn added(state: &state::State, admission: &Admission) -> api::Added {
     }
 }
 
-/// One cluster.
+/// Returns one cluster.
 #[utoipa::path(get, path = "/api/v1/clusters/{name}",
     params(("name" = String, Path, description = "The cluster's name"), super::openapi::Consistent),
     responses((status = 200, body = api::OneCluster), (status = "4XX", body = api::ApiError),
@@ -105,7 +105,7 @@ pub(super) async fn cluster(
     Ok(Json(api::OneCluster { cluster, freshness }))
 }
 
-/// The cluster of a name that somebody typed.
+/// Looks up a cluster by a name from the request.
 pub(super) fn named(reading: &Reading, name: &str) -> Result<std::sync::Arc<Cluster>, Refused> {
     let parsed = name.parse().map_err(|e| Refused::invalid(format!("{e}")))?;
     let cluster = reading.facts.cluster_named(&parsed).cloned();
@@ -117,7 +117,7 @@ pub(super) fn named(reading: &Reading, name: &str) -> Result<std::sync::Arc<Clus
     })
 }
 
-/// What the answers about all clusters have in common.
+/// Data shared by the entries of all clusters in a response.
 struct Known<'a> {
     contacts: Contacts,
     importable: Importable<'a>,
@@ -136,13 +136,13 @@ impl<'a> Known<'a> {
     }
 }
 
-/// A gateway that is there may miss a call or two: packets are lost, and gateways are replaced.
+/// Fewer failed calls do not count against a gateway: packets get lost, and gateways are replaced.
 const SEVERAL: u64 = 3;
 
-/// So many clusters must fail to reach a gateway before it counts as dead: one alone may lie, or have no way out itself.
+/// How many clusters must fail to reach a gateway before it counts as down. A single one may lie or have blocked egress.
 const WITNESSES: usize = 2;
 
-/// Who failed several times in the last minute to reach a place of a cluster.
+/// The clusters that repeatedly failed to reach an address in the last minute, by target cluster and address.
 type Failing = BTreeMap<(ClusterName, String), BTreeSet<ClusterName>>;
 
 fn failing(state: &state::State, collected: &Collected) -> Failing {
@@ -205,7 +205,7 @@ fn applied(contact: &Contact) -> Option<api::AppliedView> {
     })
 }
 
-/// The verdict; who never opened a session is not suspected of anything.
+/// The standing for the API. A cluster that never opened a session is `joining`, not `suspect`.
 pub(super) fn standing(liveness: &Liveness) -> api::Standing {
     match (liveness.lease, liveness.standing) {
         (Lease::Never, _) => api::Standing::Joining,
@@ -254,8 +254,8 @@ fn session(session: &Session) -> api::Session {
     }
 }
 
-/// A gateway that stopped can not say so, and neither can an agent that stopped with it: others know. The word of one of them is
-/// told as its own, and decides nothing.
+/// Derives a gateway's readiness from other clusters too, because a stopped gateway and its stopped agent cannot report it.
+/// A single cluster's report is shown but decides nothing.
 fn gateway(gateway: &Gateway, of: &ClusterName, liveness: &Liveness, failing: &Failing) -> api::Gateway {
     let says = |verdict| {
         let witnesses = liveness.witnesses.iter();

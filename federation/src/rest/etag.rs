@@ -1,4 +1,4 @@
-//! `ETag` and `If-None-Match`: whoever has an answer already is told in a few bytes that it still holds.
+//! Conditional requests with `ETag` and `If-None-Match`.
 
 use axum::extract::Request;
 use axum::http::header::{CACHE_CONTROL, ETAG, IF_NONE_MATCH};
@@ -7,16 +7,15 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
-/// With this a browser keeps an answer, but asks each time whether it still holds. Nobody keeps it for other people.
+/// Browsers may cache a response but must revalidate it. Shared caches must not store it.
 pub(super) const KEPT: &str = "private, no-cache";
 
-/// The tag of an answer in JSON. It leaves out the revision that the answer was made from, and how many milliseconds ago
-/// things were: both move on while nothing else changes. So the tag is a weak one.
+/// The weak ETag of a JSON response. It ignores the revision and all `_ms` ages, which change even when nothing else does.
 pub(super) fn of(answer: &str) -> String {
     let revision = answer.strip_prefix("{\"revision\":\"").and_then(|rest| rest.split_once('"'));
     let mut rest = revision.map_or(answer, |(_, rest)| rest);
     let mut hash = Sha256::new();
-    // Within a text, JSON writes a quotation mark as \", so that this is the end of a field's name.
+    // JSON escapes quotes inside strings, so this pattern only matches the end of a field name.
     while let Some((before, after)) = rest.split_once("_ms\":") {
         hash.update(before);
         rest = after.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -25,7 +24,7 @@ pub(super) fn of(answer: &str) -> String {
     format!("W/\"{:x}\"", hash.finalize())
 }
 
-/// Answers 304 where the answer is one that the client has.
+/// Responds with 304 if the client already has this response.
 pub(super) async fn unless_held(request: Request, next: Next) -> Response {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     let held: Vec<HeaderValue> = request.headers().get_all(IF_NONE_MATCH).iter().cloned().collect();
@@ -39,7 +38,7 @@ pub(super) async fn unless_held(request: Request, next: Next) -> Response {
 }
 
 fn is_among(tag: &HeaderValue, held: &[HeaderValue]) -> bool {
-    // A proxy on the way may have made another weak or strong tag of it.
+    // Compare weakly, because a proxy may have added or removed the `W/` prefix.
     let bare = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
     let Ok(tag) = tag.to_str().map(bare) else { return false };
     let held = held.iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
@@ -61,7 +60,7 @@ mod tests {
         assert_eq!(answer("1.8", "3456", "east"), first);
         assert_ne!(answer("1.7", "null", "east"), first);
         assert_ne!(answer("1.7", "12", "west"), first);
-        // What looks like an age within somebody's text is text.
+        // Text that looks like an age inside a string still counts.
         assert_ne!(answer("1.7", "12", "x_ms\\\":1"), answer("1.7", "12", "x_ms\\\":2"));
         assert!(first.starts_with("W/\"") && first.ends_with('"'), "{first}");
     }

@@ -1,7 +1,7 @@
-//! `/events`: server-sent events that tell of news, so that nobody has to ask every second.
+//! `/events`: server-sent change notifications, so that clients need not poll.
 //!
-//! Law: an event says that there is something new, and the routes say what. The problems are looked for at most once a second,
-//! and the traffic every ten, however many listen. Nothing here needs a leader.
+//! Invariant: an event only signals a change; the other routes have the details. Problems are checked at most once a second
+//! and traffic every ten, however many clients subscribe. Nothing here needs a leader.
 
 use super::pagination::Asked;
 use super::{Refused, problems, traffic};
@@ -24,34 +24,34 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Listeners at a time. Each has a connection, of which the listener takes twice as many.
+/// Maximum concurrent subscribers. Each uses one connection, and the listener accepts twice as many.
 const LISTENERS: usize = 256;
-/// How often a listener is told of news at most, and how often problems are looked for.
+/// The minimum interval between events to a subscriber, and between problem checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often the traffic is looked at: as often as an agent tells it. All listeners learn of it within a second, so the pages that
-/// they fetch then share their answers.
+/// How often traffic is checked, matching the agents' report interval. All subscribers are notified within a second, so the
+/// pages they then fetch share cached responses.
 const TRAFFIC: Duration = Duration::from_secs(10);
-/// How often something is sent where there is no news, so that proxies on the way keep the connection.
+/// The keepalive interval, so that intermediate proxies keep an idle stream open.
 const KEEPALIVE: Duration = Duration::from_secs(15);
-/// How long a client may read nothing.
+/// The timeout for a client that has stopped reading events.
 const STALLED: Duration = Duration::from_secs(60);
-/// After this the client has to come again, and to prove who it is.
+/// Maximum stream lifetime. The client must then reconnect and authenticate again.
 const LONGEST: Duration = Duration::from_secs(60 * 60);
-/// When a browser comes again after the end of a stream.
+/// The SSE retry delay for browsers.
 const AGAIN: Duration = Duration::from_secs(2);
-/// How many events wait for a client that reads slowly.
+/// Events buffered for a slow client.
 const WAITING: usize = 4;
 
-/// What all listeners share. Clones are the same.
+/// State shared by all subscribers. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct Feed {
     places: Arc<Semaphore>,
     found: Arc<Mutex<Found>>,
-    /// The traffic as it was last, and when that was looked at.
+    /// The last traffic outline, and when it was computed.
     traffic: Arc<Mutex<Option<(Instant, traffic::Outline)>>>,
 }
 
-/// The problems as they were found last, and the data of the event that tells of them.
+/// The last problems found, and their encoded event.
 #[derive(Debug, Default)]
 struct Found {
     looked: Option<Instant>,
@@ -60,7 +60,7 @@ struct Found {
 }
 
 impl Found {
-    /// Takes what was found now. Since when a problem is there is measured anew each time, so that alone is no news.
+    /// Stores new results. A different `since` alone is no change, because it is measured anew each time.
     fn put(&mut self, problems: Vec<api::Problem>) {
         let same = |(old, new): (&api::Problem, &api::Problem)| {
             *old == api::Problem { since: old.since.clone(), ..new.clone() }
@@ -80,18 +80,18 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// The problems of now, as the data of an event.
+    /// The current problems as event data.
     async fn problems(&self, serving: &Serving) -> Option<Arc<str>> {
         let mut found = self.found.lock().await;
         if found.looked.is_none_or(|at| at.elapsed() >= LOOK) {
-            // Noted first: a listener that goes away in the middle does not make the next one look at once.
+            // Set the time first, so that a subscriber that disconnects midway does not trigger another check at once.
             found.looked = Some(Instant::now());
             found.put(problems::all(serving, None).await.iter().map(problems::told).collect());
         }
         found.event.clone()
     }
 
-    /// The traffic, as it was at most [`TRAFFIC`] ago.
+    /// The traffic outline, at most [`TRAFFIC_POLL_INTERVAL`] old.
     async fn traffic(&self, serving: &Serving) -> Option<traffic::Outline> {
         let mut last = self.traffic.lock().await;
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= TRAFFIC) {
@@ -110,12 +110,12 @@ fn data(of: &impl Serialize) -> Option<String> {
     text.inspect_err(|error| tracing::error!(%error, "cannot encode an event")).ok().map(visible)
 }
 
-/// From where somebody goes on.
+/// Where a client resumes.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct After {
-    /// A revision that the client knows: it is told when there is a later one. The header `Last-Event-ID` says the same, as
-    /// browsers send it when they come again, and counts more. Without either, the first event tells the revision of now.
+    /// A revision that the client knows: it gets an event for any later one. The header `Last-Event-ID`, which browsers send
+    /// when they reconnect, means the same and takes precedence. Without either, the first event has the current revision.
     after: Option<String>,
 }
 
@@ -132,11 +132,12 @@ impl After {
     }
 }
 
-/// News, as server-sent events: `revision` after each change of what the servers agreed on, and `problems` and `traffic` when they
-/// are others.
+/// Change notifications as server-sent events: `revision` after each change of the replicated state, and `problems` and
+/// `traffic` when they change.
 ///
-/// The first events `problems` and `traffic` come at once. Each kind comes at most once a second, `traffic` every ten, and tells of
-/// all that happened since. The stream ends after an hour, and when the server stops; then connect again, to any server.
+/// The first `problems` and `traffic` events come at once. Each kind comes at most once a second, `traffic` every ten, and
+/// covers all changes since the last. The stream ends after an hour, and when the server stops; then reconnect to any
+/// server.
 #[utoipa::path(get, path = "/api/v1/events", params(After,
         ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event that the client got")),
     responses((status = 200, body = String, content_type = "text/event-stream",
@@ -169,7 +170,7 @@ pub(super) async fn events(
 
 type Sender = mpsc::Sender<Result<Event, Infallible>>;
 
-/// Tells one client, until it has to come again or does not read.
+/// Streams events to one client until the stream expires or the client stops reading.
 async fn tell(serving: &Serving, feed: &Feed, mut known: Option<Revision>, to: &Sender) {
     let began = Instant::now();
     let mut shown: Option<Arc<str>> = None;
@@ -179,7 +180,7 @@ async fn tell(serving: &Serving, feed: &Feed, mut known: Option<Revision>, to: &
     while began.elapsed() < LONGEST {
         look.tick().await;
         let revision = serving.replica.state().1.revision();
-        // Another server may be ahead of this one, and the client may come from there.
+        // The client may come from a server that is ahead of this one.
         if known.is_none_or(|known| revision > known) {
             known = Some(revision);
             let id = revision.to_string();
@@ -254,7 +255,7 @@ mod tests {
         let at = |index| Some(Some(Revision { generation: 1, index }));
         assert_eq!(after(None, None), Some(None));
         assert_eq!(after(None, Some("1.7")), at(7));
-        // A browser asks again by the same address, and adds what it got since.
+        // A browser reconnects to the same URL and adds its last event id.
         assert_eq!(after(Some("1.9"), Some("1.7")), at(9));
         assert_eq!(after(Some(""), Some("1.7")), at(7));
         assert_eq!(after(None, Some("yesterday")), None);

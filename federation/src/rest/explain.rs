@@ -1,5 +1,5 @@
-//! `/explain`: every candidate, chosen or not, and why, from the same computation as the views. What is said of a place here is
-//! what `/endpoints` goes by.
+//! `/explain`: every endpoint and gateway, whether it was chosen, and why, from the same computation as the views.
+//! `/endpoints` uses the same decisions.
 
 mod observations;
 
@@ -27,7 +27,7 @@ use sealane_proto::service_errors;
 use sealane_trust::clock::spoken;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why a cluster gets a service as it does.
+/// Explains which endpoints and gateways a cluster uses for a service, and why.
 #[utoipa::path(get, path = "/api/v1/explain/{namespace}/{name}",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), From, super::openapi::Consistent),
@@ -83,7 +83,7 @@ pub(super) async fn explain(
     }))
 }
 
-/// Which view the importer holds, whatever the servers have for it.
+/// The view that the importer actually holds, which may lag behind the servers'.
 fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) -> api::HeldView {
     let contacts = reading.serving.leasing.contacts();
     let applied = contacts.get(&importer.id).and_then(|contact| contact.applied.as_ref());
@@ -92,8 +92,8 @@ fn held(reading: &Reading, key: &ServiceKey, importer: &Cluster, now: Millis) ->
     observations::held(importer, applied.map(|(revision, _)| *revision), (changed, settled), now)
 }
 
-/// Whether clients of the importer can connect, and why none can, or who can not. Where ways lead there, its agent may still say
-/// why its import is not ready: the condition of the import says the same.
+/// Whether the importer's clients can connect, with the reasons for those that cannot. Even with usable candidates, the
+/// importer's agent may report that the import is not ready, as the import's condition does.
 fn reached(report: &ServiceReport, troubles: &[api::Trouble]) -> (Option<bool>, Vec<String>) {
     let own = troubles.iter().find(|told| told.cluster == report.importer.as_str());
     let failed = own.and_then(|told| told.message.strip_prefix(service_errors::NOT_READY));
@@ -105,7 +105,7 @@ fn reached(report: &ServiceReport, troubles: &[api::Trouble]) -> (Option<bool>, 
     }
 }
 
-/// What agents said of the service last, and in which manifests it may be that they can not read.
+/// The agents' latest errors about the service, including unreadable manifests that may define it.
 fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<api::Trouble> {
     let contacts = reading.serving.leasing.contacts();
     let mut troubles = Vec::new();
@@ -127,8 +127,8 @@ fn troubles(reading: &Reading, key: &ServiceKey, exported: bool) -> Vec<api::Tro
     troubles
 }
 
-/// What the agents of exporting clusters said last of the policies that apply to the service, and of its callers; and which
-/// callers the gateways of the importer refused.
+/// The exporting agents' latest reports on the service's access policies and callers, and the callers that the importer's
+/// gateways refused.
 fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<api::Trouble> {
     let contacts = reading.serving.leasing.contacts();
     let mut all = Vec::new();
@@ -149,13 +149,13 @@ fn policed(reading: &Reading, key: &ServiceKey, importer: ClusterId) -> Vec<api:
             }),
         );
     }
-    // What one agent says keeps its order.
+    // The sort is stable, so each agent's messages keep their order.
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     all
 }
 
-/// Of what an agent said, what is about the service. Any manifest that it can not read may be the missing one: where the Service
-/// of its export is missing, or where nobody exports the service and the agent does not say why.
+/// Selects an agent's messages about a service. Unreadable manifests are included if the exported Service is missing, or if
+/// no cluster exports the service and the agent gives no reason.
 fn told<'a>(said: &'a str, key: &ServiceKey, exported: bool, lacks_service: bool) -> Vec<&'a str> {
     let about = service_errors::about(said, key);
     let is_missing = lacks_service || (!exported && about.is_none());
@@ -213,7 +213,7 @@ fn sentence(liveness: &Liveness, now: Millis) -> String {
     }
 }
 
-/// The places that connections go to as things are, best first, and whether no client gets there.
+/// The candidates currently in use, best first, each with whether it is unreachable for all clients.
 pub(super) fn in_use(report: &ServiceReport) -> Vec<(&Candidate, bool)> {
     let used = used(report, Served::of(report));
     let mut used: Vec<(&Candidate, bool)> =
@@ -222,7 +222,7 @@ pub(super) fn in_use(report: &ServiceReport) -> Vec<(&Candidate, bool)> {
     used
 }
 
-/// The same, with who gets there.
+/// The candidates currently in use, each with the clients that can reach it.
 fn used(report: &ServiceReport, served: Served) -> impl Iterator<Item = (&Candidate, Option<Access>)> {
     report.decisions.iter().filter_map(move |decision| match &decision.outcome {
         Outcome::Chosen(candidate) => {
@@ -250,7 +250,7 @@ fn decisions(report: &ServiceReport) -> Vec<api::Decision> {
     report.decisions.iter().map(|d| decision(d, report, served, &gateways)).collect()
 }
 
-/// Words a decision; `gateways` are those that are used, by their clusters, with who gets there.
+/// Converts a decision for the API. `gateways` has the client access of the gateways in use, by cluster.
 fn decision(
     decision: &Decision,
     report: &ServiceReport,
@@ -300,7 +300,7 @@ fn decision(
     }
 }
 
-/// Why connections go to a place that the view has, or why they do not as things are.
+/// Explains why a candidate in the view is used (`Ok`) or currently unused (`Err`).
 fn why_used(
     candidate: &Candidate,
     access: Option<Access>,
@@ -325,12 +325,12 @@ fn why_behind(endpoint: &Subject, access: Option<Access>, front: Front) -> Strin
     format!("it is in another network and is reached through its cluster's gateways{ends}{barred}")
 }
 
-/// Whether no client gets to a place.
+/// Whether no client can reach a candidate.
 fn is_unreached(access: Option<Access>, front: Front) -> bool {
     matches!(access.and_then(|access| access.gap(front)), Some((Clients::All, _)))
 }
 
-/// Which clients get to something that is ready, and so leave alone what drains.
+/// Which clients can reach a ready candidate, and so do not use draining ones.
 #[derive(Debug, Clone, Copy)]
 struct Served {
     with_sidecar: bool,
@@ -351,7 +351,7 @@ impl Served {
     }
 }
 
-/// Why a place that drains is used, or why not.
+/// Explains why a draining candidate is used or not.
 fn why_drained(
     candidate: &Candidate,
     access: Option<Access>,
@@ -376,11 +376,11 @@ fn why_drained(
     Ok(format!("{what}, but no ready endpoint is left{whose}; {way}{}", barred(access, front)))
 }
 
-/// Who does not get to a place that is chosen.
+/// A suffix naming the clients that cannot reach a chosen candidate.
 fn barred(access: Option<Access>, front: Front) -> String {
     let gap = access.and_then(|access| access.gap(front));
     gap.map_or_else(String::new, |(clients, why)| {
-        // Of all places that are chosen only a stray endpoint is not allowed.
+        // Among chosen candidates, `NotAllowed` can only mean a stray endpoint.
         let why = if why == Unreached::NotAllowed { STRAY } else { why.why() };
         format!("; {} there: {why}", clients.are_kept_from())
     })
@@ -519,7 +519,7 @@ mod tests {
         assert_eq!(said(behind("west", true, Ok(()))), (vec![(behind_it, false), (chosen, false)], 1));
         let nobody = Err(Unreached::NoAddress);
         assert_eq!(said(behind("west", false, nobody)), (vec![(behind_it, true), (chosen, true)], 1));
-        // Something ready elsewhere takes its place.
+        // A ready candidate elsewhere replaces it.
         let elsewhere = behind("north", false, Ok(())).remove(1);
         let both = [behind("west", true, Ok(())), vec![elsewhere]].concat();
         assert_eq!(said(both), (vec![(rejected, false), (rejected, false), (chosen, false)], 1));

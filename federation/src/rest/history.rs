@@ -11,25 +11,25 @@ use sealane_core::time::{Millis, parse_duration};
 use sealane_trust::clock::{self, rfc3339};
 use serde::Deserialize;
 
-/// How many entries an answer has where nobody says.
+/// The default number of entries per response.
 const USUAL: usize = 1_000;
 
-/// Which changes are asked for.
+/// The history filter.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Asked {
-    /// Since when: a time as in RFC 3339, or how long ago, as in `30m`, `2h` or `3d`. Without it, all that is kept.
+    /// The start of the range: an RFC 3339 time, or an age such as `30m`, `2h` or `3d`. Default: all retained entries.
     since: Option<String>,
-    /// Only what concerns this cluster.
+    /// Return only the entries about this cluster.
     cluster: Option<String>,
-    /// Only what concerns this service, written `NAMESPACE/NAME`.
+    /// Return only the entries about this service, written `NAMESPACE/NAME`.
     service: Option<String>,
-    /// The latest so many, from 1 to 10,000; without it, 1,000.
+    /// The maximum number of entries, from 1 to 10,000 (default 1,000). The latest are returned.
     #[param(value_type = Option<u32>)]
     limit: Option<String>,
 }
 
-/// What changed, when, and by whom.
+/// Lists the change history: what changed, when, and by whom.
 #[utoipa::path(get, path = "/api/v1/history", params(Asked, super::openapi::Consistent),
     responses((status = 200, body = api::History), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -67,7 +67,7 @@ impl Asked {
     }
 }
 
-/// A time, or how long ago.
+/// Parses an RFC 3339 time, or a duration before now.
 fn since(text: &str, now: Millis) -> Result<Millis, Refused> {
     let ago = || {
         let ms = u64::try_from(parse_duration(text).ok()?.as_millis()).ok()?;

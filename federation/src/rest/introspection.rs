@@ -1,4 +1,4 @@
-//! `/log` and `/metrics`: what the server that answers tells of itself. Other servers have their own.
+//! `/log` and `/metrics` of the responding server only.
 
 use super::Refused;
 use super::auth::Administrator;
@@ -10,11 +10,11 @@ use sealane_api as api;
 use sealane_core::text::visible;
 use serde::Deserialize;
 
-/// How much of the log.
+/// The query parameter that sets the number of log lines.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Lines {
-    /// How many lines at most; all 2,000 that are kept where none is given.
+    /// The maximum number of lines. Without it, all 2,000 retained lines are returned.
     lines: Option<usize>,
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn log(
     Ok(visible(last.into_iter().map(|line| line + "\n").collect()))
 }
 
-/// What this server counts and measures, as Prometheus reads it.
+/// This server's metrics, in the Prometheus format.
 #[utoipa::path(get, path = "/api/v1/metrics",
     responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn metrics(State(serving): State<Serving>) -> String {

@@ -1,4 +1,4 @@
-//! The OpenAPI document, made from the types and handlers themselves. Who may ask, and an example of each answer, are added here.
+//! The OpenAPI document, generated from the types and handlers. Security schemes and response examples are added here.
 
 use super::Json;
 use super::{
@@ -12,18 +12,18 @@ use utoipa::OpenApi;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{OpenApi as Document, RefOr};
 
-/// Where all paths begin, but those that tell whether a server lives.
+/// The prefix of all paths except the liveness and readiness probes.
 pub(super) const BASE: &str = "/api/v1";
 
-/// An answer of each path that answers in JSON. The tests hold them against the types.
+/// An example response for each JSON route. Tests validate them against the types.
 const EXAMPLES: &str = include_str!("openapi/examples.json");
 
-/// How current a read must be.
+/// The query parameter that selects read consistency.
 #[derive(Debug, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code)] // described here, read by `Reading`
+#[allow(dead_code)] // documented here, parsed by `ReadContext`
 pub(super) struct Consistent {
-    /// Ask the leader first, so that the answer holds everything that anyone was acknowledged before.
+    /// Confirm with the leader first, so that the response includes every write acknowledged before the request.
     consistent: Option<bool>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Consistent {
 )]
 struct Api;
 
-/// The document.
+/// Builds the OpenAPI document.
 #[must_use]
 pub fn document() -> Document {
     let mut document = Api::openapi();
@@ -67,7 +67,7 @@ pub fn document() -> Document {
     document
 }
 
-/// Says by what people prove who they are.
+/// Adds the authentication schemes.
 fn secure(document: &mut Document) {
     let certificate = "The client certificate of an administrator or a reader, as their context has it";
     let token = "A token of the OIDC issuer that the servers are configured with; only on the listener that is for browsers";
@@ -82,7 +82,7 @@ fn secure(document: &mut Document) {
     document.security = Some(either.into());
 }
 
-/// Puts the examples where they belong.
+/// Adds each example to its route.
 fn illustrate(document: &mut Document) {
     let mut examples: BTreeMap<String, Value> = serde_json::from_str(EXAMPLES).unwrap_or_default();
     for (path, item) in &mut document.paths.paths {

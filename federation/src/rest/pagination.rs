@@ -1,8 +1,7 @@
-//! Lists in parts, and the filters that choose what is listed.
+//! Pagination and filters for lists.
 //!
-//! Law: a part begins after the last name of the part before, and not at a place in the list. So what is added or removed
-//! meanwhile makes nobody miss or see twice anything else, and any server can give the next part. Without `limit`, a list is
-//! whole.
+//! Invariant: a page starts after the last key of the previous page, not at an offset. So concurrent changes never skip or
+//! repeat other entries, and any server can serve the next page. Without `limit`, the whole list is returned.
 
 use super::Refused;
 use axum::extract::{FromRequestParts, Query};
@@ -13,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Parameters of a request, each of them as text.
+/// Extracts query parameters, all as optional strings.
 #[derive(Debug)]
 pub(super) struct Asked<T>(pub(super) T);
 
@@ -21,27 +20,27 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Asked<T> {
     type Rejection = Refused;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Refused> {
-        // Nothing else can be wrong with a text that may be missing.
+        // A duplicate is the only way that parsing optional strings can fail.
         let twice = "a parameter is given twice: give it once, with commas between its values";
         let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|_| Refused::invalid(twice))?;
         Ok(Asked(asked))
     }
 }
 
-/// Which part of a list is asked for.
+/// The pagination parameters.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Paging {
-    /// How many entries the answer may have. Without it, the answer has all of them.
+    /// The maximum number of entries. Without it, all are returned.
     #[param(value_type = Option<u32>)]
     limit: Option<String>,
-    /// The field `continue` of the answer before: the list goes on after that answer.
+    /// The `continue` field of the previous response. The list resumes after that page.
     #[serde(rename = "continue")]
     after: Option<String>,
 }
 
 impl Paging {
-    /// The same, understood.
+    /// Parses the parameters.
     pub(super) fn page<K: FromStr>(&self) -> Result<Page<K>, Refused> {
         let limit = self.limit.as_deref().map(|limit| match limit.parse::<usize>() {
             Ok(limit) if limit > 0 => Ok(limit),
@@ -56,25 +55,25 @@ impl Paging {
     }
 }
 
-/// A part of a list that is sorted by this key.
+/// A requested page of a list sorted by `K`.
 #[derive(Debug)]
 pub(super) struct Page<K> {
     limit: Option<usize>,
     after: Option<K>,
 }
 
-/// What is in that part.
+/// The keys of one page.
 #[derive(Debug)]
 pub(super) struct Part<K> {
-    /// The keys, in their order.
+    /// The keys of the page, in order.
     pub(super) keys: Vec<K>,
     after: Option<K>,
-    /// The last of the keys, if others follow in the list.
+    /// The last key, if more follow.
     last: Option<K>,
 }
 
 impl<K: Ord + Clone> Page<K> {
-    /// Takes it out of the list of all keys.
+    /// Selects the page from the sorted list of all keys.
     pub(super) fn cut(self, all: impl Iterator<Item = K>) -> Part<K> {
         let Page { limit, after } = self;
         let mut rest = all.skip_while(|key| after.as_ref().is_some_and(|after| key <= after));
@@ -87,24 +86,24 @@ impl<K: Ord + Clone> Page<K> {
 }
 
 impl<K: Ord + Display> Part<K> {
-    /// Whether this key would be in this part. So a second list that comes with the first is cut at the same places.
+    /// Whether a key falls in this page's range, so that a second list in the same response is cut at the same keys.
     pub(super) fn spans(&self, key: &K) -> bool {
         self.after.as_ref().is_none_or(|after| key > after)
             && self.last.as_ref().is_none_or(|last| key <= last)
     }
 
-    /// What to ask for next; nothing at the end of the list.
+    /// The `continue` token for the next page. `None` on the last page.
     pub(super) fn next(&self) -> Option<String> {
         self.last.as_ref().map(ToString::to_string)
     }
 }
 
-/// The values that a filter lets through; all of them where nobody gave any.
+/// The values that a filter accepts. All values if the parameter is absent.
 #[derive(Debug)]
 pub(super) struct OneOf<T>(Option<BTreeSet<T>>);
 
 impl<T: FromStr<Err: Display> + Ord> OneOf<T> {
-    /// Reads the values of a parameter, which have commas between them.
+    /// Parses a comma-separated parameter.
     pub(super) fn of(parameter: &str, given: Option<&str>) -> Result<Self, Refused> {
         let one = |value: &str| {
             value.trim().parse::<T>().map_err(|error| Refused::invalid(format!("{parameter}: {error}")))
@@ -112,12 +111,12 @@ impl<T: FromStr<Err: Display> + Ord> OneOf<T> {
         Ok(OneOf(given.map(|given| given.split(',').map(one).collect()).transpose()?))
     }
 
-    /// Whether nothing is filtered.
+    /// Whether the filter accepts every value.
     pub(super) fn is_all(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether a value passes. It is only found out where somebody filters by it.
+    /// Whether a value passes. `value` is only called if the filter is set.
     pub(super) fn admits(&self, value: impl FnOnce() -> T) -> bool {
         self.0.as_ref().is_none_or(|values| values.contains(&value()))
     }
@@ -144,7 +143,7 @@ mod tests {
         assert_eq!(cut(&all, None, None), (all.map(str::to_owned).to_vec(), None));
         let (first, next) = cut(&all, Some("2"), None);
         assert_eq!((first, next.as_deref()), (vec!["a".to_owned(), "b".to_owned()], Some("b")));
-        // The last name of the first part is gone, and there is a new one before it.
+        // The last key of the first page was removed, and a new key was added before it.
         let (second, next) = cut(&["a", "aa", "c", "d"], Some("2"), next.as_deref());
         assert_eq!((second, next), (vec!["c".to_owned(), "d".to_owned()], None));
         assert_eq!(cut(&all, Some("2"), Some("x")), (Vec::new(), None));

@@ -1,4 +1,4 @@
-//! `/problems`: what is wrong in the federation, from the state and from what all servers know.
+//! `/problems`: the federation's current problems, from the state and all servers' observations.
 //!
 //! What is a problem is decided in [`sealane_core::diagnostics::problem`]. Here are its facts, and since when it was seen.
 
@@ -22,22 +22,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// How often a server looks by itself: for its metrics, and to know since when something is wrong.
+/// How often a server runs the diagnosis on its own, for its metrics and to date problems.
 const LOOK: Duration = Duration::from_secs(5);
-/// A clock that is kept is nearer to the others', with the way of a message between them.
+/// A synchronized clock is within this of the others, including network delay.
 pub(super) const CLOCK_OFF_MS: u64 = 10_000;
 
-/// The name of an administrator, and the end of their certificate.
+/// An administrator's name and certificate expiry.
 type Administrator = (String, Millis);
 
-/// What is wrong now, worst first. It is at most a second old, however many ask.
+/// The current problems, worst first. The result is cached for at most a second.
 ///
-/// `administrator` is the name of who asks, and the end of their certificate.
+/// `administrator` is the caller's name and certificate expiry.
 pub(crate) async fn all(serving: &Serving, administrator: Option<Administrator>) -> Vec<Problem> {
     found(serving, administrator).await.0
 }
 
-/// The same, with what it was found from.
+/// The current problems, with the observations they came from.
 pub(super) async fn found(
     serving: &Serving,
     administrator: Option<Administrator>,
@@ -51,20 +51,20 @@ pub(super) async fn found(
     (problems, collected)
 }
 
-/// The problems that everybody has. One looks for them, and the others wait.
+/// The problems common to all callers. One caller runs the diagnosis while the others wait.
 async fn common(serving: &Serving, collected: &Arc<Collected>) -> Vec<Problem> {
     let mut latest = serving.found.latest.lock().await;
     if Arc::ptr_eq(&latest.from, collected) {
         return latest.problems.clone();
     }
     let (looking, from) = (serving.clone(), collected.clone());
-    // Away from the threads that serve streams: there may be many services and clusters.
+    // Use a blocking thread, because there may be many services and clusters.
     let problems = match tokio::task::spawn_blocking(move || look(&looking, &from)).await {
         Ok(problems) => problems,
-        // To say that nothing is wrong would be worse than no answer.
+        // Propagate a panic: reporting no problems would be worse than no response.
         Err(error) => match error.try_into_panic() {
             Ok(panic) => resume_unwind(panic),
-            // This process ends.
+            // The task was cancelled because the process is exiting.
             Err(_) => std::future::pending().await,
         },
     };
@@ -91,7 +91,7 @@ fn look(serving: &Serving, collected: &Collected) -> Vec<Problem> {
     problems
 }
 
-/// What is wrong with the certificate of who asks, which concerns nobody else.
+/// The problem with the caller's own certificate, shown only to that caller.
 fn own(serving: &Serving, collected: &Collected, administrator: Administrator) -> Option<Problem> {
     let (nothing, now) = (State::empty(), now(serving, clock_off(serving, collected)));
     let facts = Facts {
@@ -114,7 +114,7 @@ pub(super) fn clock_off(serving: &Serving, collected: &Collected) -> Option<i64>
     collected.servers.get(&serving.id)?.health.as_ref()?.clock_ms
 }
 
-/// The time by all clocks.
+/// The time agreed among the servers.
 fn now(serving: &Serving, off: Option<i64>) -> Millis {
     let own = || {
         let (own, off) = (clock::now(), off.unwrap_or(0));
@@ -123,7 +123,7 @@ fn now(serving: &Serving, off: Option<i64>) -> Millis {
     serving.writer.clock().common().unwrap_or_else(own)
 }
 
-/// Looks every five seconds, for the metrics, for the history, and for those who ask later since when something is wrong.
+/// Runs the diagnosis every five seconds, for the metrics, the history and the problems' start times.
 pub(crate) async fn keep_looking(serving: Serving) {
     let mut looks = tokio::time::interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -131,7 +131,7 @@ pub(crate) async fn keep_looking(serving: Serving) {
     loop {
         looks.tick().await;
         let (problems, collected) = found(&serving, None).await;
-        // A server that has never met a leader knows neither the time nor whether the fault is its own.
+        // A server that has never seen a leader has no agreed time, and cannot tell whether it is the one that is cut off.
         if serving.writer.clock().is_agreed() {
             serving.observe(roll.call(&collected.servers, &collected.silent));
         }
@@ -146,7 +146,7 @@ pub(crate) async fn keep_looking(serving: Serving) {
     }
 }
 
-/// What is wrong in the federation, worst first.
+/// Lists the federation's problems, most severe first.
 #[utoipa::path(get, path = "/api/v1/problems", params(openapi::Consistent),
     responses((status = 200, body = api::Problems), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -163,7 +163,7 @@ pub(super) fn unanswered(collected: &Collected) -> Vec<u64> {
     collected.silent.iter().map(|id| id.0).collect()
 }
 
-/// A problem as it is told.
+/// Converts a problem for the API.
 pub(crate) fn told(problem: &Problem) -> api::Problem {
     api::Problem {
         code: problem.code.to_string(),

@@ -1,4 +1,4 @@
-//! `/services` and the endpoints that a cluster gets.
+//! `/services`: exported services, and the endpoints that an importing cluster receives.
 
 use super::cluster::named;
 use super::explain::in_use;
@@ -16,7 +16,7 @@ use sealane_core::view::{self, Candidate};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// Who is asked about.
+/// The importer that a request is about.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct From {
@@ -31,21 +31,21 @@ impl From {
     }
 }
 
-/// Which services are listed.
+/// Filters for the service list.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Which {
-    /// Only services of these namespaces, with commas between them.
+    /// Only services in these namespaces, separated by commas.
     namespace: Option<String>,
-    /// Only services of these names in any namespace, with commas between them.
+    /// Only services with these names in any namespace, separated by commas.
     name: Option<String>,
-    /// Only services that one of these clusters exports, with commas between them.
+    /// Only services that one of these clusters exports, separated by commas.
     cluster: Option<String>,
-    /// Only services that one of these clusters imports, with commas between them.
+    /// Only services that one of these clusters imports, separated by commas.
     importer: Option<String>,
 }
 
-/// The same, understood.
+/// The parsed service filter.
 struct Chosen {
     namespaces: OneOf<Namespace>,
     names: OneOf<ServiceName>,
@@ -81,7 +81,7 @@ impl Chosen {
     }
 }
 
-/// The services that anyone exports, by namespace and name.
+/// Lists all exported services, sorted by namespace and name.
 #[utoipa::path(get, path = "/api/v1/services", params(Which, Paging, super::openapi::Consistent),
     responses((status = 200, body = api::Services), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -101,7 +101,7 @@ pub(super) async fn services(
     Ok(Json(api::Services { services, next, freshness }))
 }
 
-/// One service.
+/// Returns one service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), super::openapi::Consistent),
@@ -117,7 +117,7 @@ pub(super) async fn service(
     Ok(Json(api::OneService { service, freshness: reading.freshness }))
 }
 
-/// Where a cluster's connections to a service may go.
+/// Lists the candidates for a cluster's connections to a service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}/endpoints",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), From, super::openapi::Consistent),
@@ -169,7 +169,7 @@ fn service_of(computation: &Computation<'_>, key: &ServiceKey) -> Option<api::Se
     })
 }
 
-/// Who exports a service, oldest first.
+/// A service's exporters with their shards, oldest first.
 fn exports<'a>(state: &'a State, key: &ServiceKey) -> Vec<(&'a Cluster, &'a Shard)> {
     let shards = state.shards_of(key);
     let mut all: Vec<(&Cluster, &Shard)> =
@@ -184,14 +184,14 @@ fn merged(exports: &[(&Cluster, &Shard)]) -> Option<Merged> {
     merge(&constituents)
 }
 
-/// In how many properties the exports of a service disagree, and how many of its endpoints take new connections.
+/// The number of conflicting properties of a service, and of its ready endpoints.
 pub(crate) fn weigh_service(computation: &Computation<'_>, key: &ServiceKey) -> (usize, usize) {
     let exports = exports(computation.state(), key);
     let ready = exports.iter().map(|(cluster, shard)| ready(computation, cluster, shard)).sum();
     (merged(&exports).map_or(0, |merged| merged.conflicts.len()), ready)
 }
 
-/// How many endpoints take new connections: of a cluster that is withdrawn nobody else uses any.
+/// The number of ready endpoints. 0 for a withdrawn cluster, which no other cluster uses.
 fn ready(computation: &Computation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
     match computation.standing(cluster.id) {
         view::Standing::Withdrawn => 0,
@@ -232,7 +232,7 @@ pub(super) fn conflict(conflict: &view::Conflict) -> api::Conflict {
     api::Conflict { reason: conflict.field.reason().to_owned(), message: conflict.message.clone() }
 }
 
-/// `unreached` says whether no client gets there.
+/// Converts a candidate for the API. `unreached` means that no client can reach it.
 pub(super) fn candidate(candidate: &Candidate, unreached: bool) -> api::Candidate {
     let tier = match candidate.tier {
         service::Tier::Local => Tier::Local,

@@ -1,4 +1,4 @@
-//! `/status` and `/servers`.
+//! `/status` and `/servers`: the federation's summary and its server list.
 
 use super::cluster::standing;
 use super::problems::{CLOCK_OFF_MS, clock_off, found, told, unanswered};
@@ -19,10 +19,10 @@ use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// For how long the leader may hear nothing of a server that tells it something every second.
+/// A server, which reports to the leader every second, counts as unreachable after this much silence.
 const UNHEARD: Duration = Duration::from_secs(3);
 
-/// How this server and the federation fare.
+/// The status of this server and of the federation.
 #[utoipa::path(get, path = "/api/v1/status", params(super::openapi::Consistent),
     responses((status = 200, body = api::Status), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -55,7 +55,7 @@ pub(super) async fn status(who: Who, reading: Reading) -> Json<api::Status> {
     })
 }
 
-/// The servers and how far each has come.
+/// The servers and their replication progress.
 #[utoipa::path(get, path = "/api/v1/servers", params(super::openapi::Consistent),
     responses((status = 200, body = api::Servers), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -104,14 +104,14 @@ fn server(id: ServerId, reading: &Reading) -> api::Server {
     }
 }
 
-/// Whether a server is heard of; only the leader knows of others.
+/// Whether a server is reachable. Only the leader knows this of other servers.
 fn reachable(id: ServerId, reading: &Reading) -> Option<bool> {
     let raft = &reading.raft;
     if id == raft.id {
         return Some(true);
     }
     let progress = raft.progress.get(&id).filter(|_| raft.is_leader())?;
-    // Raft forgets whom it heard at each check of the quorum, so that its word alone would be wrong now and then.
+    // Raft resets its `active` flag at each quorum check, so the flag alone would flap.
     let lately = reading.serving.leasing.server_heard(id).is_some_and(|at| at.elapsed() < UNHEARD);
     Some(progress.active || lately)
 }
@@ -195,7 +195,7 @@ fn cause(standing: &str) -> &'static str {
     }
 }
 
-/// Whether the state is nearly as large as some server can bear.
+/// Warns if the state nears the capacity of some server.
 fn size(state: &State) -> Option<String> {
     let (server, capacity) = state.capacity()?;
     let weight = state.weight();
@@ -209,7 +209,7 @@ fn size(state: &State) -> Option<String> {
     })
 }
 
-/// Why there is no leader, as far as this server can know. One whose clock is far off has lost nothing that could be recovered.
+/// Explains the missing leader. A server with large clock skew has lost no data, so it does not suggest recovery.
 fn no_leader(clock_ms: Option<i64>) -> String {
     match clock_ms.and_then(off) {
         Some(off) => format!(
@@ -223,14 +223,14 @@ fn no_leader(clock_ms: Option<i64>) -> String {
     }
 }
 
-/// How far off a clock is, where that is too far.
+/// Describes a clock offset, if it is too large.
 fn off(ms: i64) -> Option<String> {
     let which = if ms > 0 { "ahead of" } else { "behind" };
     let span = ms.unsigned_abs();
     (span > CLOCK_OFF_MS).then(|| format!("{} {which}", clock::spoken(span / 1000)))
 }
 
-/// Servers whose clocks differ from most.
+/// Warns about servers whose clocks differ from the majority.
 fn clocks(me: ServerId, servers: &BTreeMap<ServerId, problem::Server>) -> Vec<String> {
     let clock = |(id, server): (&ServerId, &problem::Server)| {
         let off = off(server.health.as_ref()?.clock_ms?)?;
@@ -243,7 +243,7 @@ fn clocks(me: ServerId, servers: &BTreeMap<ServerId, problem::Server>) -> Vec<St
     servers.iter().filter_map(clock).collect()
 }
 
-/// Whether the only server's clock was set back, or was ahead before.
+/// Warns if the only server's clock was set back, or was ahead earlier.
 fn last_change(reading: &Reading) -> Option<String> {
     let ahead = reading.facts.meta.now.since(clock::now());
     (reading.raft.voters.len() == 1 && ahead > CLOCK_OFF_MS).then(|| {
@@ -255,7 +255,7 @@ fn last_change(reading: &Reading) -> Option<String> {
     })
 }
 
-/// Clusters whose agents can not read all that describes them.
+/// Warns about clusters whose agents cannot read all their manifests.
 fn manifests(reading: &Reading, all: &mut Vec<String>) {
     let contacts = reading.serving.leasing.contacts();
     for cluster in reading.facts.clusters.values() {
@@ -264,7 +264,7 @@ fn manifests(reading: &Reading, all: &mut Vec<String>) {
     }
 }
 
-/// What the agent of a cluster said that it can not read, as warnings.
+/// Converts an agent's manifest errors to warnings.
 fn unread(cluster: &ClusterName, said: &str) -> impl Iterator<Item = String> {
     service_errors::unread(said).map(move |sentence| {
         format!("the agent of cluster {cluster} cannot use all of its manifests: {sentence}")

@@ -1,4 +1,5 @@
-//! The OpenAPI document, and what is said of clusters. What the routes answer is held against the document in `app::tests`.
+//! Tests of the OpenAPI document and of cluster standings. The whole-server tests validate real responses against the
+//! document.
 
 use super::*;
 use sealane_core::compute::liveness::Liveness;
@@ -43,7 +44,7 @@ fn the_document_says_who_may_ask() {
     assert_eq!(schemes["mutualTLS"]["type"], "mutualTLS");
     assert_eq!(schemes["bearer"]["scheme"], "bearer");
     assert_eq!(document["security"], serde_json::json!([{"mutualTLS": []}, {"bearer": []}]));
-    // Probes need nothing.
+    // Probes need no authentication.
     assert_eq!(document["paths"]["/livez"]["get"]["security"], serde_json::json!([{}]));
 }
 

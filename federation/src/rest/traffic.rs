@@ -1,4 +1,4 @@
-//! `/traffic`: who calls whom, from what agents say of their proxies.
+//! `/traffic`: connection stats between clusters, from the agents' summaries.
 
 use super::cluster::named;
 use super::pagination::Asked;
@@ -12,17 +12,17 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What is asked about.
+/// The traffic filter.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct About {
     /// Only this service, as NAMESPACE/NAME.
     service: Option<String>,
-    /// Only what this cluster calls, and who calls it; a line for each service.
+    /// Only calls from and to this cluster, with one entry per service.
     cluster: Option<String>,
 }
 
-/// Who called whom in the last minute.
+/// Connection stats between clusters for the last minute.
 #[utoipa::path(get, path = "/api/v1/traffic", params(About, super::openapi::Consistent),
     responses((status = 200, body = api::Traffic), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -43,7 +43,7 @@ pub(super) async fn traffic(
     Ok(Json(api::Traffic { unanswered, pairs, freshness: reading.freshness }))
 }
 
-/// All traffic in a few bytes, which are others when any figure is.
+/// Totals and a hash of all traffic, which change whenever any figure does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Outline {
     pub(super) sums: api::NewTraffic,
@@ -65,7 +65,7 @@ impl Outline {
     }
 }
 
-/// The bound below which so many of 100 callers waited, by how many waited up to each bound.
+/// The upper bucket bound of a percentile of the connect latency histogram.
 fn percentile(waited: &[u64], percent: u64) -> Option<u64> {
     let all = waited.iter().fold(0_u64, |all, count| all.saturating_add(*count));
     let wanted = (u128::from(all) * u128::from(percent)).div_ceil(100);
@@ -77,7 +77,7 @@ fn percentile(waited: &[u64], percent: u64) -> Option<u64> {
     (all > 0).then(|| WAITED_US.get(place).or(WAITED_US.last()).copied()).flatten()
 }
 
-/// What the callers' side tells: the called side sees the same connections.
+/// Sums the callers' reports. The called side would count the same connections again.
 fn pairs<'a>(
     told: impl Iterator<Item = (&'a ClusterName, &'a Summary)>,
     service: Option<&ServiceKey>,
@@ -123,7 +123,7 @@ mod tests {
         ClusterName::parse(text).unwrap()
     }
 
-    /// Ten connections, of which one took longer than the largest bound.
+    /// Stats for ten connections, one of which was slower than the largest histogram bucket.
     fn calls(service: &str, to: &str, side: Side) -> Traffic {
         let mut waited = [0; WAITED_US.len() + 1];
         (waited[1], waited[WAITED_US.len()]) = (9, 1);

@@ -1,4 +1,4 @@
-//! `/trust`: by which roots everybody is verified, and when they end.
+//! `/trust`: the root certificates and their expiries.
 
 use super::Json;
 use super::Reading;
@@ -11,7 +11,7 @@ use sealane_trust::bundle::RootHash;
 use sealane_trust::clock::{self, rfc3339};
 use sealane_trust::issue::Validity;
 
-/// The roots of the federation and of every cluster.
+/// Lists the root certificates of the federation and of every cluster.
 #[utoipa::path(get, path = "/api/v1/trust", params(super::openapi::Consistent),
     responses((status = 200, body = api::Trust), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]

@@ -1,5 +1,5 @@
-//! Parameters that a route does not have. They change nothing, and the answer says so in the header `Warning`, as those of
-//! Kubernetes do: otherwise somebody takes a whole list for a filtered one. A header fits every answer, and breaks no program.
+//! Warns about unknown query parameters in a `Warning` header, as Kubernetes does, so that a whole list is not mistaken for
+//! a filtered one. The parameters are otherwise ignored. A header suits every response and breaks no client.
 
 use super::openapi;
 use axum::extract::{Query, Request};
@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use utoipa::openapi::path::{Operation, ParameterIn};
 
-/// How many are named.
+/// Maximum number of parameters warned about.
 const NAMED: usize = 8;
-/// How much of a name is repeated.
+/// Maximum length of a parameter name in a warning.
 const LENGTH: usize = 64;
 
-/// A route, as the document describes it.
+/// A route from the OpenAPI document.
 struct Route {
     method: Method,
     path: Vec<String>,
@@ -41,7 +41,7 @@ fn parameters(operation: Operation) -> BTreeSet<String> {
         .collect()
 }
 
-/// A path in its parts. The router takes off the beginning that all routes share before it asks anybody.
+/// Splits a path into segments, without the API prefix, which the router strips before it calls middleware.
 fn segments(path: &str) -> Vec<String> {
     path.strip_prefix(openapi::BASE).unwrap_or(path).split('/').map(str::to_owned).collect()
 }
@@ -53,7 +53,7 @@ impl Route {
     }
 }
 
-/// Adds the warnings to the answer.
+/// Middleware that adds a `Warning` header for each unknown query parameter.
 pub(super) async fn warn(request: Request, next: Next) -> Response {
     let warnings = warnings(request.method(), request.uri());
     let mut response = next.run(request).await;
@@ -75,7 +75,7 @@ fn warnings(method: &Method, uri: &Uri) -> Vec<HeaderValue> {
     unknown.filter_map(|name| HeaderValue::from_str(&warning(name, &route.parameters)).ok()).collect()
 }
 
-/// As a header has it: `299` is a warning that stays true, `-` stands for who gives it.
+/// Formats a `Warning` header value. `299` is a persistent warning, and `-` is the anonymous warning agent.
 fn warning(name: &str, known: &BTreeSet<String>) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name: String = name.chars().take(LENGTH).map(|c| if is_plain(c) { c } else { '?' }).collect();

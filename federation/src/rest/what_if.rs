@@ -1,4 +1,4 @@
-//! `/what-if`: which callers would move, and who would lose a service, if some facts were different. It changes nothing.
+//! `/what-if`: simulates which callers would move or lose a service under given assumptions. It changes nothing.
 
 mod objects;
 mod parse;
@@ -19,28 +19,28 @@ use sealane_core::text::encoding::decode_strict;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many imports are looked at: what a cluster exports may be imported 500,000 times.
+/// Maximum number of imports compared. One cluster's exports may be imported 500,000 times.
 const MOST: usize = 10_000;
-/// What means every gateway or endpoint.
+/// The keyword that selects every gateway or endpoint.
 const ALL: &str = "all";
 
-/// What is supposed.
+/// The clusters assumed to be down.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Asked {
-    /// Clusters that are supposed to be gone, separated by commas.
+    /// Clusters assumed to be down, separated by commas.
     cluster_down: Option<String>,
 }
 
-/// For which cluster objects are.
+/// The cluster that the objects in the body belong to.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Where {
-    /// The cluster that is supposed to have the Services and ServiceExports, if the body is nothing but such objects.
+    /// The cluster assumed to have the Services and ServiceExports, if the body has only such objects.
     cluster: Option<String>,
 }
 
-/// What would happen if clusters were gone.
+/// Simulates routing with the given clusters down.
 #[utoipa::path(get, path = "/api/v1/what-if", params(Asked, super::openapi::Consistent),
     responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
@@ -54,7 +54,7 @@ pub(super) async fn down(reading: Reading, Query(asked): Query<Asked>) -> Result
     answer(reading, Wanted { down, ..Wanted::default() }).await
 }
 
-/// What would happen if the facts of the body were so, as YAML or JSON.
+/// What would happen under the assumptions in the body, given as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(Asked, Where, super::openapi::Consistent),
     request_body(content = api::Supposition, content_type = "application/yaml",
                  description = "What is supposed, or Services and ServiceExports of the cluster that the parameter names"),
@@ -81,7 +81,7 @@ pub(super) async fn suppose(
     answer(Reading::begin(&serving, &uri).await?, wanted).await
 }
 
-/// What somebody supposes.
+/// The parsed assumptions of a request.
 #[derive(Debug, Default, PartialEq)]
 struct Wanted {
     down: BTreeSet<ClusterName>,
@@ -94,7 +94,7 @@ impl Wanted {
         self.down.is_empty() && self.facts.is_empty() && self.objects.values().all(Objects::is_empty)
     }
 
-    /// What would be different.
+    /// Applies the assumptions and compares the result with the real state.
     fn compare(&self, state: &State) -> Result<Difference, Refused> {
         let mut supposed = Supposed::new(state);
         for (cluster, fact) in &self.facts {

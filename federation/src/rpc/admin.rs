@@ -1,4 +1,4 @@
-//! What administrators ask for.
+//! The gRPC service for administrators.
 
 mod add_cluster;
 mod raise_version;
@@ -28,12 +28,12 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-/// How long a change of membership may take.
+/// The timeout for a membership change.
 pub(super) const CHANGE: Duration = Duration::from_secs(10);
-/// After so long raft has forgotten whom it heard from before: three elections' time, because its clock stands still while
-/// its disk is slow.
+/// After this delay raft has reset its record of active peers. It is three election timeouts, because raft's clock pauses
+/// while its disk is slow.
 const FORGOTTEN: Duration = Duration::from_millis(1_500);
-/// How long a server that lives may not be heard of after that.
+/// How long to wait after that for live servers to show as active.
 const HEARD: Duration = Duration::from_secs(2);
 
 /// Serves [`Admin`].
@@ -43,7 +43,7 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         AdminService { serving }
@@ -66,7 +66,7 @@ impl AdminService {
         }
         let written =
             self.serving.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await?;
-        // Who asks here next sees it.
+        // Wait for the local apply, so that the caller's next read here sees the write.
         let seen = Instant::now() + Duration::from_secs(2);
         let _ = self.serving.replica.wait_applied(written.index, seen).await;
         Ok((written.index, written.reply))
@@ -93,7 +93,7 @@ impl AdminService {
 }
 
 impl Serving {
-    /// A channel to the leader, when that is another server.
+    /// A channel to the leader; `None` if this server is the leader.
     fn leader(&self) -> Result<Option<ServersClient<Channel>>, Status> {
         let status = self.replica.status().borrow().clone();
         match status.leader {
@@ -108,11 +108,11 @@ impl Serving {
         }
     }
 
-    /// Makes sure that the voters beside one are a majority of their own now. Gives one of them that could lead.
+    /// Checks that the other voters have an active majority without server `id`. Returns one of them that could lead.
     async fn majority_without(&self, id: ServerId) -> Result<Option<ServerId>, Status> {
-        // One that died just now still counts as heard from.
+        // Wait first, because a server that just died still counts as active.
         tokio::time::sleep(FORGOTTEN).await;
-        // And where raft has just begun to count anew, nobody was for a moment.
+        // Accumulate over time, because right after raft resets its flags no server is active.
         let mut heard = BTreeSet::new();
         let silent = |status: &RaftStatus, heard: &BTreeSet<ServerId>| {
             let others = status.voters.iter().copied().filter(|v| *v != id && !heard.contains(v));
@@ -141,7 +141,7 @@ impl Serving {
         )))
     }
 
-    /// Removes a server from the raft group and then from the state. A leader that is to go hands over first.
+    /// Removes a server from the raft group and then from the state. A leader that is removed transfers leadership first.
     pub(crate) async fn remove_server(&self, admin: ServiceAccount, id: ServerId) -> Result<(), Status> {
         let deadline = Instant::now() + CHANGE;
         let status = self.replica.status().borrow().clone();
@@ -173,7 +173,7 @@ impl Serving {
         let action = Action::RemoveServer { id };
         match self.writer.write(Some(Principal::Admin(admin)), action).await?.reply {
             Reply::Done => Ok(()),
-            // An earlier try did it, or it never recorded itself.
+            // An earlier attempt removed the record, or the server never wrote one.
             Reply::Refused(refusal) if refusal.code == RefusalCode::NotFound => Ok(()),
             Reply::Refused(refusal) => Err(refused(&refusal)),
             _ => Err(unexpected()),

@@ -1,4 +1,4 @@
-//! Who asks, and whether the state still knows them.
+//! Authenticates gRPC callers, and checks that the state still knows them.
 
 use crate::context::Serving;
 use prost::Message;
@@ -12,39 +12,39 @@ use sealane_trust::signed_statement::Signed;
 use sealane_trust::verify::Verified;
 use tonic::{Code, Request, Status};
 
-/// A member's agent, as its certificate names it and the state confirms it.
+/// An authenticated agent of a member cluster: named by its certificate and confirmed by the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentIdentity {
-    /// The cluster.
+    /// The id of the agent's cluster.
     pub id: ClusterId,
-    /// Its name.
+    /// The cluster's name.
     pub name: ClusterName,
-    /// The generation of the key that it shows.
+    /// The generation of the presented key.
     pub generation: u32,
 }
 
 impl AgentIdentity {
-    /// As commands carry it.
+    /// The principal for commands.
     #[must_use]
     pub fn principal(&self) -> Principal {
         Principal::Agent(self.name.clone())
     }
 }
 
-/// Whether a server belongs to the federation, or was admitted to join it. A state that was not founded yet (a new
-/// server's) knows nobody and refuses nobody. A server ends when one of the others says no: a state that lags must not.
+/// Whether a server is a member or was admitted to join. A new server's empty state refuses no one. A lagging state must
+/// never return false by mistake, because a refused server shuts down.
 #[must_use]
 pub fn is_member_server(state: &State, id: ServerId) -> bool {
     let admitted = |scope: &TokenScope| *scope == TokenScope::Server { id };
     !state.is_founded()
         || state.servers.contains_key(&id)
-        // Whoever has a certificate used its token, though a state that lags may not know it yet.
+        // A server with a certificate has used its token, though a lagging state may not show that yet.
         || state.tokens.values().any(|t| admitted(&t.scope))
-        // A server that lags does not know the newest yet; ids are never given twice.
+        // A lagging server does not know the newest members yet. Ids are never reused.
         || id.0 >= state.meta.next_server
 }
 
-/// What a server that was removed is told, whatever it asks for.
+/// The error for every request of a removed server.
 pub(super) fn removed(id: ServerId) -> Status {
     Status::permission_denied(format!("server {id} was removed from the federation"))
 }
@@ -71,13 +71,13 @@ impl Serving {
         Ok((principal, verified))
     }
 
-    /// The agent that asks.
+    /// Authenticates the caller as an agent.
     pub(crate) fn agent<T>(&self, request: &Request<T>) -> Result<AgentIdentity, Status> {
         let (principal, verified) = self.principal(request)?;
         self.agent_of(&principal, &verified)
     }
 
-    /// The agent that asks; its certificate may have expired.
+    /// Authenticates the caller as an agent, accepting an expired certificate.
     pub(crate) fn agent_to_renew<T>(&self, request: &Request<T>) -> Result<AgentIdentity, Status> {
         let Some(Peer::Expired(expired)) = request.extensions().get::<Peer>() else {
             return self.agent(request);
@@ -120,8 +120,8 @@ impl Serving {
         }
     }
 
-    /// Refuses a cluster that was removed, with a signed goodbye. An id that is another cluster's now was lost by a restore
-    /// and not removed by anybody: then nothing is signed.
+    /// The error for a removed cluster, with a signed removal notice. Nothing is signed if the id now belongs to another
+    /// cluster, because then a restore lost the cluster and no one removed it.
     pub(crate) fn goodbye(&self, agent: &AgentIdentity, message: String) -> Status {
         let machine = self.replica.state();
         let state = &machine.1.state;
@@ -149,7 +149,7 @@ impl Serving {
         }
     }
 
-    /// The administrator who asks.
+    /// Authenticates the caller as an administrator.
     pub(crate) fn admin<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
         match self.principal(request)? {
             (Principal::Admin(name), verified) => {
@@ -160,7 +160,7 @@ impl Serving {
         }
     }
 
-    /// The server that asks.
+    /// Authenticates the caller as a member server.
     pub(crate) fn server<T>(&self, request: &Request<T>) -> Result<ServerId, Status> {
         match self.principal(request)? {
             (Principal::Server(id), _) if is_member_server(&self.replica.state().1.state, id) => Ok(id),

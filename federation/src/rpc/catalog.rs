@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Answers on their way into one connection: small messages, and the client reads them or waits itself.
+/// Replies buffered per stream. They are small, and a client that does not read them stalls only itself.
 const ANSWERS: usize = 64;
 
 /// Serves [`Catalog`].
@@ -23,7 +23,7 @@ pub struct CatalogService {
 }
 
 impl CatalogService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         CatalogService { serving, streams: Streams::default() }
@@ -52,7 +52,7 @@ impl Catalog for CatalogService {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "export stream ended");
                         serving.metrics.error(Call::Export);
-                        // A client that is gone needs no status.
+                        // Ignore the send error if the client has disconnected.
                         let _ = answers.try_send(Err(status));
                     }
                 }
@@ -67,9 +67,9 @@ impl Catalog for CatalogService {
     }
 }
 
-/// Says in the log that this session's stream ended, so that a restarted agent need not wait for the lease's end. An
-/// agent that lives has the way back under its instance in any case, so a server that shuts down says nothing; where
-/// there is no leader the lease's end says it.
+/// Records in the log that this session's stream ended, so that a restarted agent need not wait for the lease to expire. A
+/// server that is shutting down skips this, because a live agent can always reconnect as the same instance. Without a
+/// leader, lease expiry has the same effect.
 async fn close(serving: &Serving, cluster: ClusterId, session: SessionId) {
     let machine = serving.replica.state();
     let current = machine.1.state.clusters.get(&cluster).and_then(|c| c.session.as_ref());

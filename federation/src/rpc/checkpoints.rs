@@ -25,9 +25,9 @@ use tonic::{Status, Streaming};
 
 /// How long an agent may take to send its checkpoint, and this server to apply a replayed command.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A replay can lose against that of another agent, and is then tried again.
+/// A replay can lose a race with another agent's, and is then retried.
 const MAX_REPLAY_ATTEMPTS: usize = 3;
-/// The lifetime of the token that a replayed readmission consumes. Nobody has its secret.
+/// The lifetime of the token that a replayed readmission consumes. Its secret is never known to anyone.
 const REPLAY_TOKEN_TTL_MS: u64 = 600_000;
 /// The administrator's name under which the history shows replayed commands.
 const REPLAY_ADMIN: &str = "restore";
@@ -39,7 +39,7 @@ pub(super) struct CheckpointCache(Arc<Mutex<Option<CacheEntry>>>);
 #[derive(Debug)]
 struct CacheEntry {
     index: u64,
-    /// What the checkpoint says of each member, in a form that is cheap to compare.
+    /// The checkpoint's data for each member, in a form that is cheap to compare.
     members: Vec<(ClusterId, u32, Option<u64>)>,
     signed: Arc<pb::SignedCheckpoint>,
 }
@@ -75,7 +75,7 @@ fn sign(serving: &Serving, state: &State) -> Option<Arc<pb::SignedCheckpoint>> {
 
 /// Tracks which checkpoint one stream has sent.
 pub(super) struct CheckpointSender {
-    /// `None` for an agent without the feature.
+    /// The shared checkpoint cache; `None` if the agent does not support checkpoints.
     cache: Option<CheckpointCache>,
     sent: Option<Arc<pb::SignedCheckpoint>>,
 }
@@ -89,7 +89,7 @@ impl CheckpointSender {
         self.unsent(serving).is_some()
     }
 
-    /// The current checkpoint, unless it was taken before.
+    /// Returns the current checkpoint, unless this stream has already sent it.
     pub(super) fn take_new(&mut self, serving: &Serving) -> Option<pb::SignedCheckpoint> {
         let unsent = self.unsent(serving)?;
         Some(pb::SignedCheckpoint::clone(self.sent.insert(unsent)))
@@ -133,7 +133,7 @@ impl Serving {
                 let (cluster, what) = self.describe(&revocation);
                 tracing::warn!(cluster, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
                 match self.replay(revocation).await {
-                    // A retry cannot help. It is logged below.
+                    // Retrying a rejected command cannot help. The failure is logged below.
                     Ok(()) | Err(WriteError::Refused(_)) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -153,7 +153,7 @@ impl Serving {
     fn verify_checkpoint(&self, signed: pb::SignedCheckpoint) -> anyhow::Result<pb::Checkpoint> {
         let chain = signed.chain.into_iter().map(CertificateDer::from).collect();
         let signed = Signed { statement: signed.checkpoint, signature: signed.signature, chain };
-        // The server that signed it is lost, and its certificate may have expired since.
+        // The server that signed the checkpoint is lost, and its certificate may have expired since.
         let verified = signed.verify_expired(&self.pki.bundle, CHECKPOINT, self.writer.clock().now())?;
         let signer = &verified.spiffe_id;
         let is_server = matches!(signer.principal(&self.trust_domain), Some(Principal::Server(_)));
@@ -205,7 +205,7 @@ impl Serving {
     }
 }
 
-/// Skips other messages: the agent repeats what they say once it has a view.
+/// Reads until the checkpoint report. Other messages are skipped, because the agent repeats them once it has a view.
 async fn read_report(requests: &mut Streaming<pb::WatchRequest>) -> Result<pb::CheckpointReport, Status> {
     loop {
         let request = requests.message().await?.ok_or_else(|| Status::cancelled("the client is gone"))?;

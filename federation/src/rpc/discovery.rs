@@ -1,7 +1,7 @@
 //! The stream by which an agent receives its cluster's view.
 //!
-//! One delta at a time is on its way into the connection; what a slow client has not taken stays a place in the
-//! channel, where a newer value replaces the older.
+//! Only one delta at a time is in flight. A slow client just stays at its position in the channel, where newer values
+//! replace older ones.
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::leader_timeout::LeaderlessTimer;
@@ -27,14 +27,14 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long the first message may take.
+/// Timeout for the client's first message.
 const OPENING: Duration = Duration::from_secs(10);
-/// How long a server that lags may take to reach what a client has seen elsewhere.
+/// How long a lagging server may take to reach a revision that the client saw elsewhere.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// How soon an idle client is told that it is as far as what its own cluster wrote.
+/// How soon an idle client gets a progress message that covers its own cluster's writes.
 const PROGRESS: Duration = Duration::from_secs(1);
-/// In how many of these times it is told how far it is for others' writes alone: often enough for who waits until all are at
-/// a revision, and seldom enough that 500 clusters cost nothing worth a word.
+/// Progress for other clusters' writes is sent only once in this many intervals: often enough for callers that wait for all
+/// clusters to reach a revision, and cheap even with 500 clusters.
 const OTHERS: u64 = 10;
 
 /// Serves [`Discovery`].
@@ -46,7 +46,7 @@ pub struct DiscoveryService {
 }
 
 impl DiscoveryService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         DiscoveryService { serving, streams: Streams::default(), checkpoints: CheckpointCache::default() }
@@ -65,7 +65,7 @@ impl Discovery for DiscoveryService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let agent = self.serving.agent(&request)?;
         let place = self.streams.enter(&agent)?;
-        // One delta waits here, the next is made when it was taken.
+        // Buffer one delta. The next is built only after it was taken.
         let (answers, stream) = mpsc::channel(1);
         let serving = self.serving.clone();
         let guard = serving.metrics.stream(Call::Watch);
@@ -87,7 +87,7 @@ impl Discovery for DiscoveryService {
                     if let Err(status) = ended {
                         tracing::info!(%cluster, reason = status.message(), "watch stream ended");
                         serving.metrics.error(Call::Watch);
-                        // A client that takes nothing any more gets no status either.
+                        // Give up on sending the status if the client has stopped reading.
                         let _ = timeout(PROGRESS, answers.send(Err(status))).await;
                     }
                 }
@@ -103,7 +103,7 @@ struct Watch {
     agent: AgentIdentity,
     requests: Streaming<pb::WatchRequest>,
     answers: Answers,
-    /// Whether the agent takes cluster names of more than 40 characters.
+    /// Whether the agent supports cluster names of more than 40 characters.
     takes_long_names: bool,
     checkpoints: CheckpointCache,
 }
@@ -120,7 +120,7 @@ impl Watch {
         }
     }
 
-    /// A message on its way, counted.
+    /// Builds a reply and counts it in the metrics.
     fn reply(&self, mut kind: Kind) -> Result<pb::WatchReply, Status> {
         if let Kind::Delta(delta) = &mut kind
             && !self.takes_long_names
@@ -134,7 +134,7 @@ impl Watch {
                 return Ok(pb::WatchReply { kind: Some(kind) });
             }
             Kind::Subscribed(_) | Kind::ResumeRefused(_) => ViewMessage::Opening,
-            // It has nothing to do with the view.
+            // These messages are not view traffic.
             Kind::Ask(_) | Kind::Servers(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
         };
         let reply = pb::WatchReply { kind: Some(kind) };
@@ -167,7 +167,7 @@ impl Watch {
         self.subscribe(&mut watcher, subscribe).await?;
         let mut progress = tokio::time::interval(PROGRESS);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Not all at once, where all came at once.
+        // Stagger by cluster id, so that agents that connected together do not get progress together.
         let mut looks = self.agent.id.0;
         let (mut more, mut asked) = (true, None);
         let (mut sent_servers, mut leaderless) = (Vec::new(), LeaderlessTimer::default());
@@ -194,7 +194,7 @@ impl Watch {
                         permit.send(self.reply(ask));
                         continue;
                     }
-                    // Before the delta, so that the agent stores both together.
+                    // Send the checkpoint before the delta, so that the agent stores both together.
                     if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
                         permit.send(self.reply(Kind::Checkpoint(checkpoint)));
                         // If no delta follows, the next progress message makes the agent store it.
@@ -249,7 +249,7 @@ impl Watch {
         }))
     }
 
-    /// What an agent says beside how it wants its view.
+    /// Handles an agent's messages other than `Subscribe`.
     fn said(&self, said: Option<watch_request::Kind>, connection: &mut Connection) -> Result<(), Status> {
         match said {
             Some(watch_request::Kind::Applied(applied)) => self.applied(applied)?,
@@ -265,7 +265,7 @@ impl Watch {
         Ok(())
     }
 
-    /// The publisher may be a moment behind the state that knows the agent.
+    /// Creates the view watcher, after the publisher has caught up with the state that knows the agent.
     async fn watcher(&self) -> Result<Watcher, Status> {
         let index = self.serving.replica.state().0;
         self.reach(index).await;
@@ -273,7 +273,7 @@ impl Watch {
         watching.map_err(|e| Status::internal(e.to_string()))?.map_err(|gone| self.removed(gone))
     }
 
-    /// Waits until an index is published, at most for a while.
+    /// Waits with a timeout until an index is published.
     async fn reach(&self, index: u64) {
         let deadline = Instant::now() + CATCH_UP;
         if self.serving.replica.wait_applied(index, deadline).await.is_err() {
@@ -282,9 +282,9 @@ impl Watch {
         self.serving.publisher.move_on(self.serving.replica.state().1.clone()).await;
     }
 
-    /// What the view covers, and who made it: a token of one scope resumes no other. What another version computes from the same
-    /// state may differ, and so does what an agent is told that takes no long names. Whoever changes what is computed raises
-    /// the number.
+    /// The resume token's scope, which a token must match to resume. It covers the cluster, the server version and long-name
+    /// support, because each can change the view computed from the same state. Raise the view number whenever the
+    /// computation changes.
     fn scope(&self) -> Vec<u8> {
         let (federation, cluster, version) =
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
@@ -302,7 +302,7 @@ impl Watch {
         let (cluster, scope) = (self.agent.name.to_string(), self.scope());
         let subscribed = Kind::Subscribed(pb::Subscribed { hello, cluster, scope });
         let Some(token) = subscribe.resume else {
-            // First of all, so that the digests do not wait here for a client that does not read.
+            // Consume the digests first, so that they are not held while a client fails to read.
             watcher.restart(held(subscribe.held)?).map_err(|gone| self.removed(gone))?;
             return self.answer(subscribed).await;
         };
@@ -322,7 +322,7 @@ impl Watch {
             return Ok(Err("the resume token is from another federation".to_owned()));
         }
         let after: Revision = field::present(token.revision, "resume.revision").map_err(|e| invalid(&e))?;
-        // Its last view is better than what was restored, until everybody has spoken.
+        // The agent's last view is better than the restored one until all clusters have republished.
         if after.generation < self.serving.replica.state().1.revision().generation
             && let Some(cluster) = self.serving.awaited()
         {
@@ -347,7 +347,7 @@ impl Watch {
                     waited = true;
                     self.reach(after.index).await;
                 }
-                // Never send a client back: another server may be further.
+                // Never move a client to an older revision. Another server may be further ahead.
                 Err(error @ ResumeError::Ahead { .. }) => return Err(Status::unavailable(error.to_string())),
             }
         }
@@ -365,7 +365,7 @@ impl Watch {
     }
 }
 
-/// The revision up to which an agent has everything with this message.
+/// The revision that this message completes, if it is the last delta of a series.
 fn whole(kind: &Kind) -> Option<Revision> {
     match kind {
         Kind::Delta(delta) if !delta.more => Revision::from_wire(delta.revision?).ok(),

@@ -1,6 +1,7 @@
-//! Joining by a token, and renewing by a certificate.
+//! The `Enroll` service: joining with a token, and renewing with a certificate.
 //!
-//! Law: a stranger without a token's secret, or a token of an added cluster's issuer, writes nothing, here or in the log.
+//! Invariant: without a join token's secret or a token of an admitted cluster's issuer, an unauthenticated peer writes
+//! nothing, here or in the log.
 
 mod oidc;
 mod rate_limit;
@@ -29,9 +30,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
-/// How long a look at the current state may take.
+/// Timeout for a linearizable read.
 const LOOK: Duration = Duration::from_secs(5);
-/// How long a joiner waits for this server to know it.
+/// How long a join waits until this server has applied it.
 const SEEN: Duration = Duration::from_secs(2);
 
 /// Serves [`Enroll`].
@@ -42,7 +43,7 @@ pub struct EnrollService {
 }
 
 impl EnrollService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         EnrollService { serving, rates: Arc::default() }
@@ -58,8 +59,8 @@ impl EnrollService {
         }
     }
 
-    /// What a token admits. Only the token's secret opens the way into the log: what is not known here may be new, so
-    /// the look is as of now.
+    /// Looks up a token's scope, so that only a valid secret reaches the log. An unknown token may be new, so a miss is
+    /// rechecked with a linearizable read.
     async fn scope(&self, token: &[u8; 32]) -> Result<TokenScope, Status> {
         let known = || self.serving.replica.state().1.state.tokens.get(token).map(|t| t.scope.clone());
         if let Some(scope) = known() {
@@ -87,7 +88,7 @@ impl EnrollService {
         let validity = self.validity();
         let action = Action::Join { token, key: csr.public_key_hash(), not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
-        // The joiner's next call may come here: this server should know it then.
+        // Wait for the local apply, because the joiner's next call may come to this server.
         let _ = self.serving.replica.wait_applied(written.index, tokio::time::Instant::now() + SEEN).await;
         match written.reply {
             Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }) => {
@@ -131,7 +132,7 @@ impl EnrollService {
 
     fn validity(&self) -> Validity {
         let wanted = Validity::starting(self.serving.writer.clock().now(), self.serving.pki.ttl);
-        // As the certificate will say it: whole seconds, and not beyond its issuer.
+        // Match the certificate's encoding: whole seconds, and no later than the issuer's expiry.
         let end = wanted.not_after.min(self.serving.pki.issuer.not_after());
         Validity { not_after: Millis(end.0 / 1000 * 1000), ..wanted }
     }
@@ -213,7 +214,7 @@ fn no_root() -> Status {
     )
 }
 
-/// Where a stranger's request comes from.
+/// The source address of a request, for rate limiting.
 fn from<T>(request: &Request<T>) -> IpAddr {
     let remote = request.extensions().get::<RemoteAddr>().map(|remote| remote.0.ip());
     source(remote.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)))

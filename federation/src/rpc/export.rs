@@ -1,7 +1,7 @@
-//! One export stream: open a session, compare digests, then writes in order and signs of life.
+//! One export stream: it opens a session, compares digests, then carries ordered writes and heartbeats.
 //!
-//! Writes are proposed as they come, up to a window, and answered in their order once they are applied. One that met
-//! an election is tried again when all before it are answered; the state knows a sequence that it has seen.
+//! Writes are pipelined up to a window, and answered in order once applied. A write interrupted by an election is retried
+//! after all earlier ones are answered. The state deduplicates by sequence number.
 
 use super::leader_timeout::LeaderlessTimer;
 use super::{AgentIdentity, invalid, refused, unexpected};
@@ -29,15 +29,15 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-/// How long the first message may take.
+/// Timeout for the client's first message.
 const OPENING: Duration = Duration::from_secs(10);
-/// How long a client may be silent: some heartbeats more than a lease lasts.
+/// How long a client may be silent: a few heartbeats longer than a lease.
 const SILENCE: Duration = Duration::from_secs(15);
-/// Writes under way: what a round trip to a majority takes at the pace of a fast writer.
+/// Maximum pipelined writes: enough to keep a fast writer busy during a quorum round trip.
 const WINDOW: usize = 32;
-/// At one of so many signs of life an agent is told which certificates expire soon: about once a minute.
+/// Certificate expiry warnings go out once in this many heartbeats, about once a minute.
 const EXPIRING: u64 = 60;
-/// How long this server may take to see what it acknowledged.
+/// How long this server may take to apply a write that it acknowledged.
 const SEEN: Duration = Duration::from_secs(5);
 
 pub(super) struct Export {
@@ -46,15 +46,15 @@ pub(super) struct Export {
     requests: Streaming<pb::ExportRequest>,
     answers: mpsc::Sender<Result<pb::ExportReply, Status>>,
     opened: Opened,
-    /// Whether the agent was told that it may not name clusters by more than 40 characters, and would.
+    /// Whether the agent supports long cluster names, but was told that the federation does not yet.
     named_short: bool,
     leaderless: LeaderlessTimer,
 }
 
-/// The session that a stream opened, for whoever looks after its end.
+/// The session that a stream opened, shared with the task that closes it.
 pub(super) type Opened = Arc<OnceLock<SessionId>>;
 
-/// A write under way: its sequence, its bytes, and how the first try ended.
+/// A write's sequence number, its encoded command, and the result of its attempt.
 struct Tried {
     sequence: u64,
     command: Bytes,
@@ -85,7 +85,7 @@ impl Export {
     pub(super) async fn run(mut self) -> Result<(), Status> {
         let session = self.open().await?;
         let mut window = Window::new();
-        // The write at the head of the window, tried again.
+        // The retry of the write at the head of the window.
         let mut again: Option<BoxFuture<'static, Tried>> = None;
         let mut heard = Instant::now();
         loop {
@@ -116,7 +116,7 @@ impl Export {
         }
     }
 
-    /// The client says no more: what is under way is still answered.
+    /// Answers the writes still in flight after the client closed its side.
     async fn finish(
         &self,
         mut window: Window,
@@ -150,7 +150,7 @@ impl Export {
         let session = SessionId(field::id(&open.session, "session").map_err(|e| invalid(&e))?);
         let instance = InstanceId(field::id(&open.instance, "instance").map_err(|e| invalid(&e))?);
         let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
-        // An older federation has no place for it yet.
+        // A federation below command version 2 cannot store the UID.
         let uid = uid.filter(|_| self.serving.replica.state().1.state.meta.cluster_version >= 2);
         let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid };
         let written = self.serving.writer.write(Some(self.agent.principal()), action).await?;
@@ -171,7 +171,7 @@ impl Export {
             Reply::Refused(refusal) => return Err(refused(&refusal)),
             _ => return Err(unexpected()),
         }
-        // Digests are compared with this server's state: it must know the session that it opened.
+        // Wait for the local apply: digests are compared with this server's state, which must have the new session.
         let seen = self.serving.replica.wait_applied(written.index, Instant::now() + SEEN).await;
         seen.map_err(|_| {
             Status::unavailable("this server has not caught up with the others: try another one")
@@ -219,7 +219,7 @@ impl Export {
         }
     }
 
-    /// Which certificates expire soon, where it is time to say so: an agent tells the people of its cluster.
+    /// The certificate expiry warnings for this heartbeat, if they are due. The agent shows them in its cluster.
     fn expiring(&self, number: u64) -> Option<pb::Expiring> {
         (number % EXPIRING == 1).then(|| {
             let said = expiry::of_server(&self.serving.pki, clock::now()).into_iter();
@@ -228,7 +228,8 @@ impl Export {
         })
     }
 
-    /// Who was shut out is told so by the answer to its next heartbeat, not only when it has something to write.
+    /// Checks that the session is still current, so that a fenced agent learns it at its next heartbeat, not only at its
+    /// next write.
     fn current(&self, session: SessionId) -> Result<(), Status> {
         if self.named_short && self.serving.takes_long_names() {
             return Err(Status::aborted(
@@ -260,14 +261,14 @@ impl Export {
             changes.map(|change| Ok(change?.within(version))).collect::<Result<Vec<_>, Status>>()?;
         let (cluster, sequence) = (self.agent.id, write.sequence);
         let action = Action::Catalog { cluster, session, sequence, changes };
-        // What the agent was told not to send: older servers would stop at it.
+        // The agent was told not to send long names, which would stop older servers.
         if action.version() >= LONG_NAMES && !self.serving.takes_long_names() {
             return Err(Status::failed_precondition("a cluster is named by more than 40 characters"));
         }
         Ok((sequence, self.serving.writer.command(Some(self.agent.principal()), action)?))
     }
 
-    /// What the store lacks or has otherwise. A large catalog takes a while: nobody else of this server waits for it.
+    /// Compares digests with the state. Runs on a blocking thread, because a large catalog takes a while.
     async fn want(&self, digests: pb::Digests) -> Result<pb::Want, Status> {
         let (machine, id) = (self.serving.replica.state(), self.agent.id);
         let compared = tokio::task::spawn_blocking(move || {
@@ -279,7 +280,7 @@ impl Export {
             .unwrap_or_else(|| Err(self.serving.goodbye(&self.agent, "the cluster was removed".to_owned())))
     }
 
-    /// Answers a write whose fate is decided.
+    /// Replies to a completed write.
     async fn settle(&self, tried: Tried) -> Result<(), Status> {
         let written = tried.result?;
         match written.reply {
@@ -295,7 +296,7 @@ impl Export {
     }
 }
 
-/// What the state does not have of a cluster's catalog as these digests say.
+/// The parts of a cluster's catalog whose digests differ from the state's.
 fn lacks(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::Want, Status> {
     let mut known = BTreeSet::new();
     let mut shards = Vec::new();
@@ -321,7 +322,7 @@ fn lacks(state: &State, cluster: &Cluster, digests: pb::Digests) -> Result<pb::W
     })
 }
 
-/// Whether a write was not applied, but may be now that all before it are.
+/// Whether a write failed but may succeed now that all earlier ones are applied.
 fn needs_retry(tried: &Tried) -> bool {
     match &tried.result {
         Err(error) => error.may_pass(),

@@ -1,21 +1,22 @@
 //! Ends an agent's stream when this server has no leader for too long.
 //!
-//! A server that is cut off from the others still answers heartbeats. Its agents would never fail over by themselves.
+//! A server that is partitioned from the others still acknowledges heartbeats, so its agents would never fail over by
+//! themselves.
 
 use crate::context::Serving;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Long enough for several elections.
+/// How long a server may have no leader before it ends agent streams. Long enough for several elections.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Since when one stream has seen no leader.
+/// Tracks how long one stream has seen no leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderlessTimer(Option<Instant>);
 
 impl LeaderlessTimer {
-    /// Call this about once a second.
+    /// Fails if this server has had no leader for too long. Call it about once a second.
     pub(super) fn check(&mut self, serving: &Serving) -> Result<(), Status> {
         let has_leader = serving.replica.status().borrow().leader.is_some();
         if self.has_expired(has_leader, Instant::now()) {

@@ -1,4 +1,4 @@
-//! Raft's messages, snapshots, and commands that another server authenticated and passes on, one hop.
+//! The peer service: raft messages, snapshots, and commands that another server authenticated and forwards, one hop.
 
 use crate::context::Serving;
 use crate::replication::writer::clock::FAR_MS;
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Commands of one server that wait for their decision.
+/// Maximum undecided commands per forwarding server.
 const UNDER_WAY: usize = 4096;
-/// Outcomes in one message.
+/// Maximum outcomes per message.
 const BATCH: usize = 256;
 
 type Answers = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
@@ -32,13 +32,13 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         PeerService { serving }
     }
 
-    /// Proposes what another server passes on, in its order, and answers each command once it is decided.
+    /// Proposes forwarded commands in order, and replies to each once it is decided.
     async fn serve_forward(
         &self,
         by: ServerId,
@@ -57,7 +57,7 @@ impl PeerService {
                 },
                 Some(decided) = under_way.next(), if outcomes.len() < BATCH => {
                     outcomes.push(decided);
-                    // A round of the log decides many at once.
+                    // Batch the outcomes, because one raft round decides many commands.
                     while outcomes.len() < BATCH && let Some(Some(decided)) = under_way.next().now_or_never() {
                         outcomes.push(decided);
                     }
@@ -66,15 +66,15 @@ impl PeerService {
                     Some(batch) => {
                         under_way.extend(batch.commands.into_iter().map(|c| self.forwarded(by, c)));
                     }
-                    // Whoever would be answered is gone.
+                    // The forwarding server disconnected.
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    /// Proposes a command for another server; this one must lead. It takes its place in the log's order when this is
-    /// called, not when it is awaited.
+    /// Proposes a forwarded command on the leader. The command is ordered when this function is called, not when the future
+    /// is awaited.
     fn forwarded(&self, by: ServerId, forward: pb::Forward) -> impl Future<Output = pb::Forwarded> + use<> {
         let proposed =
             self.takes(by, &forward.command).map(|()| self.serving.replica.propose(forward.command));
@@ -87,10 +87,10 @@ impl PeerService {
         }
     }
 
-    /// Whether this server, as the leader, takes a command that another passes on; else the answer to it.
+    /// Checks that the leader can accept a forwarded command. The error is the reply to send.
     fn takes(&self, by: ServerId, command: &[u8]) -> Result<(), Kind> {
         let refused = |reason| Kind::Refused(pb::Refused { reason });
-        // What a new leader does not know yet it knows a moment later.
+        // A retryable error, because a new leader learns the missing facts a moment later.
         let not_yet = || Kind::NotLeader(pb::NotLeader { leader: None });
         let command = passable(by, command).map_err(refused)?;
         match self.serving.replica.state().1.state.fits(&command) {
@@ -113,7 +113,7 @@ impl PeerService {
         Ok(())
     }
 
-    /// The command version that every server understands.
+    /// The highest command version that every server supports.
     fn understood(&self) -> u32 {
         let raft = self.serving.replica.status().borrow().clone();
         let others = raft.voters.iter().chain(&raft.learners).copied().filter(|id| *id != raft.id);
@@ -121,7 +121,7 @@ impl PeerService {
     }
 }
 
-/// The command, if a server may pass it on: its clients' commands and its own only.
+/// Decodes a forwarded command. A server may forward only its own and its clients' commands.
 fn passable(by: ServerId, command: &[u8]) -> Result<Command, String> {
     let command = Command::decode(command).map_err(|e| e.to_string())?;
     let foreign = matches!(command.principal, Some(Principal::Server(other)) if other != by);
@@ -182,7 +182,7 @@ impl Peer for PeerService {
             };
             if let Err(status) = served {
                 tracing::debug!(server = %by, reason = status.message(), "a stream of commands ended");
-                // A server that takes nothing any more gets no status either.
+                // Drop the status if the peer has stopped reading.
                 let _ = answers.try_send(Err(status));
             }
         });

@@ -1,4 +1,4 @@
-//! Which clusters do not have another one's roots yet: a cluster that changes its roots waits for them.
+//! Finds the clusters that have not yet received another cluster's roots. A root rotation waits for them.
 
 use super::{AgentIdentity, invalid};
 use crate::context::Serving;
@@ -13,7 +13,7 @@ use sealane_proto::types::v1 as types;
 use tonic::Status;
 
 impl Serving {
-    /// Answers a cluster that had published its roots at a revision; `None` while this server does not know that revision.
+    /// Lists the clusters that lack the roots published at a revision. `None` until this server has reached that revision.
     pub(super) fn holders(
         &self,
         agent: &AgentIdentity,
@@ -26,7 +26,7 @@ impl Serving {
     }
 }
 
-/// An agent that said that it applied a view as of that revision has the roots, for its view has them.
+/// An agent that applied a view at or after that revision has the roots.
 fn holders(state: &State, contacts: &Contacts, agent: &AgentIdentity, published: Revision) -> pb::Holders {
     let (computation, roots) = (Computation::new(state), ViewKey::Peer(agent.name.clone()));
     let has = |contact: Option<&Contact>| {

@@ -1,4 +1,4 @@
-//! What servers ask of each other besides raft.
+//! RPCs between servers other than raft.
 
 use super::auth::{is_member_server, removed};
 use super::{refused, unexpected};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// How long a new server may take to catch up in one call; it asks again.
+/// How long one call waits for a new server to catch up. The server retries after that.
 const CATCH_UP: Duration = Duration::from_secs(60);
 
 /// Serves [`Servers`].
@@ -31,13 +31,13 @@ pub struct ServersService {
 }
 
 impl ServersService {
-    /// Serves with these parts.
+    /// Creates the service.
     #[must_use]
     pub fn new(serving: Serving) -> Self {
         ServersService { serving }
     }
 
-    /// Takes a new server in. Whoever was removed while it caught up is told so, and gets no vote.
+    /// Adds a new server as a learner and then as a voter. A server removed while catching up gets an error and no vote.
     async fn take_in(&self, id: ServerId, request: pb::AddServerRequest) -> Result<(), Status> {
         if !self.serving.replica.status().borrow().is_leader() {
             return Err(Status::unavailable("this server is not the leader: ask another one"));
@@ -51,8 +51,8 @@ impl ServersService {
         Ok(())
     }
 
-    /// Sees to it that a server is a learner, and then recorded: a record without membership is what a removal leaves,
-    /// until that is completed. Gives where in the log it was so; no other change of membership begins meanwhile.
+    /// Makes a server a learner and then records it. The order matters, because a record without membership means an
+    /// unfinished removal. Returns the membership lock and the log index of the record.
     async fn learner(
         &self,
         id: ServerId,
@@ -77,7 +77,7 @@ impl ServersService {
 }
 
 impl Serving {
-    /// Waits until no other change of membership is under way here, and keeps others waiting until what it gives is dropped.
+    /// Waits for the lock that serializes membership changes on this server.
     pub(crate) async fn changing(&self, end: Instant) -> Result<SemaphorePermit<'_>, Status> {
         match timeout_at(end, self.changes.acquire()).await {
             Ok(Ok(changing)) => Ok(changing),
@@ -85,10 +85,10 @@ impl Serving {
         }
     }
 
-    /// Those who are recorded and are no members any more: their removal, or the recovery that lost them, got so far.
+    /// The servers that have a record but are no longer raft members, after an unfinished removal or a recovery.
     pub(crate) async fn departed(&self) -> Vec<ServerId> {
         let recorded = self.replica.state();
-        // The members as of then or later: a status that is older does not know the newest of them.
+        // Wait for a status at least as new as the state, because an older one lacks the newest members.
         let mut status = self.replica.status();
         let Ok(now) = status.wait_for(|s| s.applied >= recorded.0).await else { return Vec::new() };
         recorded.1.state.servers.keys().copied().filter(|id| !now.is_member(*id)).collect()

@@ -1,7 +1,6 @@
-//! How many streams of one kind the agents of one cluster may have at this server.
+//! Limits the streams of one kind that a cluster's agents may open to this server.
 //!
-//! Each replica of an agent uses one; others are what is left of connections that died without a word. Whoever opens more,
-//! opens them to hold our memory.
+//! Each agent replica uses one, and dead connections may leave a few more. Anything beyond that only ties up server memory.
 
 use super::AgentIdentity;
 use sealane_core::identity::ClusterId;
@@ -9,14 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::Status;
 
-/// The streams of one kind that a cluster may have at a server: the nine replicas that the chart allows, and some that died.
+/// Maximum streams of one kind per cluster: the nine replicas that the chart allows, plus some dead connections.
 const PER_CLUSTER: usize = 16;
 
-/// The open streams of one kind. Clones share it.
+/// Counts the open streams of one kind. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Streams(Arc<Mutex<BTreeMap<ClusterId, usize>>>);
 
-/// One open stream; it ends with this.
+/// The permit of one open stream, released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     streams: Streams,
@@ -28,7 +27,7 @@ impl Streams {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a place for one more.
+    /// Acquires a permit for one more stream.
     pub(super) fn enter(&self, agent: &AgentIdentity) -> Result<Place, Status> {
         let mut open = self.lock();
         let count = open.entry(agent.id).or_insert(0);

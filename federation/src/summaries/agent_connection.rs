@@ -1,4 +1,4 @@
-//! The connection of one replica of an agent.
+//! The summary and diagnostics connection of one agent replica.
 
 use super::Summaries;
 use sealane_core::diagnostics::summary::Summary;
@@ -9,7 +9,7 @@ use sealane_proto::summary::v1 as pb;
 use std::time::Instant;
 use tokio::sync::mpsc;
 
-/// What an agent says over one connection, and what it is asked. When this is dropped the connection has ended.
+/// Handles the summaries and queries of one agent connection. Dropping it marks the connection as ended.
 #[derive(Debug)]
 pub(crate) struct Connection {
     summaries: Summaries,
@@ -20,7 +20,7 @@ pub(crate) struct Connection {
 }
 
 impl Summaries {
-    /// An agent connected. `answers` says whether it takes questions.
+    /// Registers an agent connection. `answers` says whether the agent supports queries.
     pub(crate) fn connected(&self, cluster: ClusterId, answers: bool) -> Connection {
         let number = self.next_connection();
         let asks = answers.then(|| self.0.asking().connected((cluster, number)));
@@ -29,7 +29,7 @@ impl Summaries {
 }
 
 impl Connection {
-    /// The next question to the agent.
+    /// Waits for the next query to send to the agent.
     pub(crate) async fn asked(&mut self) -> pb::Ask {
         if let Some(asks) = &mut self.asks
             && let Some(ask) = asks.recv().await
@@ -39,7 +39,7 @@ impl Connection {
         std::future::pending().await
     }
 
-    /// The agent sums up its cluster. What can not be read changes nothing: the cluster's view does not depend on it.
+    /// Stores the agent's summary. An invalid one is ignored, because the view does not depend on it.
     pub(crate) fn says(&mut self, summary: pb::Summary) {
         match Summary::from_wire(summary) {
             Ok(summary) => self.summaries.put(self.cluster, self.number, summary),
@@ -51,12 +51,12 @@ impl Connection {
         }
     }
 
-    /// The agent was sent its view up to this revision.
+    /// Records that the view was sent up to this revision.
     pub(crate) fn sent(&self, revision: Revision) {
         self.summaries.0.sent().put(Instant::now(), (self.cluster, self.number), revision);
     }
 
-    /// The agent answers a question.
+    /// Routes the agent's response to a query.
     pub(crate) fn answers(&self, answer: pb::Answer) {
         self.summaries.0.asking().answered((self.cluster, self.number), answer);
     }

@@ -1,6 +1,7 @@
-//! Questions to the agents that are connected to this server, and where their answers go.
+//! Routes diagnostic queries to the agents connected to this server, and their responses back.
 //!
-//! Law: an answer has a bounded length, and goes only to the question that was put to this connection. Nothing here waits.
+//! Invariant: a response has a bounded size, and is accepted only for a query sent on the same connection. Nothing here
+//! blocks.
 
 use super::local_cache::Key;
 use sealane_core::identity::ClusterId;
@@ -10,23 +11,23 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tonic::Status;
 
-/// Questions that one cluster answers at a time.
+/// Maximum concurrent queries per cluster.
 const AT_ONCE: usize = 4;
-/// Parts of one answer.
+/// Maximum parts per response.
 const PARTS: usize = 256;
-/// Bytes of one answer: the last 2,000 lines of a log fit.
+/// Maximum bytes per response, enough for the last 2,000 log lines.
 const BYTES: usize = 8 << 20;
 
-/// A part of an answer, or why no further one comes.
+/// A response part, or the error that ends the response.
 pub(super) type Part = Result<Answer, Status>;
 
-/// Why a question was not put.
+/// Why a query was not sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
-    /// Others ask just now.
+    /// Too many queries are open.
     #[error("too many questions are being answered just now: ask again in a moment")]
     Busy,
-    /// No server that answers has a connection of such an agent.
+    /// No responsive server is connected to an agent that supports queries.
     #[error(
         "no agent of this cluster is connected that answers questions: either the agent is not connected to a server, or \
          it, or the server that it is connected to, is of an older version. `sealane status` shows whether its server is away"
@@ -34,7 +35,7 @@ pub enum AskError {
     NoAgent,
 }
 
-/// How much of one answer came.
+/// The size of a response so far.
 #[derive(Debug, Default)]
 pub(super) struct Bounds {
     parts: usize,
@@ -42,7 +43,7 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// The part, if it is not too much.
+    /// Counts a part, and fails if the response exceeds its limits.
     pub(super) fn take(&mut self, part: Answer) -> Part {
         self.parts += 1;
         self.bytes = self.bytes.saturating_add(prost::Message::encoded_len(&part));
@@ -59,13 +60,13 @@ impl Bounds {
 #[derive(Debug)]
 struct Open {
     to: Key,
-    /// The number that the asker gave it.
+    /// The caller's own number for the query.
     number: u64,
     bounds: Bounds,
     parts: mpsc::Sender<Part>,
 }
 
-/// The agents that take questions, and the questions that are open.
+/// The agents that support queries, and the open queries.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
     agents: BTreeMap<Key, mpsc::Sender<Ask>>,
@@ -74,32 +75,32 @@ pub(super) struct Asking {
 }
 
 impl Asking {
-    /// The agent at the other end of this connection takes questions.
+    /// Registers a connection whose agent supports queries.
     pub(super) fn connected(&mut self, key: Key) -> mpsc::Receiver<Ask> {
         let (asks, taken) = mpsc::channel(AT_ONCE);
         self.agents.insert(key, asks);
         taken
     }
 
-    /// The connection ended, and with it the questions that were put over it.
+    /// Unregisters a connection and fails its open queries.
     pub(super) fn gone(&mut self, key: Key) {
         self.agents.remove(&key);
         self.open.retain(|_, open| {
             if open.to == key {
                 let why = Status::unavailable("the agent's connection ended before the whole answer came");
-                // Who asked may be gone too.
+                // The caller may have disconnected too.
                 let _ = open.parts.try_send(Err(why));
             }
             open.to != key
         });
     }
 
-    /// Which connections of a cluster's agent take questions.
+    /// The connections of a cluster's agent that support queries.
     pub(super) fn agents(&self, cluster: ClusterId) -> Vec<Key> {
         self.agents.range((cluster, 0)..=(cluster, u64::MAX)).map(|(key, _)| *key).collect()
     }
 
-    /// Puts a question. Gives the number to forget it by, and its answer.
+    /// Sends a query. Returns its id, for `forget`, and the receiver of its response.
     pub(super) fn ask(&mut self, to: Key, mut ask: Ask) -> Result<(u64, mpsc::Receiver<Part>), AskError> {
         let agent = self.agents.get(&to).ok_or(AskError::NoAgent)?;
         if self.open.values().filter(|open| open.to.0 == to.0).count() >= AT_ONCE {
@@ -111,13 +112,13 @@ impl Asking {
             TrySendError::Closed(_) => AskError::NoAgent,
         })?;
         self.last += 1;
-        // All parts fit, and one more that says why there are no others.
+        // Make room for all parts plus a final error.
         let (parts, answer) = mpsc::channel(PARTS + 1);
         self.open.insert(self.last, Open { to, number, bounds: Bounds::default(), parts });
         Ok((self.last, answer))
     }
 
-    /// An agent answers. What nobody asked, or nobody waits for any more, is dropped.
+    /// Routes an agent's response part. Unrequested and abandoned ones are dropped.
     pub(super) fn answered(&mut self, by: Key, mut answer: Answer) {
         let asked = answer.number;
         let Some(open) = self.open.get_mut(&asked).filter(|open| open.to == by) else { return };
@@ -129,7 +130,7 @@ impl Asking {
         }
     }
 
-    /// Nobody waits for the answer any more.
+    /// Drops a query whose caller is gone.
     pub(super) fn forget(&mut self, number: u64) {
         self.open.remove(&number);
     }

@@ -1,4 +1,4 @@
-//! Collecting from all servers, and what each of them answers.
+//! Collects summaries and health from all servers, and serves the peers' collect requests.
 
 use super::merge::{Piece, merge};
 use super::peer_cache::{self, Known};
@@ -25,49 +25,50 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
 use tonic::{Code, Status};
 
-/// Summaries that are taken from one server: what a server holds of 2,000 clusters with the most replicas.
+/// Maximum summaries accepted from one server: 2,000 clusters with the maximum number of replicas.
 const MOST: usize = 16_000;
 
-/// What was collected, and from whom.
+/// The result of one collection, with its sources.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {
-    /// As it is told.
+    /// The merged observations.
     pub(super) collected: Arc<Collected>,
-    /// Which servers have a connection to a cluster's agent, with what it said there.
+    /// For each cluster, the servers connected to its agent, with the summary received there.
     pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<Summary>)>>,
-    /// What the others need not send again.
+    /// The summaries cached from each peer, which it need not resend.
     known: BTreeMap<ServerId, Known>,
 }
 
-/// What one server said.
+/// One server's reply to a collect request.
 #[derive(Debug, Default)]
 struct Told {
     ended: Ended,
     health: Option<Health>,
     pieces: Vec<(ClusterId, Piece)>,
-    /// For how many milliseconds agents have not applied what it sent them.
+    /// For how many milliseconds each agent has lagged behind the view that this server sent.
     behind: Vec<(ClusterId, u64)>,
-    /// What its clock says, where nothing else could be learnt from it.
+    /// The server's clock, read only if the collect request failed.
     time: Option<Millis>,
-    /// The summaries that it sent earlier.
+    /// The summaries cached from this server's earlier replies.
     before: Known,
-    /// Those that it has now, as far as it said so.
+    /// The summaries that this reply confirmed as current.
     known: Known,
 }
 
-/// How far the answer of a server came.
+/// How a collect request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Ended {
-    /// To its end.
+    /// The reply was complete.
     Whole,
-    /// It is of an older version, and does not know the question.
+    /// The server is of an older version and lacks the RPC.
     Old,
-    /// It did not answer, or not all in time.
+    /// The server did not reply completely in time.
     #[default]
     Silent,
 }
 
-/// When a server was heard. A single answer that comes late is no sign that it is gone, so silence counts from the first miss.
+/// When a server last responded. Silence counts from the first miss, because one late reply does not mean that the server is
+/// gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Heard {
     at: Instant,
@@ -75,7 +76,7 @@ pub(super) struct Heard {
 }
 
 impl Heard {
-    /// After it was asked once more.
+    /// The record after one more request.
     fn next(before: Option<Heard>, lives: bool, now: Instant) -> Heard {
         match before {
             Some(before) if before.missed && !lives => before,
@@ -102,7 +103,7 @@ impl Told {
                 self.behind.extend(held.behind_ms.map(|ms| (ClusterId(held.cluster), ms)));
                 self.take_summary(held);
             }
-            // More than a server holds, or from a newer one.
+            // Ignore summaries beyond the limit, and unknown parts from a newer server.
             Some(Kind::Summary(_)) | None => {}
         }
     }
@@ -125,17 +126,18 @@ impl Told {
         self.pieces.push((key.0, Piece { summary, number, age_ms, clock_ms }));
     }
 
-    /// Whether it said anything. Its time alone does not count: then the two refuse each other.
+    /// Whether the server responded at all. A clock reading alone does not count, because then the two reject each other's
+    /// certificates.
     fn lives(&self) -> bool {
         self.ended != Ended::Silent || self.health.is_some()
     }
 }
 
 impl Summaries {
-    /// What was collected less than [`EVERY`] ago, or is collected now.
+    /// The cached result if it is younger than [`COLLECT_CACHE_TTL`], otherwise a new one.
     pub(super) async fn gathered(&self) -> Arc<Gathered> {
         let all = self.clone();
-        // A task of its own: it goes on when whoever asked first is gone, and all who ask meanwhile wait for the same answer.
+        // Use a separate task, so that it survives the first caller's cancellation and concurrent callers share it.
         let gathering = tokio::spawn(async move {
             let mut last = all.0.gathered.lock().await;
             if let Some((began, known)) = &*last
@@ -146,7 +148,7 @@ impl Summaries {
             let before = last.as_ref().map(|(_, known)| known.clone()).unwrap_or_default();
             let began = Instant::now();
             let told = all.gather(&before).await;
-            // Away from the threads that serve streams: the summaries of many replicas take a while to merge.
+            // Merge on a blocking thread, because many replicas' summaries take a while.
             let merging = all.clone();
             let gathered = Arc::new(spawn_blocking(move || merging.put_together(told)).await?);
             *last = Some((began, gathered.clone()));
@@ -154,7 +156,7 @@ impl Summaries {
         });
         match gathering.await.and_then(|gathered| gathered) {
             Ok(gathered) => gathered,
-            // This process ends, or has a defect that the log tells of. Nobody was heard then.
+            // The process is exiting, or hit a bug that is logged. Report all servers as unresponsive.
             Err(error) => {
                 tracing::error!(%error, "cannot collect what the servers know");
                 let silent = self.members().into_iter().collect();
@@ -186,7 +188,7 @@ impl Summaries {
         told
     }
 
-    /// Every server, by raft and by the state: one that is on its way in or out may be in only one of them.
+    /// All servers in the raft group or the state. A joining or leaving server may be in only one.
     pub(super) fn members(&self) -> BTreeSet<ServerId> {
         let parts = &self.0.parts;
         let raft = parts.replica.status().borrow().clone();
@@ -195,14 +197,14 @@ impl Summaries {
         [raft.id].iter().chain(&raft.voters).chain(&raft.learners).chain(recorded).copied().collect()
     }
 
-    /// For how many milliseconds agents have not applied what this server sent them.
+    /// For each cluster, the milliseconds for which its agent has not applied the view that this server sent.
     fn behind(&self) -> Vec<(ClusterId, u64)> {
         let (contacts, now) = (self.0.parts.leasing.contacts(), Instant::now());
         let applied = |id: ClusterId| Some(contacts.get(&id)?.applied.as_ref()?.0);
         self.0.sent().behind(applied).into_iter().map(|(id, at)| (id, age(at, now))).collect()
     }
 
-    /// How far this server's clock is ahead of all; `None` while no other clock is known.
+    /// This server's clock offset from the agreed time. `None` while no other clock is known.
     fn own_clock(&self, others: impl Iterator<Item = Millis>) -> Option<i64> {
         let own = clock::now();
         let common = self.0.parts.writer.clock().common();
@@ -227,7 +229,7 @@ impl Summaries {
         {
             let reason = sealane_runtime::error_text::causes(&status);
             tracing::debug!(%server, reason, "a server did not say what it knows");
-            // Clocks that are far apart are a reason why certificates are refused, and hide themselves by it.
+            // Large clock skew makes certificates fail, which hides the skew itself. So read the clock separately.
             if self.0.parts.writer.clock().common().is_none() {
                 let asked = timeout_at(end, self.0.parts.peers.time_of(server)).await;
                 told.time = asked.ok().and_then(Result::ok);
@@ -269,7 +271,7 @@ impl Summaries {
             } else {
                 known.insert(id, told.known);
             }
-            // The leader is told something every second.
+            // The leader gets a report from each server every second.
             let at = parts.leasing.server_heard(id).or_else(|| heard.get(&id).map(|heard| heard.at));
             collected.servers.insert(id, Server { heard_ms: at.map(|at| age(at, now)), health: told.health });
             for (cluster, piece) in told.pieces {
@@ -290,7 +292,8 @@ impl Summaries {
         Gathered { collected: Arc::new(collected), holders, known }
     }
 
-    /// What this server answers to another, which holds some of its summaries: how it fares, then what it has.
+    /// Serves a peer's collect request: this server's health, then its summaries. `holds` lists those that the peer has
+    /// cached.
     pub(crate) async fn told(
         &self,
         holds: &[pb::Holding],
@@ -301,7 +304,7 @@ impl Summaries {
         let health = self.own_health(&raft, self.own_clock(std::iter::empty()), disk);
         let first = Kind::Server(server_health::to_wire(health));
         let held = self.0.book().pieces(Instant::now()).into_iter();
-        // Made one by one, as fast as they are taken.
+        // Encode lazily, as the peer reads.
         let there = peer_cache::held_there(holds);
         let held = held.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));
         let behind = self.behind().into_iter().map(|(cluster, ms)| {
@@ -319,7 +322,7 @@ fn age(at: Instant, now: Instant) -> u64 {
     clock::millis(now.saturating_duration_since(at))
 }
 
-/// What is known of one cluster.
+/// Builds the observation of one cluster.
 fn seen(contact: Option<&Contact>, piece: Option<Piece>, now: Instant) -> Seen {
     let applied = contact.and_then(|contact| contact.applied.as_ref());
     Seen {

@@ -1,6 +1,6 @@
-//! What the agents that are connected to this server said last. Pure: time comes in.
+//! The latest summaries of the agents connected to this server. Pure: the caller passes the time.
 //!
-//! Law: what agents say takes a bounded part of the memory, however many there are and however much each of them says.
+//! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
 use super::merge::Piece;
 use sealane_core::diagnostics::summary::{Failure, Proxy, SidecarFault, Summary, Traffic, Unknown, Unread};
@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Of how many replicas of a cluster's agent something is kept.
+/// Maximum number of agent replicas per cluster whose summaries are kept.
 const REPLICAS: usize = 8;
-/// For how long something is kept of a connection that ended: its agent may come back, here or at another server.
+/// How long a summary is kept after its connection ends. The agent may reconnect here or at another server.
 const KEPT: Duration = Duration::from_secs(60);
-/// What all summaries may take of the memory. 500 clusters with 100 KiB each fit.
+/// Maximum memory for all summaries, enough for 500 clusters with 100 KiB each.
 const MOST: usize = 64 << 20;
-/// About what the names in one entry take beside the entry itself.
+/// The approximate heap size of the names in one entry.
 const NAMES: usize = 96;
 
 /// One agent's connection: its cluster, and a number that no other connection to this server has.
@@ -37,12 +37,12 @@ struct Held {
 pub(super) struct Book {
     held: BTreeMap<Key, Held>,
     weight: usize,
-    /// The last summary's number.
+    /// The sequence number of the latest summary.
     last: u64,
 }
 
 impl Book {
-    /// An agent said this, and its clock was ahead by so much.
+    /// Stores an agent's summary and its clock offset.
     pub(super) fn put(&mut self, now: Instant, key: Key, summary: Summary, clock_ms: i64) {
         self.tidy(now);
         if !self.held.contains_key(&key) {
@@ -61,7 +61,7 @@ impl Book {
         }
     }
 
-    /// The connection ended.
+    /// Records that an agent's connection ended.
     pub(super) fn gone(&mut self, now: Instant, key: Key) {
         if let Some(held) = self.held.get_mut(&key) {
             held.gone = Some(now);
@@ -69,7 +69,7 @@ impl Book {
         self.tidy(now);
     }
 
-    /// All that is kept, by cluster and connection.
+    /// All stored summaries, by cluster and connection.
     pub(super) fn pieces(&mut self, now: Instant) -> Vec<(Key, Piece)> {
         self.tidy(now);
         let piece = |held: &Held| Piece {
@@ -81,8 +81,8 @@ impl Book {
         self.held.iter().map(|(key, held)| (*key, piece(held))).collect()
     }
 
-    /// Whoever connects anew says again what it said over the connection that it lost. Else the oldest goes, if there are too
-    /// many.
+    /// Makes room for a new connection. Evicts a disconnected one's summary, which the reconnecting agent will resend, or
+    /// else the oldest if the cluster is at its limit.
     fn make_place(&mut self, cluster: ClusterId) {
         let of_cluster = || self.held.range((cluster, 0)..=(cluster, u64::MAX));
         let lost = of_cluster().filter(|(_, held)| held.gone.is_some()).min_by_key(|(_, held)| held.gone);
@@ -112,7 +112,7 @@ impl Book {
     }
 }
 
-/// About how many bytes of memory a summary takes.
+/// Estimates a summary's memory use in bytes.
 fn weigh(summary: &Summary) -> usize {
     let proxies = summary.proxies.iter();
     let proxies = proxies.map(|p| size_of::<Proxy>() + p.pod.len() + p.version.len() + p.error.len());

@@ -1,8 +1,8 @@
-//! One summary of a cluster from those of its agent's replicas. Pure.
+//! Merges the summaries of an agent's replicas into one for the cluster. Pure.
 //!
-//! Each replica tells of the proxies that are connected to it, so that most of it only has to be put together. A proxy that went
-//! from one replica to another is in both for a while: then the one counts to which it is connected. Where a replica has more
-//! sidecars than it names, nobody knows which of those that others lost are there, and these are left out.
+//! Each replica reports its own proxies, so most data is simply concatenated. A proxy that moved between replicas appears in
+//! both for a while, and the connected one wins. If a replica has unlisted sidecars, those that other replicas lost may be
+//! among them, and are omitted.
 
 use sealane_core::diagnostics::summary::{
     Failure, Proxy, ProxyRole, Reason, Side, SidecarFault, SidecarFaultKind, Summary, Traffic, Unknown,
@@ -15,24 +15,24 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How much older than the newest a summary may be to count beside it. Replicas speak every ten seconds; who says nothing for
-/// longer is gone, and its proxies are connected to the others.
+/// How much older than the newest a summary may be to be merged. Replicas report every ten seconds; one that is silent for
+/// longer is gone, and its proxies have moved to the others.
 pub(super) const AWAY_MS: u64 = 15_000;
 
-/// What one replica said.
+/// The summary of one agent replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Piece {
-    /// Its summary.
+    /// The agent replica's summary.
     pub(super) summary: Arc<Summary>,
-    /// Which summary it is: no two that came to the same server have the same number.
+    /// The summary's number, unique on the server that received it.
     pub(super) number: u64,
-    /// How many milliseconds ago it came.
+    /// Milliseconds since it was received.
     pub(super) age_ms: u64,
-    /// How far the replica's clock was ahead then.
+    /// The replica's clock offset at that time.
     pub(super) clock_ms: i64,
 }
 
-/// All of them as one, with the age and the clock of the newest; `None` when there is none.
+/// Merges the summaries, keeping the age and clock offset of the newest. `None` if there are none.
 pub(super) fn merge(mut pieces: Vec<Piece>) -> Option<Piece> {
     pieces.sort_by_key(|piece| piece.age_ms);
     let newest = pieces.first()?.clone();
@@ -55,7 +55,8 @@ pub(super) fn merge(mut pieces: Vec<Piece>) -> Option<Piece> {
     Some(Piece { summary: Arc::new(summary), ..newest })
 }
 
-/// Each fault once. A sidecar connects to one replica, so it is disconnected only if every replica says so.
+/// Merges and deduplicates sidecar faults. A sidecar connects to one replica, so it is disconnected only if every replica
+/// reports that.
 fn sidecar_faults(pieces: &[Piece]) -> Vec<SidecarFault> {
     let mut reports: BTreeMap<_, (&SidecarFault, BTreeSet<usize>)> = BTreeMap::new();
     for (replica, piece) in pieces.iter().enumerate() {
@@ -84,14 +85,14 @@ struct Merged {
 }
 
 impl Merged {
-    /// Adds what was said so many milliseconds earlier than the newest, which comes first. `are_known` says whether the other
-    /// replicas name all their proxies.
+    /// Adds a summary that is `earlier` milliseconds older than the newest, which must be added first. `are_known` says
+    /// whether the other replicas list all their proxies.
     fn add(&mut self, summary: &Summary, earlier: u64, are_known: bool) {
         let counts =
             |proxy: &&Proxy| are_known || proxy.lost_ms.is_none() || proxy.role == ProxyRole::Gateway;
         for proxy in summary.proxies.iter().filter(counts) {
             let lost_ms = proxy.lost_ms.map(|ms| ms.saturating_add(earlier));
-            // Who has it says more than who lost it, and of two who lost it the one that had it last.
+            // A connected entry wins over a disconnected one, and a recent disconnect over an older one.
             if self.proxies.get(&proxy.pod).is_none_or(|known| lost_ms < known.lost_ms) {
                 self.proxies.insert(proxy.pod.clone(), Proxy { lost_ms, ..proxy.clone() });
             }
@@ -135,7 +136,7 @@ impl Merged {
         }
     }
 
-    /// In the order that a single summary has.
+    /// Builds the summary, sorted like a single replica's.
     fn into_summary(self) -> Summary {
         let mut proxies: Vec<Proxy> = self.proxies.into_values().collect();
         proxies.sort_by_key(is_well);

@@ -1,4 +1,4 @@
-//! Which summaries of another server are here already, so that it sends each of them once. Pure.
+//! Caches a peer's summaries, so that it sends each only once. Pure.
 
 use super::local_cache::Key;
 use super::merge::Piece;
@@ -9,12 +9,12 @@ use sealane_proto::servers::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The summaries that another server sent, by its connections, with their numbers there.
+/// The summaries received from one peer, by its connections, with its summary numbers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Known(BTreeMap<Key, (u64, Arc<Summary>)>);
 
 impl Known {
-    /// What that server need not send again.
+    /// The summaries that the peer need not resend.
     pub(super) fn holds(&self) -> Vec<pb::Holding> {
         let holding = |(key, (number, _)): (&Key, &(u64, _))| pb::Holding {
             cluster: key.0.0,
@@ -24,20 +24,20 @@ impl Known {
         self.0.iter().map(holding).collect()
     }
 
-    /// The summary of this number.
+    /// The cached summary for `key`, if it has this sequence number.
     pub(super) fn get(&self, key: Key, number: u64) -> Option<Arc<Summary>> {
         let (known, summary) = self.0.get(&key)?;
         (*known == number).then(|| summary.clone())
     }
 
-    /// It sent one. Servers of older versions give no number: what they sent is not found again.
+    /// Caches a summary. Older servers send no number, so theirs are not cached.
     pub(super) fn put(&mut self, key: Key, number: u64, summary: Arc<Summary>) {
         if number > 0 {
             self.0.insert(key, (number, summary));
         }
     }
 
-    /// Together with what was known before, for a server that did not come to the end of its answer: next time it gets further.
+    /// Adds the previous cache after an incomplete reply, so that the next reply gets further.
     pub(super) fn with(mut self, before: Known, most: usize) -> Known {
         let free = most.saturating_sub(self.0.len());
         for (key, known) in before.0.into_iter().take(free) {
@@ -47,12 +47,12 @@ impl Known {
     }
 }
 
-/// What another server says that it holds of the summaries here.
+/// The local summaries that a peer says it has cached.
 pub(super) fn held_there(holds: &[pb::Holding]) -> BTreeSet<(Key, u64)> {
     holds.iter().map(|one| ((ClusterId(one.cluster), one.connection), one.number)).collect()
 }
 
-/// A summary for another server, which may hold it.
+/// Encodes a summary for a peer, omitting the content if the peer has it cached.
 pub(super) fn to_wire(key: Key, piece: &Piece, there: &BTreeSet<(Key, u64)>) -> pb::HeldSummary {
     let is_there = there.contains(&(key, piece.number));
     pb::HeldSummary {

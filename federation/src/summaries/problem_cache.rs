@@ -7,14 +7,14 @@ use first_seen::Since;
 use sealane_core::diagnostics::problem::Problem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The problems that were found lately. Many ask at once, and find the same.
+/// Caches the latest diagnosis, so that concurrent requests share it.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     since: Mutex<Since>,
     pub(crate) latest: tokio::sync::Mutex<Latest>,
 }
 
-/// The problems that everybody has, and what they were found from.
+/// The problems common to all callers, and the observations they came from.
 #[derive(Debug, Default)]
 pub(crate) struct Latest {
     pub(crate) from: Arc<Collected>,

@@ -1,4 +1,4 @@
-//! Questions to any agent of the federation, over whichever server it is connected to.
+//! Routes a query to any agent of the federation, through the server that the agent is connected to.
 
 use super::agent_queries::{AskError, Bounds, Part};
 use super::local_cache::Key;
@@ -17,19 +17,19 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// How long an answer may take, to its last part.
+/// The timeout for a whole answer, including its last part.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long another server may take to say whether it passes a question on.
+/// The timeout for another server to accept or reject a forwarded query.
 const PASSED: Duration = Duration::from_secs(2);
 
 impl Summaries {
-    /// Puts a question to any agent of the federation, over whichever server it is connected to. Answers come in parts. The
-    /// question is over when its answer is dropped.
+    /// Sends a query to a cluster's agent, through the server that the agent is connected to. The answer is a stream of
+    /// parts. Dropping the stream cancels the query.
     ///
-    /// Of several replicas the one is asked that has the proxy which the question names.
+    /// If the agent has several replicas, the query goes to the replica that serves the proxy named in the query.
     ///
     /// # Errors
-    /// When too much is asked just now, or no such agent is connected to a server that answers.
+    /// Fails if too many queries are in flight, or if the agent is not connected to a responding server.
     pub async fn ask(
         &self,
         cluster: ClusterId,
@@ -53,10 +53,10 @@ impl Summaries {
         Err(failed)
     }
 
-    /// Puts a question to an agent that is connected to this server.
+    /// Sends a query to an agent that is connected to this server.
     ///
     /// # Errors
-    /// When there is none, or it is asked too much just now.
+    /// Fails if no such agent is connected, or if it has too many queries in flight.
     pub(crate) fn ask_here(&self, cluster: ClusterId, ask: Ask) -> Result<ReceiverStream<Part>, AskError> {
         let to = self.connection_to(cluster, pod(&ask)).ok_or(AskError::NoAgent)?;
         let (number, parts) = self.0.asking().ask(to, ask)?;
@@ -79,7 +79,7 @@ impl Summaries {
         }
     }
 
-    /// The connection of the replica that has this pod's proxy, else of any.
+    /// Returns the connection of the agent replica that serves this pod's proxy, or else of any replica.
     fn connection_to(&self, cluster: ClusterId, pod: Option<&str>) -> Option<Key> {
         let agents = self.0.asking().agents(cluster);
         let pieces = self.0.book().pieces(std::time::Instant::now());
@@ -88,7 +88,7 @@ impl Summaries {
     }
 }
 
-/// A question that was put over a connection here. It is forgotten with this.
+/// Guards a query sent over a local agent connection. Dropping the guard unregisters the query.
 struct Question {
     summaries: Summaries,
     number: u64,
@@ -100,7 +100,7 @@ impl Drop for Question {
     }
 }
 
-/// Which pod's proxy a question is for.
+/// Returns the pod whose proxy a query targets.
 fn pod(ask: &Ask) -> Option<&str> {
     let pod = match ask.kind.as_ref()? {
         ask::Kind::Call(call) => &call.proxy,
@@ -109,13 +109,14 @@ fn pod(ask: &Ask) -> Option<&str> {
     Some(pod.as_str()).filter(|pod| !pod.is_empty())
 }
 
-/// Whether the agent that said this has the proxy of a pod.
+/// Whether the agent's summary lists a connected proxy for the pod.
 fn names(summary: &Summary, pod: Option<&str>) -> bool {
     pod.is_some_and(|pod| summary.proxies.iter().any(|proxy| proxy.pod == pod && proxy.lost_ms.is_none()))
 }
 
-/// Which servers are asked, one after the other: first those whose agent has the proxy, then those that have an agent at all,
-/// this one before the others. An agent that connected just now may be at any of the rest. Who is silent is left out.
+/// Orders the servers to try: first those whose agent serves the proxy, then those with any agent of the cluster, with this
+/// server first in each group. The other servers come last, because an agent may have just connected to one. Unresponsive
+/// servers are skipped.
 fn order(
     holders: &[(ServerId, Arc<Summary>)],
     pod: Option<&str>,
@@ -132,7 +133,7 @@ fn order(
     ordered.into_iter().map(|(.., id)| id).collect()
 }
 
-/// Passes the parts of an answer on until the last one, the end of their time, or the end of whoever asked.
+/// Relays the parts of an answer until the last part arrives, the timeout expires or the requester disconnects.
 fn pass_on(
     mut parts: BoxStream<'static, Part>,
     patience: Duration,
@@ -164,7 +165,7 @@ fn pass_on(
                 patience.as_secs()
             )),
         };
-        // Whoever takes nothing any more is not told either.
+        // A requester that has stopped reading does not get the error.
         let _ = timeout(PASSED, to.send(Err(why))).await;
     });
     ReceiverStream::new(passed)

@@ -1,4 +1,4 @@
-//! How a server fares, as it says so itself.
+//! A server's report on its own health.
 
 use crate::identity::pki::Pki;
 use sealane_core::diagnostics::problem::Health;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the system may take to say how full a disk is. One that hangs is no reason for nobody to get an answer.
+/// Timeout for reading the disk usage. A hanging disk must not block responses.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// How far one clock is ahead of another, in milliseconds.
@@ -21,7 +21,7 @@ pub(super) fn ahead(clock: Millis, of: Millis) -> i64 {
     signed(clock.since(of)) - signed(of.since(clock))
 }
 
-/// What this server says of itself.
+/// Builds this server's health report.
 pub(super) fn own(
     raft: &RaftStatus,
     pki: &Pki,
@@ -73,16 +73,16 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> Health {
     }
 }
 
-/// Bytes of a disk.
+/// Disk space in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Space {
-    /// That this process can still write.
+    /// The space available to this process.
     free: u64,
-    /// All.
+    /// The total size.
     size: u64,
 }
 
-/// The disk of the server's log, looked at by one thread at a time.
+/// Polls the usage of the log's disk, on one thread at a time.
 #[derive(Debug, Clone)]
 pub(super) struct Disk(Arc<Looked>);
 
@@ -94,17 +94,17 @@ struct Looked {
 }
 
 impl Disk {
-    /// The disk that has this path.
+    /// Monitors the disk that holds `path`.
     pub(super) fn of(path: PathBuf) -> Self {
         Disk(Arc::new(Looked { path, last: Mutex::default(), looking: AtomicBool::new(false) }))
     }
 
-    /// How much space there is, or was when the disk last answered.
+    /// The current disk space, or the last known value if the poll is slow.
     pub(super) async fn space(&self) -> Space {
         if !self.0.looking.swap(true, Ordering::AcqRel) {
             let disk = self.0.clone();
             let look = tokio::task::spawn_blocking(move || disk.look());
-            // Where it takes longer it goes on, and what it finds is there for the next one who asks.
+            // After a timeout the poll continues, and its result serves the next caller.
             let _ = timeout(LOOK, look).await;
         }
         *self.0.last.lock().unwrap_or_else(PoisonError::into_inner)

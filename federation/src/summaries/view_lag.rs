@@ -1,4 +1,5 @@
-//! What of their views agents were sent, and for how long they have not applied it. Pure: time comes in.
+//! Tracks which view revisions were sent to agents, and for how long they have been unapplied. Pure: the caller passes the
+//! time.
 
 use super::local_cache::Key;
 use sealane_core::identity::ClusterId;
@@ -6,17 +7,18 @@ use sealane_core::time::Revision;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// What is sent within this time counts as sent at once.
+/// Revisions sent within this window share one entry.
 const TOGETHER: Duration = Duration::from_secs(1);
-/// How many times are kept for each connection. Of more, the oldest counts, and the newest.
+/// The maximum number of entries per connection. Beyond it, the oldest entries stay and the last entry takes the newest
+/// revision.
 const MOST: usize = 60;
 
-/// Revisions and when they were sent, by connection, oldest first.
+/// Sent revisions with their send times, by connection, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Sent(BTreeMap<Key, VecDeque<(Revision, Instant)>>);
 
 impl Sent {
-    /// Everything up to this revision was sent over a connection.
+    /// Records that everything up to `revision` was sent over a connection.
     pub(super) fn put(&mut self, now: Instant, key: Key, revision: Revision) {
         let sent = self.0.entry(key).or_default();
         let is_full = sent.len() >= MOST;
@@ -33,8 +35,8 @@ impl Sent {
         self.0.remove(&key);
     }
 
-    /// Since when each cluster has not applied what it was sent, by the revisions that their agents say they applied. Of several
-    /// replicas only one says so, over its own connection or to another server: that counts for all.
+    /// Returns since when each cluster has had unapplied revisions, given the revisions that the agents report as applied.
+    /// Only one replica of an agent reports this, possibly to another server, and its report counts for all replicas.
     pub(super) fn behind(
         &mut self,
         applied: impl Fn(ClusterId) -> Option<Revision>,
@@ -73,7 +75,7 @@ mod tests {
         }
         assert_eq!(sent.behind(|_| None), BTreeMap::new(), "nobody says what it applied");
         assert_eq!(sent.behind(|_| Some(revision(4))), BTreeMap::from([(EAST, at(5))]));
-        // Another replica connected later, and was sent all of it then.
+        // A second replica connects later and receives the whole view.
         sent.put(at(20), (EAST, 2), revision(9));
         assert_eq!(sent.behind(|_| Some(revision(4))), BTreeMap::from([(EAST, at(20))]));
         assert_eq!(sent.behind(|_| Some(revision(9))), BTreeMap::new());

@@ -1,4 +1,4 @@
-//! Who gets in: which requests need a token, and what a token makes of whoever shows it.
+//! Authentication and authorization for the web listener: which requests need a token, and which role a token grants.
 
 use super::Config;
 use crate::identity::jwks::{Issuers, Source};
@@ -16,25 +16,25 @@ use sealane_trust::oidc::{ExpectedPerson, Person, PersonRefusal};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Somebody whose token was verified.
+/// A user whose OIDC token was verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SignedIn {
-    /// What the issuer calls them.
+    /// The user's name, from the token.
     pub(crate) name: String,
-    /// What they may do.
+    /// The user's role.
     pub(crate) role: Role,
 }
 
-/// What somebody may do at this listener.
+/// A user's role on the web listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Read what the pages show.
+    /// May read everything that the web UI shows.
     Reader,
-    /// Download a backup and read a server's log, too.
+    /// May also download a backup and read a server's log.
     Administrator,
 }
 
-/// What decides.
+/// Verifies OIDC tokens and maps their groups to a role.
 #[derive(Debug)]
 pub(super) struct Door {
     pub(super) config: Config,
@@ -42,7 +42,7 @@ pub(super) struct Door {
     pub(super) source: Source,
 }
 
-/// Why somebody does not get in.
+/// The status and message of a rejected request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Closed(pub(super) StatusCode, pub(super) String);
 
@@ -55,7 +55,7 @@ impl Closed {
 impl IntoResponse for Closed {
     fn into_response(self) -> Response {
         let Closed(status, message) = self;
-        // A token says parts of it.
+        // Parts of the message come from the token, so it is sanitized.
         let text = format!("{}\n", one_line(message));
         let mut response = (status, [(CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response();
         let more = match status {
@@ -70,13 +70,13 @@ impl IntoResponse for Closed {
     }
 }
 
-/// Lets a request through, or says why not.
+/// Middleware that passes on authorized read requests and rejects all others.
 pub(super) async fn admit(State(door): State<Arc<Door>>, mut request: Request, next: Next) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let message = "only reads are served here".to_owned();
         return Closed(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
     }
-    // Load balancers have no token.
+    // Health checks need no token, because load balancers have none.
     if matches!(request.uri().path(), "/livez" | "/readyz") {
         return next.run(request).await;
     }
@@ -94,7 +94,7 @@ pub(super) async fn admit(State(door): State<Arc<Door>>, mut request: Request, n
     ending(next.run(request).await, expires)
 }
 
-/// Whether a role is enough for a path.
+/// Checks that the user's role allows the path.
 fn may(who: &SignedIn, path: &str) -> Result<(), Closed> {
     if path == "/api/v1/backup" && who.role != Role::Administrator {
         let message = "only members of a group of administrators may download a backup here";
@@ -103,13 +103,13 @@ fn may(who: &SignedIn, path: &str) -> Result<(), Closed> {
     Ok(())
 }
 
-/// The token of a request.
+/// Returns the bearer token of a request.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Ends a stream of events with the right to it.
+/// Ends a server-sent event stream when the token expires.
 fn ending(response: Response, expires: Millis) -> Response {
     let kind = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if !kind.is_some_and(|kind| kind.starts_with("text/event-stream")) {
@@ -120,7 +120,7 @@ fn ending(response: Response, expires: Millis) -> Response {
 }
 
 impl Door {
-    /// Who shows a token, and until when it counts.
+    /// Verifies a token. Returns the user and the token's expiry time.
     pub(super) async fn recognize(&self, token: Option<&str>) -> Result<(SignedIn, Millis), Closed> {
         let text = token.ok_or_else(|| {
             Closed::unauthorized("sign in first: this needs the header `Authorization: Bearer TOKEN`")
@@ -151,7 +151,7 @@ impl Door {
 }
 
 impl Config {
-    /// The most that somebody's groups allow.
+    /// Returns the highest role that a user's groups grant.
     pub(super) fn role(&self, groups: &[String]) -> Option<Role> {
         let is_among = |allowed: &[String]| groups.iter().any(|g| !g.is_empty() && allowed.contains(g));
         match () {

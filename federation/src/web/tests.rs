@@ -1,4 +1,4 @@
-//! The rules of the listener for teams, on a router that only says that it was reached.
+//! Tests authentication on the web listener, with a stub router behind it.
 
 use super::auth::Closed;
 use super::*;
@@ -32,7 +32,7 @@ fn config() -> Config {
     }
 }
 
-/// An issuer, and the door that knows its key.
+/// A test issuer, and an authenticator that knows its key.
 struct Bench {
     pair: EcdsaKeyPair,
     door: Arc<Door>,

@@ -1,6 +1,7 @@
-//! Where pages get what they show: from the status API in the same process, as whoever asks for the page.
+//! The data source of the pages: calls the status API in-process with the credentials of the page request.
 //!
-//! Law: a page shows what the API answers and nothing else, and everything in an answer was made visible here before a page sees it.
+//! Invariant: a page shows only what the API returns, and control characters in a response are escaped here before a page
+//! sees it.
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -17,14 +18,14 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use tower::ServiceExt;
 
-/// For how long an answer is given again: a hundred open browsers cost as much as one.
+/// How long a cached response is reused, so that a hundred open browsers cost as much as one.
 const KEPT: Duration = Duration::from_secs(1);
-/// When an answer is forgotten that nobody asks for: those of a large federation take much memory.
+/// An unused response is evicted after this time, because responses of a large federation take much memory.
 const UNUSED: Duration = Duration::from_secs(60);
-/// The longest answer that a page is made of.
+/// The maximum size of an API response used for a page.
 const MOST: usize = 256 << 20;
 
-/// What all pages share.
+/// The state shared by all pages: the API router and the response caches.
 #[derive(Clone)]
 pub(super) struct Pages(Arc<Shared>);
 
@@ -42,7 +43,7 @@ impl Pages {
     }
 }
 
-/// Why there is no answer, or no page.
+/// The error of a failed API call or page, with its HTTP status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,
@@ -59,7 +60,7 @@ impl Refusal {
 #[derive(Clone)]
 pub(super) struct CallerIdentity(pub(super) Extensions);
 
-/// Whoever asks for a page, and the way to the answers for them.
+/// A status API client that uses the credentials of the page request.
 pub(super) struct Asking {
     pages: Pages,
     who: Extensions,
@@ -76,33 +77,33 @@ impl FromRequestParts<Pages> for Asking {
 }
 
 impl Asking {
-    /// What the API answers under a path below /api/v1.
+    /// Sends a GET request for a path under /api/v1 and parses the response.
     pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(&self, path: &str) -> Result<T, Refusal> {
         let request = Request::get(format!("/api/v1/{path}")).body(Body::empty());
         let mut request =
             request.map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, error.to_string()))?;
         *request.extensions_mut() = self.who.clone();
-        // A router has an answer to everything.
+        // The router is infallible.
         let Ok(response) = self.pages.0.api.clone().oneshot(request).await;
         let status = response.status();
         let body = to_bytes(response.into_body(), MOST).await;
         let body = body.map_err(|error| defect(&error))?;
-        // Large answers take a while to read, and streams come first.
+        // Parsing a large response is slow and must not delay the streams.
         let read = tokio::task::spawn_blocking(move || read(status, &body)).await;
         read.map_err(|error| defect(&error))?
     }
 
-    /// All clusters, as of a moment ago.
+    /// Returns all clusters, from the cache if it is fresh.
     pub(super) async fn clusters(&self) -> Result<Arc<Clusters>, Refusal> {
         self.pages.0.clusters.get(self, "clusters").await
     }
 
-    /// All services, as of a moment ago.
+    /// Returns all services, from the cache if it is fresh.
     pub(super) async fn services(&self) -> Result<Arc<Services>, Refusal> {
         self.pages.0.services.get(self, "services").await
     }
 
-    /// Who calls whom, as of a moment ago.
+    /// Returns the traffic between clusters, from the cache if it is fresh.
     pub(super) async fn traffic(&self) -> Result<Arc<Traffic>, Refusal> {
         self.pages.0.traffic.get(self, "traffic").await
     }
@@ -113,10 +114,10 @@ fn defect(error: &dyn std::error::Error) -> Refusal {
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the server could not build this page: its log says why")
 }
 
-/// An answer that all who may read get alike.
+/// Caches an API response that is the same for all authorized readers.
 struct Kept<T>(Arc<Mutex<Given<T>>>);
 
-/// The last answer, and when it was asked for.
+/// The last response and the time it was fetched.
 type Given<T> = Option<(Instant, Answer<T>)>;
 type Answer<T> = Result<Arc<T>, Refusal>;
 
@@ -127,7 +128,7 @@ impl<T> Default for Kept<T> {
 }
 
 impl<T: DeserializeOwned + Send + Sync + 'static> Kept<T> {
-    /// One asks, and the others wait for the same answer; a refusal is kept, too.
+    /// Returns the cached response or fetches it. Concurrent callers share one fetch. Errors are cached too.
     async fn get(&self, asking: &Asking, path: &str) -> Answer<T> {
         let mut kept = self.0.lock().await;
         if let Some((at, answer)) = kept.as_ref()
@@ -143,7 +144,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Kept<T> {
     }
 }
 
-/// Forgets an answer once nobody has asked for it for a while.
+/// Evicts the cached response once it has been unused for `CACHE_IDLE_TIMEOUT`.
 async fn forget<T>(kept: Weak<Mutex<Given<T>>>) {
     let mut wait = UNUSED;
     loop {
@@ -159,12 +160,12 @@ async fn forget<T>(kept: Weak<Mutex<Given<T>>>) {
     }
 }
 
-/// For how much longer an answer of this age is kept; `None` for one that is forgotten.
+/// Returns the time until a response of this age is evicted, or `None` if it is due.
 fn left(age: Duration) -> Option<Duration> {
     UNUSED.checked_sub(age).filter(|left| !left.is_zero())
 }
 
-/// Reads an answer of the API, with everything in it made visible.
+/// Parses an API response and escapes the control characters in it.
 pub(super) fn read<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, Refusal> {
     let text = shown(&visible(String::from_utf8_lossy(body).into_owned()));
     if !status.is_success() {
@@ -174,8 +175,8 @@ pub(super) fn read<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Resu
     serde_json::from_str(&text).map_err(|error| defect(&error))
 }
 
-/// Lets each escape of a JSON text stand for itself, but for those of quotes, backslashes, slashes and ends of lines. What JSON
-/// escapes beside them is what a terminal obeys, and what makes a text read in another order than it has.
+/// Turns each escape sequence of a JSON text into literal text, except those for quotes, backslashes, slashes and newlines.
+/// The other escapes are terminal control characters and characters that change the text direction.
 fn shown(json: &str) -> String {
     let mut out = String::with_capacity(json.len() + 16);
     let mut rest = json;

@@ -1,5 +1,5 @@
-//! The files beside the pages: style, script and icon. They are part of the program, and each is served under its own hash, so that
-//! browsers ask for it once.
+//! Static assets: stylesheet, script and icon. They are embedded in the binary and served under their content hash, so
+//! browsers fetch each once.
 
 use super::api_client::Pages;
 use axum::Router;
@@ -29,7 +29,7 @@ pub(super) static ICON: Asset = Asset {
     hash: LazyLock::new(|| hash(include_str!("icon.svg"))),
 };
 
-/// One of the files.
+/// An embedded static file.
 pub(super) struct Asset {
     path: &'static str,
     kind: &'static str,
@@ -39,19 +39,20 @@ pub(super) struct Asset {
 
 fn hash(text: &str) -> String {
     sealane_trust::sha256(text.as_bytes())[..8].iter().fold(String::new(), |mut hash, byte| {
-        // Infallible: a String takes everything.
+        // Infallible: writing to a String cannot fail.
         let _ = write!(hash, "{byte:02x}");
         hash
     })
 }
 
 impl Asset {
-    /// Where it is, with its hash.
+    /// Returns the asset's URL, including its content hash.
     pub(super) fn url(&self) -> String {
         format!("{}?{}", self.path, *self.hash)
     }
 
-    /// While servers are upgraded, a page of one may ask another for its files: then nobody keeps what is not the same.
+    /// Builds the response, which is cacheable only if the requested hash matches. During a rolling upgrade, a page from one
+    /// server may request its assets from another.
     fn answer(&self, asked: Option<&str>) -> Response {
         let is_same = asked == Some(self.hash.as_str());
         let keep = if is_same { "public, max-age=31536000, immutable" } else { "no-store" };
@@ -60,7 +61,7 @@ impl Asset {
     }
 }
 
-/// The routes. Everybody may have these files: they say nothing of a federation.
+/// Returns the asset routes. They need no authentication, because the assets hold no federation data.
 pub(super) fn router() -> Router<Pages> {
     let route = |asset: &'static Asset| {
         get(move |RawQuery(asked): RawQuery| async move { asset.answer(asked.as_deref()) })

@@ -1,4 +1,4 @@
-//! Small parts that several pages are made of.
+//! Formatting helpers and HTML fragments shared by the pages.
 
 use super::api_client::Refusal;
 use maud::{Markup, html};
@@ -6,7 +6,7 @@ use sealane_core::time::Millis;
 use sealane_trust::clock::{self, spoken};
 use std::fmt::Write;
 
-/// How something is, worst first. Each has a word beside its colour.
+/// A health level, worst first. The UI always shows a label beside its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Health {
     Bad,
@@ -16,7 +16,7 @@ pub(super) enum Health {
 }
 
 impl Health {
-    /// The class that gives the colour.
+    /// The CSS class that sets the level's colour.
     pub(super) const fn class(self) -> &'static str {
         match self {
             Health::Bad => "bad",
@@ -26,7 +26,7 @@ impl Health {
         }
     }
 
-    /// The sign that tells it without a colour.
+    /// The symbol that shows the level without colour.
     pub(super) const fn sign(self) -> &'static str {
         match self {
             Health::Bad => "×",
@@ -37,38 +37,38 @@ impl Health {
     }
 }
 
-/// A word with the colour of a health.
+/// Renders a label in the colour of a health level.
 pub(super) fn mark(health: Health, word: &str) -> Markup {
     html! { span class={ "mark " (health.class()) } { (word) } }
 }
 
-/// A part of a URL, whatever it is made of.
+/// Percent-encodes text for use in a URL.
 pub(super) fn encoded(text: &str) -> String {
     let mut url = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             url.push(char::from(byte));
         } else {
-            // Infallible: a String takes everything.
+            // Infallible: writing to a String cannot fail.
             let _ = write!(url, "%{byte:02X}");
         }
     }
     url
 }
 
-/// The parameters that are given, as a URL ends with them.
+/// Builds a query string from the non-empty parameters.
 pub(super) fn query<'a>(given: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value.filter(|v| !v.is_empty())?)));
     let pairs: Vec<String> = given.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
     if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) }
 }
 
-/// What somebody typed, without what they did not mean.
+/// Returns a query parameter without surrounding whitespace; empty if it is absent.
 pub(super) fn typed(text: Option<&String>) -> &str {
     text.map_or("", |text| text.trim())
 }
 
-/// Where the page of a service is; `service` is NAMESPACE/NAME.
+/// Returns the URL of a service's page; `service` is NAMESPACE/NAME.
 pub(super) fn service_url(service: &str) -> String {
     let (namespace, name) = service.split_once('/').unwrap_or((service, ""));
     format!("/ui/services/{}/{}", encoded(namespace), encoded(name))
@@ -84,12 +84,12 @@ pub(super) fn service(name: &str) -> Markup {
     html! { a href=(service_url(name)) { (name) } }
 }
 
-/// Links with commas between them.
+/// Joins links with commas.
 pub(super) fn several(links: impl IntoIterator<Item = Markup>) -> Markup {
     html! { @for (place, link) in links.into_iter().enumerate() { @if place > 0 { ", " } (link) } }
 }
 
-/// An instant, with how far it is from now.
+/// Renders a timestamp, both relative to now and absolute.
 pub(super) fn instant(text: &str, now: Millis) -> Markup {
     let distance = clock::parse(text).map(|at| match at.since(now) {
         0 => format!("{} ago", spoken(now.since(at) / 1000)),
@@ -104,12 +104,12 @@ pub(super) fn instant(text: &str, now: Millis) -> Markup {
     }
 }
 
-/// A span of milliseconds that ended now.
+/// Formats an age in milliseconds as relative time.
 pub(super) fn ago(ms: Option<u64>) -> String {
     ms.map_or_else(|| "–".to_owned(), |ms| format!("{} ago", spoken(ms / 1000)))
 }
 
-/// Microseconds as people compare them.
+/// Formats a latency in microseconds with a readable unit.
 pub(super) fn waited(us: Option<u64>) -> String {
     match us {
         None => "–".to_owned(),
@@ -120,7 +120,7 @@ pub(super) fn waited(us: Option<u64>) -> String {
     }
 }
 
-/// Bytes as people compare them.
+/// Formats a byte count with a readable unit.
 pub(super) fn bytes(bytes: u64) -> String {
     match bytes {
         0..1_024 => format!("{bytes} B"),
@@ -130,13 +130,13 @@ pub(super) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// `1 cluster`, `3 clusters`.
+/// Formats a count with its noun: `1 cluster`, `3 clusters`.
 pub(super) fn count(n: usize, one: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{n} {one}s") }
 }
 
-/// Renders our own markup, in which commands and identifiers stand between backticks: a problem's next step, or built-in
-/// documentation. Never pass it a message, which may quote users' text.
+/// Renders Sealane's own text, in which backticks mark commands and identifiers: a problem's next step, or built-in
+/// documentation. Never pass a message, which may quote user input.
 pub(super) fn prose(text: &str) -> Markup {
     html! {
         @for (place, part) in text.split('`').enumerate() {
@@ -147,7 +147,7 @@ pub(super) fn prose(text: &str) -> Markup {
     }
 }
 
-/// A command to be copied. What is put into it is quoted for a shell.
+/// Renders a command for copying, with its arguments shell-quoted.
 pub(super) fn command(words: &[&str]) -> Markup {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
     let word = |word: &&str| match !word.is_empty() && word.chars().all(plain) {
@@ -158,7 +158,7 @@ pub(super) fn command(words: &[&str]) -> Markup {
     html! { code.command { (line.join(" ")) } }
 }
 
-/// Said in the place of a part of a page that is not known.
+/// Renders the note that replaces a page section whose data could not be fetched.
 pub(super) fn lacking(what: &str, refusal: &Refusal) -> Markup {
     html! { p.note { (what) " cannot be shown: " (refusal.message) } }
 }

@@ -1,4 +1,4 @@
-//! What every page has around it: head, ways to the other pages, and how current it is.
+//! The layout shared by all pages: head, navigation and freshness note.
 
 use super::api_client::Refusal;
 use super::assets;
@@ -9,11 +9,11 @@ use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use sealane_api::Freshness;
 
-/// Nothing from elsewhere, nothing inline, and nobody may put a page into a frame.
+/// The Content-Security-Policy: no external resources, no inline code and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// The pages that the others lead to.
+/// The sections of the navigation bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     Map,
@@ -35,16 +35,16 @@ impl Place {
     ];
 }
 
-/// A page.
+/// A page of the web UI, without the shared layout.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// Its heading, and what the browser calls it.
+    /// The page's heading and browser title.
     pub(super) title: String,
-    /// Which of the places it belongs to.
+    /// The navigation section that the page belongs to.
     pub(super) place: Place,
-    /// How current it is, where it shows what changes.
+    /// The freshness of the page's data; `None` for a static page.
     pub(super) freshness: Option<Freshness>,
-    /// What it shows below its heading.
+    /// The content below the heading.
     pub(super) content: Markup,
 }
 
@@ -99,7 +99,7 @@ impl IntoResponse for Page {
     }
 }
 
-/// How current a page is.
+/// Renders the revision and age of a page's data.
 fn current(freshness: &Freshness) -> Markup {
     html! {
         p.fresh {
@@ -116,7 +116,7 @@ fn current(freshness: &Freshness) -> Markup {
     }
 }
 
-/// The page in the place of one that there is not.
+/// Returns the error page for a failed request.
 pub(super) fn refused(refusal: &Refusal) -> Page {
     Page {
         title: "This page cannot be shown".to_owned(),

@@ -1,4 +1,4 @@
-//! The web UI: pages for people, rendered here from what the status API answers.
+//! The web UI: HTML pages rendered on the server from status API responses.
 //!
 //! Law: it only reads; a change is a command that a page shows for copying. Every view has a URL, and needs no script: one script
 //! fetches a page again when something changed. Nothing comes from elsewhere. What users wrote stays text: the templates escape it,
@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// on with its own requests to the API.
 pub type Authenticator = Arc<dyn Fn(&Extensions) -> Option<Extensions> + Send + Sync>;
 
-/// The pages below /ui/, and `api` for everything else.
+/// Returns a router that serves the pages under /ui/ and passes all other requests to `api`.
 pub fn router(authenticator: Authenticator, api: Router) -> Router {
     let pages = Router::new()
         .route("/ui/", get(pages::overview::page))

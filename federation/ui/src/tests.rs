@@ -1,4 +1,4 @@
-//! Every page with names that would be markup, and the map with few and many clusters.
+//! Tests HTML escaping on every page, and the map with few and many clusters.
 
 use super::api_client::read;
 use super::pages::{cluster, history, overview, problems, service, services, trust, what_if};
@@ -13,8 +13,8 @@ use std::sync::Arc;
 const NOW: Millis = Millis(1_795_261_234_567);
 const AT: &str = "2026-11-21T11:40:34Z";
 
-/// A name that no agent could give, as a defect might let it through: markup, quotes, control characters, another direction, and
-/// very long.
+/// Returns a name that only a bug could let through: very long, with markup, quotes, control characters and a text direction
+/// override.
 fn evil() -> String {
     format!(
         "<script>alert(1)</script>\"'&><img src=x onerror=alert(2)>\u{1b}[2J\u{7}\u{202e}txet{}",
@@ -22,12 +22,12 @@ fn evil() -> String {
     )
 }
 
-/// An answer, read as pages read them.
+/// Parses an API response as the pages do.
 fn answer<T: DeserializeOwned>(answer: &Value) -> T {
     read(StatusCode::OK, answer.to_string().as_bytes()).unwrap()
 }
 
-/// What a filter says, as the URL gives it.
+/// Parses the query parameters of a page.
 fn asked<T: DeserializeOwned>(asked: &Value) -> T {
     serde_json::from_value(asked.clone()).unwrap()
 }
@@ -139,7 +139,7 @@ fn on_every_page_of_services_what_users_wrote_is_text() {
         traffic: Ok(traffic_of(&evil)),
         explanation: Some(Ok(answer(&fresh(explanation)))),
     };
-    // What somebody typed comes by another way, and a browser does not obey control characters in an input.
+    // Typed input does not pass through the API, and browsers ignore control characters in an input field.
     is_text("service", service::render(&answers, "east", NOW));
 }
 
@@ -173,7 +173,7 @@ fn a_link_leads_nowhere_else_whatever_its_name_is() {
     assert!(!html.contains("href=\"javascript"), "{html}");
 }
 
-/// So many clusters in so many regions; the last one is withdrawn.
+/// Builds page data with the given numbers of clusters and regions. The last cluster is withdrawn.
 fn federation(clusters: usize, regions: usize) -> overview::Answers {
     let one = |n: usize| {
         let to = json!([{"to": "c0000", "verdict": if n == 1 { "down" } else { "up" }, "since": AT, "rtt_us": null}]);
@@ -200,7 +200,7 @@ fn the_map_has_few_places_however_many_clusters_there_are() {
         (html.matches("<circle").count(), worst)
     };
     assert_eq!(drawn(3, 1, json!({})), (3, "c0002".to_owned()));
-    // By region, then the worst of one region.
+    // Grouped by region, then the worst clusters of one region.
     assert_eq!(drawn(300, 4, json!({})), (4, "c0299".to_owned()));
     assert_eq!(drawn(300, 4, json!({"region": "r3"})), (16, "c0299".to_owned()));
     assert_eq!(drawn(300, 1, json!({"q": "C001"})), (10, "c0010".to_owned()));

@@ -1,4 +1,4 @@
-//! Admissions: clusters that may join by tokens of their own issuers.
+//! Protobuf conversions for admissions, which let clusters join with tokens from their own issuers.
 
 use super::field::{at_most, hash, list, map, name, optional, optional_name, present, to_list};
 use super::{Invalid, Wire, WireEnum, wire_enum};

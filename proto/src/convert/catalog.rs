@@ -1,4 +1,4 @@
-//! Changes to a cluster's catalog, and what they are answered.
+//! Conversions of catalog changes and their results.
 
 use super::field::{at_most, inner, list, name, names, present, set, texts, to_list};
 use super::{Invalid, Wire, WireEnum, wire_enum};
@@ -9,7 +9,7 @@ use sealane_core::reply::{CatalogResult, Refusal, RefusalCode};
 use sealane_core::state::LaneVerdict;
 use wire::catalog_change::Kind;
 
-/// The most endpoints in one change; more come in further changes.
+/// The maximum number of endpoints in one change. Larger sets are split into several changes.
 pub const MAX_ENDPOINTS: usize = 100;
 
 wire_enum!(LaneVerdict, wire::LaneVerdict, [Up, Down]);

@@ -1,4 +1,4 @@
-//! Commands: entries of the log.
+//! Protobuf conversions for commands, the entries of the replicated log.
 
 use super::admission;
 use super::field::{hash, id, inner, list, name, optional, optional_name, present, to_list};
@@ -9,12 +9,12 @@ use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, Ser
 use sealane_core::state::{Grant, Limits, Server, TokenScope};
 use sealane_core::time::Millis;
 
-/// The id of a server, never 0.
+/// Validates a server ID, which must not be 0.
 pub(super) fn server_id(number: u64, field: &str) -> Result<ServerId, Invalid> {
     if number == 0 { Err(Invalid::new(field, "must not be 0")) } else { Ok(ServerId(number)) }
 }
 
-/// Refuses what only a newer version understands.
+/// Rejects data that needs a newer version than this build supports.
 pub(super) fn version(min_version: u32, understood: u32) -> Result<(), Invalid> {
     if min_version == 0 {
         return Err(Invalid::new("min_version", "must not be 0"));
@@ -121,7 +121,7 @@ impl Wire for TokenScope {
                 exports: present(m.exports, "cluster.exports")?,
                 imports: present(m.imports, "cluster.imports")?,
             }),
-            // 0 in a command: `apply` gives the id.
+            // The id is 0 in a command, because `apply` assigns it.
             Kind::Server(number) => Ok(TokenScope::Server { id: ServerId(number) }),
             Kind::Member(number) => Ok(TokenScope::Member { id: ClusterId(number) }),
         }

@@ -1,4 +1,4 @@
-//! Endpoints, gateways, localities and trust bundles.
+//! Protobuf conversions for endpoints, gateways, localities and trust bundles.
 
 use super::field::{
     address, address_bytes, at_most, inner, map, name, optional_name, optional_port, port, present,
@@ -10,9 +10,9 @@ use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::PortName;
 use std::collections::BTreeMap;
 
-/// The most roots in a bundle.
+/// The maximum number of roots in a bundle.
 const MAX_ROOTS: usize = 8;
-/// The longest root, in bytes.
+/// The maximum size of a root certificate, in bytes.
 const MAX_ROOT: usize = 8 * 1024;
 
 impl Wire for Locality {
@@ -33,7 +33,7 @@ impl Wire for Locality {
     }
 }
 
-/// Target ports by name.
+/// Converts target port messages to a map by port name.
 pub(super) fn targets(
     messages: Vec<wire::PortTarget>,
     field: &str,
@@ -41,7 +41,7 @@ pub(super) fn targets(
     map(messages.into_iter().map(|m| Ok((name(&m.name, "name")?, port(m.port, "port")?))), field)
 }
 
-/// The messages of target ports.
+/// Converts target ports to protobuf messages.
 pub(super) fn to_targets(ports: &BTreeMap<PortName, u16>) -> Vec<wire::PortTarget> {
     ports
         .iter()
@@ -167,7 +167,7 @@ impl Wire for Bundle {
     }
 }
 
-/// An `Arc` around a value, from its message.
+/// Decodes a nested message into an `Arc`.
 pub(super) fn shared<T: Wire>(message: T::Message, field: &str) -> Result<std::sync::Arc<T>, Invalid> {
     inner(message, field).map(std::sync::Arc::new)
 }

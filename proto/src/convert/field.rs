@@ -1,4 +1,4 @@
-//! Single fields: names, numbers, addresses, hashes, lists.
+//! Validation of single fields: names, numbers, addresses, hashes and lists.
 
 use super::{Invalid, Wire};
 use sealane_core::name::NameError;
@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// A name, an id or another value that is made by parsing.
+/// Parses a name, an id or a similar text field.
 ///
 /// # Errors
-/// When the text breaks the rule of its kind.
+/// Fails if the text is invalid for its type.
 pub fn name<T: FromStr<Err = NameError>>(text: &str, field: &str) -> Result<T, Invalid> {
     text.parse().map_err(|e: NameError| Invalid::new(field, e.to_string()))
 }
 
-/// A name that may be absent.
+/// Parses an optional name.
 ///
 /// # Errors
-/// When it is there and breaks the rule of its kind.
+/// Fails if the name is present and invalid.
 pub fn optional_name<T: FromStr<Err = NameError>>(
     text: Option<&str>,
     field: &str,
@@ -26,10 +26,10 @@ pub fn optional_name<T: FromStr<Err = NameError>>(
     text.map(|t| name(t, field)).transpose()
 }
 
-/// A TCP or UDP port, never 0.
+/// Validates a TCP or UDP port number, which must not be 0.
 ///
 /// # Errors
-/// When it is 0 or above 65535.
+/// Fails if the port is 0 or above 65535.
 pub fn port(number: u32, field: &str) -> Result<u16, Invalid> {
     match u16::try_from(number) {
         Ok(port) if port != 0 => Ok(port),
@@ -37,18 +37,18 @@ pub fn port(number: u32, field: &str) -> Result<u16, Invalid> {
     }
 }
 
-/// A port that may be absent.
+/// Validates an optional port number.
 ///
 /// # Errors
-/// When it is there and 0 or above 65535.
+/// Fails if the port is present and is 0 or above 65535.
 pub fn optional_port(number: Option<u32>, field: &str) -> Result<Option<u16>, Invalid> {
     number.map(|n| port(n, field)).transpose()
 }
 
-/// An IP address from 4 or 16 bytes.
+/// Decodes an IP address from 4 or 16 bytes.
 ///
 /// # Errors
-/// When it has another length.
+/// Fails for any other length.
 pub fn address(bytes: &[u8], field: &str) -> Result<IpAddr, Invalid> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Ok(IpAddr::from(v4));
@@ -58,7 +58,7 @@ pub fn address(bytes: &[u8], field: &str) -> Result<IpAddr, Invalid> {
         .map_err(|_| Invalid::new(field, format!("must be 4 or 16 bytes, not {}", bytes.len())))
 }
 
-/// An IP address as 4 or 16 bytes.
+/// Encodes an IP address as 4 or 16 bytes.
 #[must_use]
 pub fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {
@@ -67,18 +67,18 @@ pub fn address_bytes(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// A SHA-256.
+/// Decodes a SHA-256 hash.
 ///
 /// # Errors
-/// When it is not 32 bytes.
+/// Fails unless the hash has 32 bytes.
 pub fn hash(bytes: &[u8], field: &str) -> Result<Hash, Invalid> {
     sized(bytes, field)
 }
 
-/// The bytes of an id.
+/// Decodes a 16-byte ID.
 ///
 /// # Errors
-/// When they are not 16.
+/// Fails unless the id has 16 bytes.
 pub fn id(bytes: &[u8], field: &str) -> Result<[u8; 16], Invalid> {
     sized(bytes, field)
 }
@@ -87,34 +87,34 @@ fn sized<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], Invalid> 
     bytes.try_into().map_err(|_| Invalid::new(field, format!("must be {N} bytes, not {}", bytes.len())))
 }
 
-/// A message that must be there.
+/// Converts a required message field.
 ///
 /// # Errors
-/// When it is missing or invalid itself.
+/// Fails if the field is missing or invalid.
 pub fn present<T: Wire>(message: Option<T::Message>, field: &str) -> Result<T, Invalid> {
     inner(message.ok_or_else(|| Invalid::missing(field))?, field)
 }
 
-/// A message that may be absent.
+/// Converts an optional nested message to its domain type.
 ///
 /// # Errors
-/// When it is there and invalid.
+/// Fails if the field is present and invalid.
 pub fn optional<T: Wire>(message: Option<T::Message>, field: &str) -> Result<Option<T>, Invalid> {
     message.map(|m| inner(m, field)).transpose()
 }
 
-/// A message inside another.
+/// Converts a nested message to its domain type. Errors get `field` as a path prefix.
 ///
 /// # Errors
-/// When it is invalid; the path then begins with `field`.
+/// Fails if the message is invalid. The error's path starts with `field`.
 pub fn inner<T: Wire>(message: T::Message, field: &str) -> Result<T, Invalid> {
     T::from_wire(message).map_err(|e| e.within(field))
 }
 
-/// A list of messages, in order.
+/// Converts a list of messages to domain values, in order.
 ///
 /// # Errors
-/// When one of them is invalid; the path then names its place.
+/// Fails if an element is invalid. The error's path includes its index.
 pub fn list<T: Wire>(messages: Vec<T::Message>, field: &str) -> Result<Vec<T>, Invalid> {
     messages
         .into_iter()
@@ -123,23 +123,23 @@ pub fn list<T: Wire>(messages: Vec<T::Message>, field: &str) -> Result<Vec<T>, I
         .collect()
 }
 
-/// The messages of a list of values.
+/// Converts domain values to a list of protobuf messages.
 pub fn to_list<'a, T: Wire + 'a>(values: impl IntoIterator<Item = &'a T>) -> Vec<T::Message> {
     values.into_iter().map(Wire::to_wire).collect()
 }
 
-/// A set of messages.
+/// Converts a list of messages to a set of domain values.
 ///
 /// # Errors
-/// When one of them is invalid, or two are the same.
+/// Fails if an element is invalid or duplicated.
 pub fn set<T: Wire + Ord>(messages: Vec<T::Message>, field: &str) -> Result<BTreeSet<T>, Invalid> {
     unique(list(messages, field)?, field)
 }
 
-/// A set of names.
+/// Parses a list of strings into a set of names.
 ///
 /// # Errors
-/// When one of them breaks its rule, or two are the same.
+/// Fails if a name is invalid or duplicated.
 pub fn names<T: FromStr<Err = NameError> + Ord>(
     texts: &[String],
     field: &str,
@@ -152,7 +152,7 @@ pub fn names<T: FromStr<Err = NameError> + Ord>(
     unique(parsed, field)
 }
 
-/// The texts of names.
+/// Converts names to strings.
 pub(crate) fn texts<'a, T: ToString + 'a>(names: impl IntoIterator<Item = &'a T>) -> Vec<String> {
     names.into_iter().map(ToString::to_string).collect()
 }
@@ -163,7 +163,7 @@ fn unique<T: Ord>(values: Vec<T>, field: &str) -> Result<BTreeSet<T>, Invalid> {
     if set.len() == count { Ok(set) } else { Err(Invalid::new(field, "names one thing twice")) }
 }
 
-/// A map, from pairs that were read already.
+/// Collects converted pairs into a map, rejecting duplicate keys.
 pub(crate) fn map<K: Ord, V>(
     pairs: impl Iterator<Item = Result<(K, V), Invalid>>,
     field: &str,
@@ -178,7 +178,7 @@ pub(crate) fn map<K: Ord, V>(
     Ok(map)
 }
 
-/// A list of no more than `max`.
+/// Checks that a list has at most `max` elements.
 pub(crate) fn at_most<T>(values: &[T], max: usize, field: &str) -> Result<(), Invalid> {
     if values.len() <= max {
         return Ok(());

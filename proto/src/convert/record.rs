@@ -1,4 +1,4 @@
-//! Records: the state, one by one, as the store and snapshots hold it.
+//! Conversions of state records, as held in the store and in snapshots.
 
 use super::command::{server_id, version};
 use super::endpoint::shared;
@@ -16,16 +16,16 @@ use sealane_core::state::{
 use sealane_core::time::Millis;
 use std::sync::Arc;
 
-/// The version of the set of records that this build writes and understands.
+/// The newest record version that this build reads and writes.
 ///
 /// 2: admissions, and the UID of a cluster.
 ///
-/// 3: clusters that were admitted again, and tokens for that; how much state a server can hold.
+/// 3: readmitted clusters and their tokens, and a server's state capacity.
 ///
-/// 4: admissions that follow objects.
+/// 4: admissions managed by Admission objects.
 pub(super) const VERSION: u32 = 4;
 
-/// The lowest version that has all of a record: what says nothing new is read by older builds.
+/// The lowest version that can represent the record, so that older builds can read records without new fields.
 fn needed(record: &Record) -> u32 {
     match record {
         Record::Cluster(cluster) if cluster.generation > 0 => 3,

@@ -1,4 +1,4 @@
-//! What commands are answered.
+//! Conversions of command replies.
 
 use super::command::server_id;
 use super::field::{id, inner, name};

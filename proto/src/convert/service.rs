@@ -1,4 +1,4 @@
-//! Services, ports and exports; time and names of services.
+//! Conversions of revisions, service keys, ports and exports.
 
 use super::field::{name, names, port, texts, to_list};
 use super::{Invalid, Wire, WireEnum, field, wire_enum};
@@ -64,7 +64,7 @@ impl Wire for Port {
     }
 }
 
-/// IP families, in order.
+/// Decodes a list of IP families, in order.
 pub(super) fn families(numbers: &[i32], field: &str) -> Result<Vec<IpFamily>, Invalid> {
     numbers.iter().enumerate().map(|(i, n)| IpFamily::from_number(*n, &format!("{field}[{i}]"))).collect()
 }

@@ -1,6 +1,6 @@
-//! Summaries: what proxies experience, as proxies tell their agent and agents tell the servers.
+//! Conversions of connection stats, which proxies report to their agent and agents to the servers.
 //!
-//! Whoever reads them keeps them in memory, so all of it is bounded: the whole message, each list and each text.
+//! Receivers keep these in memory, so the message, each list and each text have a size limit.
 
 use super::field::{at_most, list, name, optional, present, texts, to_list};
 use super::{Invalid, Wire, WireEnum, wire_enum};
@@ -14,9 +14,9 @@ use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 
-/// The most bytes that one proxy tells at a time.
+/// The maximum size of one proxy's report.
 const MAX_EXPERIENCE: usize = 512 * 1024;
-/// The most entries of one list.
+/// The maximum number of entries in one list.
 const MOST: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
@@ -245,7 +245,8 @@ impl Wire for Unknown {
     }
 }
 
-/// Whether this version knows the reason and the side: a newer one may tell of others, and the rest of what it says counts.
+/// Whether this version knows the failure's reason and side. Unknown entries from a newer version are skipped, and the rest
+/// of the report is used.
 fn is_known(failure: &wire::Failure) -> bool {
     wire::Reason::try_from(failure.reason).is_ok() && has_side(failure.side)
 }

@@ -68,7 +68,7 @@ proptest! {
     }
 }
 
-/// Nothing panics, and whatever is taken is taken whole.
+/// Checks that decoding never panics and never returns a partial value.
 fn garbage(bytes: &[u8]) {
     fn stable<T: Wire + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
         if let Ok(value) = T::decode(bytes) {
@@ -171,7 +171,7 @@ fn what_a_newer_version_wrote_says_that_this_one_is_too_old() {
         )
     );
 
-    // A variant of a newer version is a field that prost drops: an empty oneof.
+    // prost drops a variant from a newer version as an unknown field, which leaves the oneof empty.
     let (field, rule) = refused::<Command>(command(vec![types::v1::CatalogChange { kind: None }]));
     assert_eq!(field, "catalog.changes[0].kind");
     assert!(rule.contains("too old"), "{rule}");

@@ -1,4 +1,4 @@
-//! Views: what a cluster receives.
+//! Conversions of views.
 
 use super::endpoint::{shared, targets, to_targets};
 use super::field::{
@@ -160,7 +160,7 @@ fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, Unreached), Inv
     Ok((name(&m.cluster, "cluster")?, Unreached::from_number(m.exactly, "exactly").unwrap_or(known)))
 }
 
-/// The nearest reason that the first release has: an agent of it refuses a whole view for one that it does not know.
+/// The closest reason that the first release knows. Its agents reject a whole view that has an unknown reason.
 fn at_first(why: Unreached) -> Unreached {
     match why {
         Unreached::NoGateway | Unreached::NoPort | Unreached::ClusterWithdrawn => why,
@@ -174,7 +174,7 @@ fn at_first(why: Unreached) -> Unreached {
     }
 }
 
-/// Without whether it drains, which the list says that it is in.
+/// `draining` is not encoded here: the list that holds the candidate implies it.
 impl Wire for Candidate {
     type Message = wire::Candidate;
 

@@ -1,4 +1,4 @@
-//! What proxies experience.
+//! Proptest strategies for connection stats.
 
 use super::{label, millis, revision, service, text};
 use proptest::collection::vec;
@@ -97,7 +97,7 @@ fn range() -> impl Strategy<Value = Cidr> {
     })
 }
 
-/// What an agent tells of its cluster.
+/// An agent's summary of its cluster.
 pub fn summary() -> impl Strategy<Value = Summary> {
     let lists = (vec(failure(), 0..3), vec(traffic(), 0..3), vec(unread(), 0..3), vec(unknown(), 0..3));
     let proxies = (vec(proxy(), 0..3), any::<u32>());
@@ -124,7 +124,7 @@ pub fn summary() -> impl Strategy<Value = Summary> {
     )
 }
 
-/// What a proxy tells its agent.
+/// A proxy's connection stats.
 pub fn experience() -> impl Strategy<Value = Experience> {
     (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text()).prop_map(
         |(failures, traffic, not_after, version)| Experience { failures, traffic, not_after, version },

@@ -1,9 +1,9 @@
-//! `sealane capture`: writes the rules by which the kernel leads a pod's connections to its sidecar.
+//! `sealane capture`: installs the nftables rules that redirect a pod's connections to its sidecar.
 //!
 //! It runs once, as the pod's first init container, and is the only part of a sidecar with a right (CAP_NET_ADMIN, in the network of
 //! the pod alone). What the rules say is `rules`, how the kernel is told is `nfnetlink`: both are pure. This file has the socket.
 //!
-//! Law: all rules come into force at once, or none does. Who runs it again replaces them.
+//! Invariant: the rules are applied atomically. A second run replaces them.
 
 mod nfnetlink;
 mod rules;
@@ -20,23 +20,23 @@ use sealane_core::net::cidr::Cidr;
 use std::num::NonZeroU16;
 use std::{fs, io};
 
-/// Room for the answers that the kernel gives at a time: each is a header and, for a refusal, the message that it refuses.
+/// The buffer for the kernel's replies. Each is a header, followed by the rejected message in case of an error.
 const ANSWER: usize = 64 * 1024;
 
-/// Where the kernel lists a pod's IPv6 addresses; it has no such file where IPv6 is turned off.
+/// The file that lists a pod's IPv6 addresses. It is missing if IPv6 is disabled.
 const IPV6: &str = "/proc/net/if_inet6";
 
-/// What to say where the kernel does not take the rules.
+/// The advice for when the kernel rejects the rules.
 const WAY_OUT: &str =
     "the annotation sealane.dev/capture: explicit of the pod, or of its namespace, does without these rules";
 
-/// `sealane capture`.
+/// Arguments of `sealane capture`.
 #[derive(Debug, Args)]
 pub struct CaptureArgs {
-    /// The port of the sidecar's --capture.
+    /// The sidecar's --capture port.
     #[arg(long, value_name = "PORT")]
     pub to_port: NonZeroU16,
-    /// The user that the sidecar runs as: its own connections are not captured.
+    /// The user ID of the sidecar, whose own connections are not captured.
     #[arg(long, value_name = "UID")]
     pub except_user: u32,
     /// Capture connections to this range of addresses. Repeat the option for several ranges.
@@ -48,26 +48,26 @@ pub struct CaptureArgs {
     /// Do not capture connections to this port. Repeat the option for several ports.
     #[arg(long = "exclude-port", value_name = "PORT")]
     pub excluded_ports: Vec<NonZeroU16>,
-    /// Capture what the sidecar sends from this port all the same: that of its --test-capture.
+    /// Capture connections from this source port even though they are the sidecar's: the port of its --test-capture.
     #[arg(long, value_name = "PORT")]
     pub test_port: Option<NonZeroU16>,
-    /// The port of the sidecar's --inbound. While the sidecar restarts, other proxies wait for it there, as the pod's own
-    /// connections do.
+    /// The port of the sidecar's --inbound. While the sidecar restarts, connections of other proxies to it wait, as the
+    /// pod's own connections do.
     #[arg(long, value_name = "PORT")]
     pub peer_port: Option<NonZeroU16>,
-    /// Also capture what others send to the pod, and lead it to this port: that of the sidecar's --capture-inbound.
+    /// Also capture inbound connections, and redirect them to this port: that of the sidecar's --capture-inbound.
     #[arg(long, value_name = "PORT")]
     pub inbound_to_port: Option<NonZeroU16>,
-    /// Do not capture what others send to this port of the pod. Repeat the option for several ports. Those at which the sidecar
-    /// serves others must be among them.
+    /// Do not capture inbound connections to this port. Repeat the option for several ports. The sidecar's own listening
+    /// ports must be among them.
     #[arg(long = "exclude-inbound-port", value_name = "PORT", requires = "inbound_to_port")]
     pub excluded_inbound_ports: Vec<NonZeroU16>,
 }
 
-/// Writes the rules.
+/// Installs the nftables capture rules.
 ///
 /// # Errors
-/// When the kernel refuses them.
+/// Fails if the kernel rejects the rules.
 pub fn write(args: &CaptureArgs) -> Result<()> {
     let inbound = args.inbound_to_port.map(|port| Inbound {
         port: port.get(),
@@ -88,12 +88,12 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
     tell(&batch).with_context(|| format!("cannot redirect this pod's connections to its sidecar ({WAY_OUT})"))
 }
 
-/// Whether others reach the pod by IPv6. Each line ends with the name of an interface that has an address.
+/// Whether the pod has an IPv6 address other than loopback. Each line ends with an interface name.
 fn has_ipv6(list: &str) -> bool {
     list.lines().any(|line| line.split_whitespace().next_back().is_some_and(|interface| interface != "lo"))
 }
 
-/// Sends the batch, and reads what the kernel says to each message.
+/// Sends the batch, and reads the kernel's acknowledgement of each message.
 fn tell(batch: &nfnetlink::Batch) -> Result<()> {
     let family = AddressFamily::NETLINK;
     let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER));
@@ -104,7 +104,7 @@ fn tell(batch: &nfnetlink::Batch) -> Result<()> {
     ensure!(sent == batch.bytes.len(), "the kernel took only a part of the rules");
     let mut buffer = vec![0_u8; ANSWER];
     loop {
-        // The kernel has done all of it, and answered, before `send` returns: who waited here would wait for ever.
+        // The kernel processes and answers the batch before `send` returns, so a blocking read could hang forever.
         let (_, length) = match recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT) {
             Ok(received) => received,
             Err(Errno::INTR) => continue,

@@ -1,10 +1,10 @@
-//! How nftables is spoken to: netlink messages in a batch, which the kernel takes as a whole or not at all.
+//! Encodes nftables netlink messages as a batch, which the kernel applies atomically.
 //!
-//! Numbers of headers are in the machine's own order, those of nftables in the network's. What the messages say is `rules`.
+//! Header fields use host byte order, and nftables values use network byte order.
 
 use std::collections::BTreeMap;
 
-/// What every number below is from: `linux/netlink.h`, `linux/netfilter/nfnetlink.h`.
+/// These constants are from `linux/netlink.h` and `linux/netfilter/nfnetlink.h`.
 const REQUEST: u16 = 0x1;
 const ACKNOWLEDGE: u16 = 0x4;
 const ERROR: u16 = 0x2;
@@ -12,15 +12,15 @@ const BEGIN: u16 = 0x10;
 const END: u16 = 0x11;
 const NFTABLES: u8 = 10;
 const NESTED: u16 = 0x8000;
-/// The length of a message's own header, without that of netfilter.
+/// The length of the netlink header, without the netfilter header.
 const HEADER: usize = 16;
 
-/// Attributes, one after the other.
+/// A sequence of netlink attributes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Attributes(pub(super) Vec<u8>);
 
 impl Attributes {
-    /// With a further one, of any bytes.
+    /// Appends an attribute with raw bytes.
     pub(super) fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
         let length = u16::try_from(4 + value.len()).expect("rules of ours are much shorter than 64 KiB");
         self.0.extend(length.to_ne_bytes());
@@ -30,54 +30,54 @@ impl Attributes {
         self
     }
 
-    /// With a number.
+    /// Appends a 32-bit attribute.
     pub(super) fn number(self, kind: u16, value: u32) -> Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// With a text.
+    /// Appends a string attribute.
     pub(super) fn text(self, kind: u16, value: &str) -> Self {
         self.bytes(kind, &[value.as_bytes(), &[0]].concat())
     }
 
-    /// With attributes inside.
+    /// Appends a nested attribute.
     pub(super) fn nested(self, kind: u16, value: &Attributes) -> Self {
         self.bytes(kind | NESTED, &value.0)
     }
 }
 
-/// Everything begins at a multiple of four.
+/// Pads to the four-byte alignment of netlink.
 fn pad(bytes: &mut Vec<u8>) {
     bytes.resize(bytes.len().next_multiple_of(4), 0);
 }
 
-/// One thing that is made or deleted.
+/// A message that creates or deletes one nftables object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Message {
-    /// What it is about, for people.
+    /// A description for error messages.
     pub(super) name: &'static str,
-    /// What is to be done, as nftables counts it.
+    /// The nftables message type.
     pub(super) kind: u8,
-    /// How.
+    /// The netlink flags.
     pub(super) flags: u16,
-    /// Of which protocol.
+    /// The address family.
     pub(super) family: u8,
-    /// With what.
+    /// The message's attributes.
     pub(super) attributes: Attributes,
 }
 
-/// What is sent.
+/// An encoded batch of messages.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Batch {
-    /// All of it.
+    /// The encoded bytes.
     pub(super) bytes: Vec<u8>,
-    /// The number of the last message that is answered.
+    /// The sequence number of the last message that is acknowledged.
     pub(super) last: u32,
-    /// What each message is about, by its number.
+    /// The description of each message, by sequence number.
     pub(super) names: BTreeMap<u32, &'static str>,
 }
 
-/// Puts messages into a batch; each is to be answered.
+/// Encodes messages as a batch, and requests an acknowledgement for each.
 pub(super) fn batch(messages: &[Message]) -> Batch {
     let mut batch = Batch { bytes: Vec::new(), last: 0, names: BTreeMap::new() };
     let bounds = u16::from(NFTABLES).to_be_bytes();
@@ -105,23 +105,23 @@ fn put(
     bytes.extend(kind.to_ne_bytes());
     bytes.extend(flags.to_ne_bytes());
     bytes.extend(sequence.to_ne_bytes());
-    // The kernel knows who sends it.
+    // The sender's port ID is left 0: the kernel knows the sender.
     bytes.extend([0; 4]);
     bytes.extend([family, 0]);
     bytes.extend(resource);
     bytes.extend(attributes);
 }
 
-/// What the kernel says to one message.
+/// The kernel's acknowledgement of one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Answer {
-    /// Why it is refused, as a number of the system; 0 where it is not.
+    /// The errno; 0 on success.
     pub(super) error: i32,
-    /// The message's number. That of the batch's begin stands for all.
+    /// The message's sequence number. That of the batch's begin message refers to the whole batch.
     pub(super) sequence: u32,
 }
 
-/// Reads answers; what is no answer is passed over.
+/// Parses acknowledgements, and skips other messages.
 pub(super) fn answers(mut bytes: &[u8]) -> Vec<Answer> {
     let mut found = Vec::new();
     while let Some((header, rest)) = bytes.split_first_chunk::<HEADER>() {

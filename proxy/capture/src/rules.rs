@@ -1,11 +1,10 @@
-//! What the rules say, for each family of addresses that has something to capture.
+//! The nftables rules, for each address family that has something to capture.
 //!
-//! - Outbound TCP to the captured ranges goes to the sidecar, but for what the sidecar itself sends, what stays in the pod, and what
-//!   is excluded.
-//! - Where it is asked for, inbound TCP goes to the sidecar too, but for what comes from the pod itself and for excluded ports.
-//! - While the sidecar restarts, nobody listens where connections are led to, nor where other proxies connect. The kernel would
-//!   refuse them at once. Its first refusal to a caller is dropped, so that the caller's kernel asks again a second later; the second
-//!   refusal counts.
+//! - Outbound TCP to the captured ranges is redirected to the sidecar, except the sidecar's own traffic, pod-local traffic
+//!   and exclusions.
+//! - If enabled, inbound TCP is redirected too, except pod-local traffic and excluded ports.
+//! - While the sidecar restarts, its ports have no listener, and the kernel would refuse connections at once. The first RST
+//!   to a caller is dropped, so that its kernel retransmits the SYN a second later. The second RST is delivered.
 
 use super::nfnetlink::{Attributes, Message};
 use sealane_core::net::cidr::Cidr;
@@ -18,11 +17,11 @@ const INBOUND: &str = "inbound";
 const RESTART: &str = "restart";
 const WAITED: &str = "waited";
 
-/// How long it is known who was refused once: longer than a kernel waits before it asks again (1 s), and shorter than the ports of a
-/// busy caller come round.
+/// How long a refused source port is remembered: longer than the SYN retransmission delay (1 s), and shorter than a busy
+/// caller takes to reuse its ports.
 const KNOWN_MS: u64 = 2_000;
 
-// From here to the end of the list: `linux/netfilter/nf_tables.h`, `linux/netfilter.h`, `linux/netlink.h`.
+// The following constants are from `linux/netfilter/nf_tables.h`, `linux/netfilter.h` and `linux/netlink.h`.
 const NEW_TABLE: u8 = 0;
 const DELETE_TABLE: u8 = 2;
 const NEW_CHAIN: u8 = 3;
@@ -35,7 +34,7 @@ const OUTPUT: u32 = 3;
 const ACCEPT: i32 = 1;
 const DROP: i32 = 0;
 const RETURN: i32 = -5;
-/// The registers: one for the decision, one for data.
+/// The registers: one for the verdict, one for data.
 const VERDICT: u32 = 0;
 const DATA: u32 = 1;
 const EQUAL: u32 = 0;
@@ -46,51 +45,51 @@ const PROTOCOL: u32 = 16;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 const WITH_TIMEOUT_AND_WRITTEN_BY_RULES: u32 = 0x30;
-/// What `nft list` shows as `inet_service`.
+/// The nftables data type of a port, which `nft list` shows as `inet_service`.
 const TYPE_PORT: u32 = 13;
 const TCP: u8 = 6;
-/// The number of `lo` in every network namespace.
+/// The interface index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// In a TCP header: the field's place and length.
+/// The offset and length of TCP header fields.
 const SOURCE_PORT: (u32, u32) = (0, 2);
 const TARGET_PORT: (u32, u32) = (2, 2);
 const SEQUENCE: (u32, u32) = (4, 4);
 const FLAGS: (u32, u32) = (13, 1);
 const RESET: u8 = 0x04;
 
-/// What is captured, and by whom.
+/// The settings for the capture rules.
 #[derive(Debug)]
 pub(super) struct Rules<'a> {
-    /// Where the sidecar listens.
+    /// The sidecar's capture port.
     pub(super) port: u16,
-    /// Who it is.
+    /// The sidecar's user ID.
     pub(super) user: u32,
-    /// What is captured.
+    /// The captured address ranges.
     pub(super) ranges: &'a [Cidr],
-    /// But for these addresses.
+    /// The address ranges that are not captured.
     pub(super) excluded_ranges: &'a [Cidr],
-    /// But for these ports.
+    /// The ports that are not captured.
     pub(super) excluded_ports: &'a [NonZeroU16],
-    /// What the sidecar sends from this port is captured all the same, to test the capture.
+    /// The source port of the capture test, which is captured although it is the sidecar's.
     pub(super) test_port: Option<u16>,
-    /// What comes to the pod, where that is captured too.
+    /// The inbound capture, if enabled.
     pub(super) inbound: Option<Inbound<'a>>,
-    /// Where other proxies connect to the sidecar.
+    /// The port at which other proxies connect to the sidecar.
     pub(super) peer_port: Option<u16>,
 }
 
-/// What others send to the pod.
+/// The settings for inbound capture.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Inbound<'a> {
-    /// Where the sidecar listens for it.
+    /// The sidecar's inbound capture port.
     pub(super) port: u16,
-    /// All is captured but for these ports.
+    /// The ports that are not captured.
     pub(super) excluded_ports: &'a [NonZeroU16],
-    /// Whether the pod has IPv6: a kernel without it may take no rules for it.
+    /// Whether the pod has IPv6. A kernel without it may reject IPv6 rules.
     pub(super) has_ipv6: bool,
 }
 
-/// A family of addresses. Each has a table of its own, which kernels know that can not translate addresses in a common one.
+/// An address family. Each has its own table, because some kernels cannot do NAT in an `inet` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Family {
     V4,
@@ -109,7 +108,7 @@ impl Family {
         }
     }
 
-    /// Where its header has the target's address.
+    /// The offset and length of the destination address in the IP header.
     fn target(self) -> (u32, u32) {
         match self {
             Family::V4 => (16, 4),
@@ -126,7 +125,7 @@ impl Family {
 }
 
 impl Rules<'_> {
-    /// All that the kernel is told. What an earlier run wrote is replaced.
+    /// All messages for the kernel. They replace the rules of an earlier run.
     pub(super) fn messages(&self) -> Vec<Message> {
         let families = [Family::V4, Family::V6].into_iter();
         let captured = families.filter(|f| {
@@ -155,7 +154,7 @@ impl Rules<'_> {
                 CREATE,
                 chain(OUTBOUND, "nat", (OUTPUT, -100)),
             ),
-            // Before connections are tracked, which would take the refusal for the connection's end.
+            // Run before conntrack, which would treat the RST as the end of the connection.
             message("a chain that filters", NEW_CHAIN, CREATE, chain(RESTART, "filter", (OUTPUT, -300))),
             message("a set of ports", NEW_SET, CREATE, waited()),
         ];
@@ -173,7 +172,7 @@ impl Rules<'_> {
         messages
     }
 
-    /// The first rule that fits decides.
+    /// The outbound rules. The first match wins.
     fn outbound(&self, family: Family) -> Vec<Vec<Attributes>> {
         let mut rules = vec![
             vec![meta(PROTOCOL), compare(UNEQUAL, &[TCP]), decide(RETURN)],
@@ -182,7 +181,7 @@ impl Rules<'_> {
         if let Some(port) = self.test_port {
             let is_sidecar = vec![meta(USER), compare(EQUAL, &self.user.to_ne_bytes())];
             let is_test = vec![field(TRANSPORT_HEADER, SOURCE_PORT), compare(EQUAL, &port.to_be_bytes())];
-            // Before the rule that leaves out the rest of what the sidecar sends.
+            // Before the rule that excludes the sidecar's other traffic.
             rules.insert(1, [is_sidecar, is_test, redirect(self.port)].concat());
         }
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {
@@ -201,11 +200,11 @@ impl Rules<'_> {
 }
 
 impl Inbound<'_> {
-    /// The first rule that fits decides.
+    /// The inbound rules. The first match wins.
     fn rules(&self) -> Vec<Vec<Attributes>> {
         let mut rules = vec![
             vec![meta(PROTOCOL), compare(UNEQUAL, &[TCP]), decide(RETURN)],
-            // What the pod says to itself, and what the sidecar passes on to the application.
+            // Exclude pod-local traffic, including the sidecar's connections to the application.
             vec![meta(FROM_INTERFACE), compare(EQUAL, &LOOPBACK.to_ne_bytes()), decide(RETURN)],
         ];
         rules.extend(self.excluded_ports.iter().map(|port| not_to(*port)));
@@ -214,13 +213,13 @@ impl Inbound<'_> {
     }
 }
 
-/// Leaves a port as it is.
+/// A rule that excludes a destination port.
 fn not_to(port: NonZeroU16) -> Vec<Attributes> {
     let is_port = compare(EQUAL, &port.get().to_be_bytes());
     vec![field(TRANSPORT_HEADER, TARGET_PORT), is_port, decide(RETURN)]
 }
 
-/// What is sent in the name of a listener that is not there: a reset that follows on no data, and so has the number 0.
+/// Rules that drop the first RST from a port without a listener. Such an RST follows no data, so its sequence number is 0.
 fn restart(port: u16) -> [Vec<Attributes>; 2] {
     let refusal = || {
         vec![
@@ -246,7 +245,7 @@ fn chain(name: &str, kind: &str, (hook, priority): (u32, i32)) -> Attributes {
     Attributes::default().text(1, TABLE).text(3, name).nested(4, &hook).text(7, kind)
 }
 
-/// The ports of callers that were refused once.
+/// The set of source ports that were refused once.
 fn waited() -> Attributes {
     let size = Attributes::default().number(1, u16::MAX.into());
     Attributes::default()
@@ -273,25 +272,25 @@ fn value(bytes: &[u8]) -> Attributes {
     Attributes::default().bytes(1, bytes)
 }
 
-/// Loads what is known of a packet.
+/// Loads packet metadata.
 fn meta(key: u32) -> Attributes {
     expression("meta", &Attributes::default().number(2, key).number(1, DATA))
 }
 
-/// Loads a field of a header.
+/// An nftables expression that loads a packet header field into the data register.
 fn field(header: u32, (place, length): (u32, u32)) -> Attributes {
     let data = Attributes::default().number(1, DATA).number(2, header).number(3, place).number(4, length);
     expression("payload", &data)
 }
 
-/// Keeps these bits of what was loaded.
+/// Masks the loaded value.
 fn mask(bits: &[u8]) -> Attributes {
     let length = u32::try_from(bits.len()).expect("the longest mask is an address's");
     let data = Attributes::default().number(1, DATA).number(2, DATA).number(3, length);
     expression("bitwise", &data.nested(4, &value(bits)).nested(5, &value(&vec![0; bits.len()])))
 }
 
-/// Ends the rule for packets of which that is not so.
+/// Ends the rule for packets that fail the comparison.
 fn compare(operation: u32, with: &[u8]) -> Attributes {
     expression("cmp", &Attributes::default().number(1, DATA).number(2, operation).nested(3, &value(with)))
 }
@@ -307,7 +306,7 @@ fn redirect(port: u16) -> Vec<Attributes> {
     vec![expression("immediate", &load), expression("redir", &Attributes::default().number(1, DATA))]
 }
 
-/// Whether the target is in a range.
+/// Matches destinations in a range.
 fn within(family: Family, network: IpAddr, bits: u8) -> Vec<Attributes> {
     let octets = match network {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -319,7 +318,7 @@ fn within(family: Family, network: IpAddr, bits: u8) -> Vec<Attributes> {
     vec![field(NETWORK_HEADER, family.target()), mask(&kept), compare(EQUAL, &network)]
 }
 
-/// An octet whose first bits are set, as many as that, or all.
+/// A byte with its first `bits` bits set, at most eight.
 fn leading(bits: usize) -> u8 {
     match bits {
         0 => 0,

@@ -1,6 +1,5 @@
-//! The admin listener: liveness, readiness, metrics, what is in use and who talks to whom. Loopback by default; plain
-//! HTTP; nothing secret in any answer. Where it listens on more than loopback, who comes from elsewhere gets what probes
-//! and scrapers need and nothing more.
+//! The admin listener: liveness, readiness, metrics, the config dump and the connection log. Plain HTTP, on loopback by
+//! default. No response contains a secret. Remote clients can reach only the probe and metrics routes.
 
 mod dump;
 
@@ -25,28 +24,29 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Connections at a time; more wait. With [`HEAD`] it bounds how long silent ones can keep a probe waiting.
+/// Concurrent connections; further ones wait. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can delay a
+/// probe.
 const CONNECTIONS: usize = 512;
-/// How long a request's head may take.
+/// Timeout for reading the request headers.
 const HEAD: Duration = Duration::from_secs(2);
-/// How long a connection may last: a scraper connects again.
+/// Connections are closed at this age. Scrapers reconnect.
 const CONNECTION: Duration = Duration::from_secs(300);
 
-/// What the listener shows; the context comes once there is an identity.
+/// State of the admin listener.
 #[derive(Debug)]
 pub(crate) struct Shown {
-    /// Set when the proxy has an identity and serves.
+    /// The proxy's context, set once the proxy has an identity and is serving.
     pub(crate) context: OnceLock<Arc<Context>>,
-    /// What it waits for until then.
+    /// Why `context` is not set yet.
     pub(crate) awaited: Awaited,
-    /// The counters, from the start.
+    /// The metrics, available from startup.
     pub(crate) metrics: Arc<crate::telemetry::metrics::Metrics>,
-    /// The end.
+    /// The shutdown state.
     pub(crate) drain: crate::io::drain::Drain,
 }
 
 impl Shown {
-    /// Ready, or why not.
+    /// Checks readiness. The error is the reason for `/readyz`.
     fn ready(&self) -> Result<(), String> {
         if self.drain.draining() {
             return Err("draining".to_owned());
@@ -84,16 +84,16 @@ impl Shown {
 /// Whether a connection may begin with a PROXY protocol header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProxyHeader {
-    /// Plain HTTP only.
+    /// Accept only plain HTTP, without a PROXY protocol header.
     Rejected,
-    /// A load balancer sends it in health checks too. The kubelet does not.
+    /// Accept requests with or without the header: a load balancer sends it in health checks too, but the kubelet does not.
     Optional,
 }
 
-/// Serves for ever: also while the proxy drains.
+/// Serves forever, also while the proxy drains.
 pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header: ProxyHeader) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
-    // Whoever reaches the pod could take all places else, and the kubelet would restart a proxy that is well.
+    // Without a limit, any remote client could use up all slots, and the kubelet would restart a healthy proxy.
     let gate = Gate::new(Limits::of_probes());
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -113,7 +113,7 @@ pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header
                             None => std::future::pending().await,
                         }
                     };
-                    // A client that dallies is cut off; it lost nothing that it can not ask for again.
+                    // Cut off slow clients. They can repeat the request.
                     tokio::select! {
                         _ = tokio::time::timeout(CONNECTION, connection(shown, stream, from, proxy_header)) => {}
                         () = evicted => {}
@@ -129,10 +129,10 @@ pub(crate) async fn serve(shown: Arc<Shown>, listener: TcpListener, proxy_header
     }
 }
 
-/// Where a client is.
+/// Whether an admin client is local or remote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum From {
-    /// On this host, or in this pod.
+    /// The client is on this host, or in this pod.
     Here,
     Elsewhere,
 }
@@ -147,7 +147,8 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
     if proxy_header == ProxyHeader::Optional {
         let skipped = tokio::time::timeout(HEAD, proxy_protocol::skip_header(&mut stream)).await;
         match skipped.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            // A load balancer on this host forwards remote clients, and anybody can forge the address in a header.
+            // Treat the client as remote: a load balancer on this host forwards remote clients, and the address in a PROXY
+            // header can be forged.
             Ok(true) => from = From::Elsewhere,
             Ok(false) => {}
             Err(error) => return tracing::debug!(%error, "admin connection ended before its request"),
@@ -155,7 +156,7 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
     }
     let service = service_fn(move |request: Request<Incoming>| {
         let response = if request.headers().contains_key(header::ORIGIN) {
-            // Only a browser says so, on behalf of some page.
+            // Only browsers send `Origin`, on behalf of a web page.
             text(StatusCode::FORBIDDEN, "web pages may not ask here\n")
         } else {
             answer(&shown, from, request.method(), request.uri().path())
@@ -253,7 +254,7 @@ mod tests {
         assert!(shown.drain.draining());
     }
 
-    /// The status of a request that follows these bytes; `None` if there is no response.
+    /// Sends `prefix` and then a request, and returns the response status; `None` if there is no response.
     async fn status(proxy_header: ProxyHeader, prefix: &[u8], request: &str) -> Option<u16> {
         let metrics = Arc::new(crate::telemetry::metrics::Metrics::new());
         let (awaited, drain) = (Awaited::default(), Drain::default());
@@ -274,7 +275,7 @@ mod tests {
         use ProxyHeader::{Optional, Rejected};
         let header = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
         let local = header(&[0x20, 0, 0, 0]);
-        // For a client on loopback, with a TLV after the addresses.
+        // A PROXY v2 header for a loopback client, with a TLV after the addresses.
         let proxy = header(&[0x21, 0x11, 0, 16, 127, 0, 0, 1, 127, 0, 0, 1, 0, 80, 0, 80, 4, 0, 1, 0]);
         for header in [&local, &proxy] {
             assert_eq!(status(Optional, header, "GET /livez").await, Some(200));

@@ -1,4 +1,4 @@
-//! The command line.
+//! The proxy's command-line arguments.
 
 use crate::config::snapshot::ImportPort;
 use crate::identity::PodFiles;
@@ -18,16 +18,16 @@ use std::str::FromStr;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// Runs a Sealane proxy. As a sidecar, it encrypts and admits the connections of one pod. As a gateway, it passes on
-/// connections from other networks to its cluster.
+/// Runs a Sealane proxy. A sidecar encrypts and authorizes the connections of one pod. A gateway forwards connections from
+/// other networks into its cluster.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "sealane-proxy", version, after_help = EXAMPLES)]
 pub struct Args {
     /// Whether this proxy is a sidecar or a gateway.
     #[arg(long, value_enum)]
     pub(crate) role: Role,
-    /// The file with a token from `sealane agent workload-token`. The proxy uses it once to get its identity, and does
-    /// not need it again while --dir has that identity. A new token gets a new identity.
+    /// The file with a token from `sealane agent workload-token`. The proxy uses the token once to get its identity, and
+    /// does not need it again while --dir holds that identity. A new token gets a new identity.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// If the proxy needs the token but --token-file does not exist yet, wait for the file instead of stopping with an
@@ -40,15 +40,15 @@ pub struct Args {
     /// namespace.
     #[arg(long, value_name = "FILE", conflicts_with = "token_file", requires_all = ["agent", "agent_root_file"])]
     pub(crate) service_account_token_file: Option<PathBuf>,
-    /// The file with the root certificate of this cluster in PEM, by which the proxy recognizes the agent.
+    /// The PEM file with this cluster's root certificate, which the proxy uses to verify the agent.
     #[arg(long, value_name = "FILE", requires = "service_account_token_file")]
     pub(crate) agent_root_file: Option<PathBuf>,
-    /// The directory for the proxy's identity and its last configuration, so that it can restart while the agent is
-    /// away. It is created with mode 0700.
+    /// The directory for the proxy's identity and its last configuration, so that it can restart while the agent is down. It
+    /// is created with mode 0700.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// The address of the agent, instead of the one in the token. Repeat the option for several addresses. Once the agent has
-    /// answered there, the proxy keeps them in --dir.
+    /// The address of the agent, instead of the one in the token. Repeat the option for several addresses. Once the agent
+    /// has responded there, the proxy saves the addresses in --dir.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) agent: Vec<String>,
     /// The pod that this sidecar belongs to.
@@ -58,51 +58,50 @@ pub struct Args {
     /// pod's annotation sealane.dev/inbound-port.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) inbound: SocketAddr,
-    /// The address at which other proxies reach --inbound, if it is another one.
+    /// The address at which other proxies reach --inbound, if it differs.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) advertise: Option<SocketAddr>,
     /// The address to listen on for /livez, /readyz and /metrics, and for clients on a loopback address also /config,
     /// /connections and POST /drain.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) admin: SocketAddr,
-    /// Listen on the own address and ports of every import.
+    /// Listen on the address and ports of every import.
     #[arg(long)]
     pub(crate) listen_imports: bool,
-    /// Listen on ADDR, and connect from there to one port of one import. Repeat the option for several imports.
+    /// Listen on ADDR, and forward its connections to one port of one import. Repeat the option for several imports.
     #[arg(long, value_name = "NAMESPACE/NAME:PORT=ADDR")]
     pub(crate) outbound: Vec<Explicit>,
-    /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an
-    /// import pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy
-    /// runs as, or by the mark 0x5ea1, which the proxy sets if it has the right to (CAP_NET_ADMIN).
+    /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an import
+    /// pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy runs as, or by
+    /// the mark 0x5ea1, which the proxy sets if it has CAP_NET_ADMIN.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) capture: Option<SocketAddr>,
-    /// Connect from PORT to this address of a Service, at the start and then every hour, and tell the agent if the
-    /// connection does not come to --capture. The firewall rule must redirect what the proxy sends from this port.
+    /// Connect from PORT to this address of a Service, at startup and then every hour, and report to the agent if the
+    /// connection does not arrive at --capture. The firewall rule must redirect what the proxy sends from this port.
     #[arg(long, value_name = "PORT=HOST:PORT", requires = "capture")]
     pub(crate) test_capture: Option<Trial>,
     /// Listen on ADDR for connections to the application's own ports that a firewall rule redirects to the proxy. They come
-    /// from callers without a proxy, and the pod's access policies decide whether they pass, are reported, or are refused.
-    /// The rule must exclude the ports of the proxy itself, and connections that come from the pod itself.
+    /// from callers without a proxy, and the pod's access policies decide whether they are allowed, reported or denied. The
+    /// rule must exclude the proxy's own ports, and connections from the pod itself.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::address)]
     pub(crate) capture_inbound: Option<SocketAddr>,
-    /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer
-    /// them by a probe of the application (--app-probe). The kubelet asks there in a pod that refuses callers without a
-    /// proxy.
+    /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer them
+    /// by probing the application (--app-probe). The kubelet uses this port in pods that reject callers without a proxy.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) probe_port: Option<u16>,
-    /// A probe that --probe-port answers, as in the pod's manifest, but with a number as its port. Repeat the option for
-    /// several probes.
+    /// An application probe that --probe-port serves, written as in the pod's manifest but with a numeric port. Repeat the
+    /// option for several probes.
     #[arg(long, value_name = "CONTAINER/KIND=JSON", requires = "probe_port")]
     pub(crate) app_probe: Vec<AppProbe>,
     /// Probe the other clusters, and report the results to the agent. A gateway always does this.
     #[arg(long)]
     pub(crate) probe: bool,
-    /// How long the proxy accepts connections after SIGTERM, while /readyz already says that it stops. So load balancers
-    /// have time to choose another one. The --drain-timeout begins after it. A second SIGTERM ends this time early.
+    /// How long the proxy still accepts connections after SIGTERM, while /readyz already fails. This gives load balancers
+    /// time to switch to another proxy. --drain-timeout starts afterwards. A second SIGTERM ends this time early.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub(crate) linger: Duration,
-    /// How long open connections may continue after SIGTERM. Until they have ended, local applications can open new ones
-    /// to others. A second SIGTERM closes all at once.
+    /// How long open connections may continue after SIGTERM. Until they have ended, local applications can open new outbound
+    /// connections. A second SIGTERM closes all at once.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub(crate) drain_timeout: Duration,
     /// How long an open connection may continue after the called service is no longer exported, or the caller's cluster
@@ -112,30 +111,29 @@ pub struct Args {
     /// The number of worker threads [default: the number of cores, at most 2].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) workers: Option<u16>,
-    /// The most open connections at --inbound. The same limit applies to connections of local applications to imports,
-    /// and again to their other connections.
+    /// The maximum number of open connections at --inbound. The same limit applies separately to connections of local
+    /// applications to imports, and to their other connections.
     #[arg(long, value_name = "N", default_value = "20000")]
     pub(crate) max_connections: NonZeroUsize,
-    /// The most open connections at --inbound from one source address. At the ports where a gateway takes the calls of pods
-    /// without a proxy, one pod has a tenth of --max-connections at most.
+    /// The maximum number of open connections at --inbound from one source address. At the gateway ports for pods without a
+    /// proxy, one pod is limited to a tenth of --max-connections.
     #[arg(long, value_name = "N", default_value = "10000")]
     pub(crate) max_connections_per_source: NonZeroUsize,
-    /// The most new connections per second at --inbound from one source address.
+    /// The maximum number of new connections per second at --inbound from one source address.
     #[arg(long, value_name = "N", default_value = "20000")]
     pub(crate) max_rate_per_source: NonZeroU32,
     /// Accept connections at --inbound only from this range of source addresses. Repeat the option for several ranges
     /// [default: all addresses].
     #[arg(long, value_name = "CIDR")]
     pub(crate) allow_from: Vec<Cidr>,
-    /// Load balancers in this range of addresses say for whom they open a connection: each of their connections to a
-    /// gateway's --inbound must begin with a PROXY protocol header of version 2. The address in it counts for all limits.
-    /// Repeat the option for several ranges.
+    /// Require a PROXY protocol v2 header on connections from this address range (load balancers) to a gateway's --inbound.
+    /// All limits apply to the client address in the header. Repeat the option for several ranges.
     #[arg(long, value_name = "CIDR")]
     pub(crate) proxy_protocol_from: Vec<Cidr>,
-    /// The most pipes that the proxy uses to pass on data inside the kernel (splicing); 0 turns splicing off.
+    /// The maximum number of pipes for forwarding data inside the kernel (splicing); 0 turns splicing off.
     #[arg(long, value_name = "N", default_value_t = 512)]
     pub(crate) max_pipes: usize,
-    /// What it logs.
+    /// Logging options.
     #[command(flatten)]
     pub(crate) log: LogArgs,
 }
@@ -147,20 +145,20 @@ const EXAMPLES: &str = "Examples:
   A gateway:
     sealane proxy --role gateway --token-file token --dir state --inbound 0.0.0.0:15443";
 
-/// What a proxy is.
+/// The role of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Role {
-    /// Serves one pod.
+    /// Proxies the traffic of one pod.
     Sidecar,
-    /// Lets other networks into its cluster.
+    /// Accepts connections from other networks into its cluster.
     Gateway,
 }
 
 impl Role {
-    /// Refuses an identity that is another role's: the agent would serve it nothing.
+    /// Rejects an identity of the other role, for which the agent would send no configuration.
     ///
     /// # Errors
-    /// With the way out.
+    /// The error says how to get the right identity.
     fn takes(self, id: &SpiffeId, shown: Shown) -> anyhow::Result<()> {
         let of_gateway = *id == SpiffeId::gateway(id.trust_domain());
         let (role, token, account) = match self {
@@ -182,17 +180,17 @@ impl Role {
     }
 }
 
-/// What a proxy shows the agent to get its identity.
+/// The credential that a proxy presents to the agent to get its identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shown {
     /// A workload token.
     Token,
-    /// The ServiceAccount token of its pod.
+    /// The ServiceAccount token of the proxy's pod.
     ServiceAccount,
 }
 
 impl Args {
-    /// What was given and is of no use to a proxy of this role, and why.
+    /// The first given flag that does not apply to this role, and the reason.
     pub(crate) fn of_no_use(&self) -> Option<(&'static str, &'static str)> {
         const OF_SIDECARS: &str = "a gateway takes no connections from local applications";
         const OF_GATEWAYS: &str = "load balancers stand in front of gateways, not of sidecars";
@@ -209,10 +207,10 @@ impl Args {
         of_no_use.map(|(flag, _, _, why)| (flag, why))
     }
 
-    /// Refuses an identity that is another role's.
+    /// Rejects an identity of the other role.
     ///
     /// # Errors
-    /// With the way out.
+    /// The error says how to get the right identity.
     pub(crate) fn takes(&self, id: &SpiffeId) -> anyhow::Result<()> {
         let shown = match self.service_account_token_file {
             Some(_) => Shown::ServiceAccount,
@@ -221,25 +219,25 @@ impl Args {
         self.role.takes(id, shown)
     }
 
-    /// What the pod is given to get its identity with.
+    /// The ServiceAccount token file and root certificate file, if both are given.
     pub(crate) fn pod_files(&self) -> Option<PodFiles> {
         let (token, roots) = (self.service_account_token_file.clone()?, self.agent_root_file.clone()?);
         Some(PodFiles { token, roots })
     }
 
-    /// Whether local applications can call others through the proxy.
+    /// Whether the proxy accepts outbound connections from local applications.
     pub(crate) fn lets_call(&self) -> bool {
         !self.outbound.is_empty() || self.listen_imports || self.capture.is_some()
     }
 
-    /// The runtime that the proxy should run on.
+    /// Builds the Tokio runtime.
     ///
     /// # Errors
-    /// When the system has no threads or descriptors left for it.
+    /// Fails if the system is out of threads or file descriptors.
     pub(crate) fn runtime(&self) -> io::Result<Runtime> {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from).min(2);
         let mut builder = match self.workers.map_or_else(cores, usize::from) {
-            // On the thread that starts it: what workers do to share their work would be done for every message.
+            // One worker uses the current-thread runtime, which avoids work-stealing overhead on every message.
             1 => Builder::new_current_thread(),
             workers => {
                 let mut several = Builder::new_multi_thread();
@@ -251,12 +249,12 @@ impl Args {
     }
 }
 
-/// A pod.
+/// A pod's namespace and name, as given to `--pod`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pod {
-    /// Its namespace.
+    /// The pod's namespace.
     pub(crate) namespace: Namespace,
-    /// Its name.
+    /// The pod's name.
     pub(crate) name: String,
 }
 
@@ -276,9 +274,9 @@ impl FromStr for Pod {
 /// A listener for one port of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Explicit {
-    /// What for.
+    /// The import and port to forward to.
     pub(crate) import: ImportPort,
-    /// Where.
+    /// The address to listen on.
     pub(crate) listen: SocketAddr,
 }
 

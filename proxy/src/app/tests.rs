@@ -1,4 +1,4 @@
-//! A proxy with an agent of the test's own: identity by token, configuration by stream, restart without either.
+//! Tests of a proxy against a mock agent: enrollment by token, the config stream, and restarts without either.
 
 use super::*;
 use crate::config::items::Item;
@@ -28,15 +28,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// An agent that issues one identity and sends one configuration.
+/// A mock agent that issues one identity and sends one configuration.
 struct Agent {
     cluster: Cluster,
     spiffe_id: SpiffeId,
     lifetime: Duration,
     issued: AtomicUsize,
-    /// What came with ServiceAccount tokens that were taken.
+    /// The requests whose ServiceAccount token was accepted.
     attested: Mutex<Vec<String>>,
-    /// Whether ServiceAccount tokens can not be checked.
+    /// Whether checks of ServiceAccount tokens fail.
     blind: AtomicBool,
     renewed: AtomicUsize,
     items: Mutex<Vec<wire::ProxyItem>>,
@@ -45,7 +45,7 @@ struct Agent {
     applied: Mutex<Vec<(u64, String)>>,
     probes: AtomicUsize,
     streams: AtomicUsize,
-    /// Whether it takes what connections experience.
+    /// Whether the agent accepts connection stats.
     listens: AtomicBool,
     experiences: Mutex<Vec<Experience>>,
 }
@@ -173,7 +173,7 @@ impl Config for Service {
     }
 }
 
-/// Serves proxies until the token is cancelled.
+/// Runs the mock agent until the returned token is cancelled.
 fn agent_at(listener: TcpListener, agent: &Arc<Agent>) -> CancellationToken {
     let grace = Expiry::Grace(RENEW_GRACE);
     let peers = FederationPeers::matching(agent.cluster.ca.bundle(), |_| true).with_expiry(grace);
@@ -206,7 +206,7 @@ impl Setup {
         Self::of("ns/shop/sa/cart", lifetime, items).await
     }
 
-    /// With an agent that issues this identity.
+    /// Sets up a mock agent that issues the identity at `path`.
     async fn of(
         path: &str,
         lifetime: Duration,
@@ -249,7 +249,7 @@ impl Setup {
         file::write(&self.token_path(), token.to_string().as_bytes(), Access::Private).unwrap();
     }
 
-    /// A gateway that has the ServiceAccount token of its pod, and no directory.
+    /// Arguments for a gateway with its pod's ServiceAccount token and no state directory.
     async fn gateway(&self) -> (Args, SocketAddr) {
         let (token, root) = (self.directory.path().join("pod.token"), self.directory.path().join("root.pem"));
         let roots = sealane_trust::pem::encode_certificates(self.agent.cluster.ca.bundle().roots());
@@ -264,7 +264,7 @@ impl Setup {
         (Args::try_parse_from(&words).unwrap(), admin)
     }
 
-    /// A proxy with a free port for each listener.
+    /// Arguments for a proxy with a free port for each listener.
     async fn args(&self, extra: &[&str]) -> (Args, SocketAddr) {
         let (_, admin) = listener().await;
         let state = self.directory.path().join("state");
@@ -288,7 +288,7 @@ impl Setup {
     }
 }
 
-/// A GET of the admin listener: status and body.
+/// Sends a GET to the admin listener and returns the status and body.
 async fn get(admin: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(admin).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
@@ -322,7 +322,7 @@ fn peer_item(cluster: &Cluster) -> wire::ProxyItem {
     }
 }
 
-/// An import without endpoints, for which gateways listen at a port.
+/// An import with a gateway port and no endpoints.
 fn with_door(listen: u16) -> wire::ProxyItem {
     let Item::Outbound(item) = outbound(Vec::new()) else { panic!("an import") };
     let kind = wire::proxy_item::Kind::Outbound(wire::Outbound {
@@ -537,7 +537,7 @@ async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
     let (args, admin, capture) = sidecar().await;
     let background = serve(args, Drain::default()).await.unwrap();
     assert_eq!(get(admin, "/readyz").await.0, 200);
-    // No rule led it there, so it goes nowhere: but it is not left to wait.
+    // The connection was not redirected, so it has no destination. It must be closed, not left hanging.
     let captured = async { TcpStream::connect(capture).await?.read(&mut [0; 1]).await };
     assert!(captured.await.is_err());
     drop(background);
@@ -575,7 +575,7 @@ async fn a_gateway_gets_the_certificate_of_whoever_calls_from_its_agent() {
     let background = serve(args, Drain::default()).await.unwrap();
     assert!(crate::role::tests::hear(door).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
-    // It had a certificate, and nowhere to go.
+    // The gateway got a certificate, but had no endpoint.
     assert_eq!(connections[0]["reason"], "this cluster has no way to any endpoint of it");
     assert_eq!(connections[0]["service"], "shop/cart");
     drop(background);
@@ -640,7 +640,7 @@ async fn a_certificate_is_renewed_at_half_life() {
 async fn a_certificate_that_cannot_be_saved_is_used_all_the_same() {
     let setup = Setup::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
-    // No file can take the place of a directory, whoever writes it.
+    // A directory at this path makes the write fail, even for root.
     std::fs::create_dir_all(state.join("svid.pem")).unwrap();
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
@@ -674,7 +674,7 @@ async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_
     assert_eq!(get(admin, "/readyz").await, (200, "ok\n".into()), "its application lives");
     drop(background);
 
-    // One that starts again meanwhile has a token that was used, and needs none.
+    // A proxy that restarts meanwhile has only a used token, and does not need one.
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     measured(admin, "sealane_proxy_certificate_expired 1").await;

@@ -1,5 +1,5 @@
-//! Whom policies refused, or would have refused, and whom a gateway did not lead on: what the agent is told, so that people see
-//! why a call fails.
+//! Counts calls that policies denied or would deny, and calls that a gateway did not forward. The agent receives the counts,
+//! so that users can see why a call fails.
 
 use prometheus_client::metrics::counter::Counter;
 use sealane_core::name::ServiceKey;
@@ -10,28 +10,28 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// The most that is remembered: as many as one report to the agent may name.
+/// The maximum number of entries, which is also the limit of one report to the agent.
 const MOST: usize = 64;
 
-/// What became of a call.
+/// The outcome of an audited call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
-    /// It was refused, or ended.
+    /// The call was denied or terminated.
     Refused,
-    /// It was let through, because the policy is only tried.
+    /// The call was allowed, because the policy is in audit mode.
     Passed,
 }
 
-/// A call of which policies do not approve.
+/// A call that violates a policy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Call<'a> {
-    /// What was called; `None` where the caller named no service, because it did not encrypt.
+    /// The called service; `None` for a plaintext caller, which names no service.
     pub(crate) service: Option<&'a ServiceKey>,
-    /// The caller's SPIFFE ID, or the address of one that did not encrypt.
+    /// The caller's SPIFFE ID, or the address of a plaintext caller.
     pub(crate) caller: &'a str,
-    /// The policies; none where the pod itself asks for mTLS.
+    /// The violated policies; empty if the call violates the pod's mTLS mode.
     pub(crate) policies: &'a [String],
-    /// What became of it.
+    /// Whether the call was denied.
     pub(crate) outcome: Outcome,
 }
 
@@ -41,7 +41,7 @@ struct Key {
     caller: String,
     policy: String,
     outcome: Outcome,
-    /// Why a gateway did not lead it on; empty where a policy or the pod itself judged.
+    /// Why a gateway did not forward the call; empty for policy and mTLS violations.
     reason: String,
 }
 
@@ -49,7 +49,7 @@ struct Key {
 struct Count {
     calls: u64,
     last: Millis,
-    /// Which of all it was.
+    /// Sequence number of the last call, for LRU eviction.
     order: u64,
 }
 
@@ -72,24 +72,24 @@ impl Counts {
     }
 }
 
-/// The latest calls that were refused, or would be, counted by caller and policy. What was seen longest ago is forgotten first.
+/// Recent denied and audited calls, counted by caller and policy. The least recently seen entry is evicted first.
 #[derive(Debug, Default)]
 pub(crate) struct Judged {
     counts: Mutex<Counts>,
     news: watch::Sender<()>,
-    /// Calls that were refused.
+    /// The number of denied calls.
     pub(crate) refused: Counter,
-    /// Calls that were let through, because the policies are only tried.
+    /// Calls that were allowed, because the policies are in audit mode.
     pub(crate) passed: Counter,
 }
 
 impl Judged {
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        // After a panic at most one count is missing.
+        // Ignore lock poisoning: after a panic at most one count is missing.
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a call, for each policy.
+    /// Counts a call once for each policy.
     pub(crate) fn note(&self, call: Call<'_>, now: Millis) {
         match call.outcome {
             Outcome::Refused => self.refused.inc(),
@@ -113,20 +113,20 @@ impl Judged {
         self.news.send_replace(());
     }
 
-    /// Counts a call of a pod without a proxy that a gateway did not lead on. No policy judged it, so the counters of those that
-    /// policies refuse stay as they are.
+    /// Counts a call from a pod without a proxy that a gateway did not forward. No policy is involved, so the denial metrics
+    /// do not change.
     pub(crate) fn turned_away(&self, service: &ServiceKey, caller: String, reason: String, now: Millis) {
         let (policy, outcome) = (String::new(), Outcome::Refused);
         self.counts().add(Key { service: Some(service.clone()), caller, policy, outcome, reason }, now);
         self.news.send_replace(());
     }
 
-    /// Is told of each call.
+    /// Subscribes to a notification for each recorded call.
     pub(crate) fn news(&self) -> watch::Receiver<()> {
         self.news.subscribe()
     }
 
-    /// What the agent is told.
+    /// The report for the agent.
     pub(crate) fn report(&self) -> Vec<wire::JudgedCalls> {
         let told = |(key, count): (&Key, &Count)| wire::JudgedCalls {
             service: key.service.as_ref().map(Wire::to_wire),

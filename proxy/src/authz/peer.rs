@@ -4,25 +4,25 @@ use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, TrustDomain};
 use tokio_util::sync::CancellationToken;
 
-/// A cluster that we talk with.
+/// A cluster that this proxy calls, is called by, or probes.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Its name.
+    /// The pod's name.
     pub(crate) name: ClusterName,
-    /// Its trust domain.
+    /// The peer cluster's trust domain.
     pub(crate) trust_domain: TrustDomain,
-    /// Its roots, once known.
+    /// The peer cluster's root certificates, once known.
     pub(crate) bundle: Option<sealane_trust::bundle::Bundle>,
-    /// How often its roots changed.
+    /// The sequence number of the peer's trust bundle, which rises when its roots change.
     pub(crate) bundle_sequence: u64,
-    /// Whether we import from it.
+    /// Whether this cluster imports from the peer.
     pub(crate) exports_to_us: bool,
-    /// Whether it imports from us.
+    /// Whether the peer imports from this cluster.
     pub(crate) imports_from_us: bool,
-    /// Whether it is our own cluster.
+    /// Whether the peer is this proxy's own cluster.
     pub(crate) own: bool,
-    /// Where it is probed; its gateways.
+    /// The addresses of its gateways, which are probed.
     pub(crate) probes: Vec<GatewayAddress>,
-    /// Cancelled when the cluster is removed: its connections end then.
+    /// Cancelled when the cluster is removed, which terminates its connections.
     pub(crate) gone: CancellationToken,
 }

@@ -1,60 +1,60 @@
-//! Access policies: who may call a pod. A pure function of the policies that apply to the pod and of the caller.
+//! AccessPolicy evaluation: a pure function of a pod's policies and the caller.
 //!
-//! A pod without policies admits every importer. With policies that are enforced, it is enough that one of them names the
-//! caller. A policy that is only tried keeps nobody out, and lets nobody in whom an enforced one keeps out.
+//! A pod without policies allows every importer. With enforced policies, at least one of them must match the caller. An
+//! audit policy denies no caller, and never allows one that the enforced policies deny.
 
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 use sealane_proto::agent::v1 as wire;
 use std::sync::Arc;
 
-/// What a policy does to callers that it does not name.
+/// What a policy does with callers that it does not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// It keeps them out.
+    /// Deny them.
     Enforce,
-    /// It lets them in, and they are reported.
+    /// Allow and report them.
     Audit,
 }
 
-/// What a pod asks of callers that come to its application's ports without a proxy.
+/// How a pod treats plaintext callers, which reach the application's ports without a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Mtls {
-    /// Nothing.
+    /// Allow plaintext callers.
     #[default]
     Permissive,
-    /// Nothing, but they are reported.
+    /// Allow and report plaintext callers.
     Audit,
-    /// To stay away.
+    /// Reject plaintext callers.
     Strict,
 }
 
-/// Who may call the pods that it applies to.
+/// The callers that may reach the selected pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Policy {
-    /// Its namespace and name.
+    /// The policy's namespace and name.
     pub(crate) name: String,
-    /// What it does to others.
+    /// Whether unmatched callers are denied or only reported.
     pub(crate) mode: Mode,
-    /// Each names some callers. Without any, the policy names nobody.
+    /// A caller must match one rule. A policy without rules matches no caller.
     pub(crate) rules: Vec<Rule>,
 }
 
-/// Some callers: of each list one entry has to fit, and an empty list fits all. An entry that is no valid name fits nobody, so
-/// it never lets anybody in.
+/// A caller matches if each list has a matching entry or is empty. An invalid entry matches no caller, so it never grants
+/// access.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Rule {
-    /// SPIFFE IDs, in which `*` stands for any run of characters. One that a gateway attests is another than the workload's own.
+    /// SPIFFE IDs, in which `*` matches any run of characters. An ID that a gateway attests differs from the workload's own.
     pub(crate) identities: Vec<String>,
-    /// The caller's cluster.
+    /// The caller clusters that the rule matches.
     pub(crate) clusters: Vec<String>,
-    /// The caller's namespace, whether the caller proved it itself or a gateway attests it.
+    /// The caller namespaces that the rule matches, whether proven by the caller or attested by a gateway.
     pub(crate) namespaces: Vec<String>,
-    /// The pod's port.
+    /// The pod's ports that the rule matches.
     pub(crate) ports: Vec<u32>,
 }
 
-/// Who calls, by what its certificate proves.
+/// A caller, as identified by its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subject {
     identity: String,
@@ -62,19 +62,19 @@ pub(crate) struct Subject {
     namespace: Option<String>,
 }
 
-/// What the policies of a pod say of a caller.
+/// The result of evaluating a pod's policies for a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// It may come in.
+    /// The caller is allowed.
     Admitted,
-    /// It may come in, but not once these policies are enforced.
+    /// The caller is allowed, but these audit policies would deny it if enforced.
     Tried(Vec<String>),
-    /// None of these policies names it.
+    /// None of these enforced policies matches the caller.
     Refused(Vec<String>),
 }
 
 impl Mtls {
-    /// What an agent says. What is not understood is taken for the strictest.
+    /// Converts from the wire value. An unknown value means `Strict`.
     pub(crate) fn told(number: i32) -> Self {
         match wire::Mtls::try_from(number) {
             Ok(wire::Mtls::Unspecified | wire::Mtls::Permissive) => Mtls::Permissive,
@@ -83,7 +83,7 @@ impl Mtls {
         }
     }
 
-    /// As an agent says it.
+    /// Converts to the wire value.
     pub(crate) fn number(self) -> i32 {
         let told = match self {
             Mtls::Permissive => wire::Mtls::Permissive,
@@ -95,7 +95,7 @@ impl Mtls {
 }
 
 impl Subject {
-    /// A peer that proved its identity, and its cluster.
+    /// Creates a caller from a verified identity and its cluster.
     pub(crate) fn new(id: &SpiffeId, cluster: &ClusterName) -> Self {
         Subject {
             identity: id.to_string(),
@@ -104,7 +104,7 @@ impl Subject {
         }
     }
 
-    /// Its SPIFFE ID.
+    /// The caller's SPIFFE ID.
     pub(crate) fn identity(&self) -> &str {
         &self.identity
     }
@@ -129,8 +129,8 @@ fn fits<T>(list: &[T], entry: impl Fn(&T) -> bool) -> bool {
     list.is_empty() || list.iter().any(entry)
 }
 
-/// Whether a text is what a pattern stands for. Each part between two `*` is looked for once, so a pattern costs no more than its
-/// length and the text's.
+/// Matches a text against a `*` pattern. Each part between two `*` is searched once, so the cost is linear in the lengths of
+/// pattern and text.
 fn matches(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
@@ -142,7 +142,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     text.ends_with(last)
 }
 
-/// Decides whether a caller may come in at a port of a pod to which these policies apply.
+/// Decides whether these policies allow a caller at a port of a pod.
 pub(crate) fn judge(policies: &[Arc<Policy>], caller: &Subject, port: u16) -> Judgement {
     let of = |mode: Mode| policies.iter().filter(move |policy| policy.mode == mode);
     let names = |mode: Mode| -> Vec<String> { of(mode).map(|policy| policy.name.clone()).collect() };

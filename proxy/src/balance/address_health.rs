@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The addresses of the name's last answer.
+/// The health of each address in the name's latest DNS answer.
 #[derive(Debug, Default)]
 pub(crate) struct AddressHealth(Mutex<BTreeMap<SocketAddr, Arc<Health>>>);
 
 impl AddressHealth {
-    /// Orders the addresses of an answer: as DNS did, but ejected ones last. Forgets all other addresses.
+    /// Orders the addresses of a DNS answer: in DNS order, with ejected addresses last. Drops the state of all other
+    /// addresses.
     pub(crate) fn order(&self, addresses: &[SocketAddr]) -> Vec<(SocketAddr, Arc<Health>)> {
-        // No update under this lock can be left half done.
+        // Ignore lock poisoning: no update under this lock can be left half done.
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|address, _| addresses.contains(address));
         let mut ordered: Vec<_> = addresses

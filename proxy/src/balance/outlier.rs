@@ -1,45 +1,45 @@
-//! Passive ejection: a place that failed is left alone for a while, 1 s at first and twice as long each time, 30 s at
-//! most. Then one connection tries it; the others go on as if it were still ejected until that one knows.
+//! Passive outlier detection. An endpoint that fails is ejected for 1 s, doubling each time up to 30 s. It is then
+//! half-open: one trial connection uses it, and all others treat it as ejected until the trial ends.
 //!
-//! A connection that began before the last ejection was over says nothing new: it may have failed for the same reason, as a
-//! dozen do that are under way when an application restarts.
+//! Failures of connections that began before the last ejection ended are ignored. They may share one cause, as when an
+//! application restarts under a dozen connections.
 //!
-//! A silent endpoint gets no such trial: it stays ejected while [`reprobe`](super::reprobe) probes it.
+//! An unresponsive endpoint gets no trial connection: it stays ejected while [`reprobe`](super::reprobe) probes it.
 //!
-//! Lock-free. Entries are kept by the configuration, keyed (address, cluster, service, port).
+//! Health state is lock-free. The configuration owns the entries, keyed by (address, cluster, service, port).
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 const FIRST_MS: u64 = 1_000;
 const LONGEST_MS: u64 = 30_000;
-/// How long a trial may take before another connection may try.
+/// How long a trial connection may take before another one may start.
 const TRIAL_MS: u64 = 5_000;
 
-/// How a place stands.
+/// The ejection state of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
-    /// Nothing is held against it.
+    /// No recent failure.
     Healthy,
-    /// It failed, and it is time to try again.
+    /// The ejection period is over, and a trial connection is allowed.
     HalfOpen,
-    /// It failed a short time ago.
+    /// The endpoint failed recently and is avoided.
     Ejected,
 }
 
-/// What is remembered of one place.
+/// The outlier detection state of one endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     failures: AtomicU32,
-    /// Ejected until then, or until the trial is known; 0 = healthy.
+    /// The end of the ejection or of the running trial; 0 = healthy.
     until: AtomicU64,
-    /// When the last ejection is over.
+    /// When the last ejection ends.
     over: AtomicU64,
-    /// A background probe decides when the ejection ends.
+    /// Whether a background probe is running, which decides when the ejection ends.
     is_probing: AtomicBool,
 }
 
 impl Health {
-    /// How it stands at a time.
+    /// The ejection state at `now`.
     pub(crate) fn standing(&self, now: u64) -> Standing {
         match self.until.load(Ordering::Relaxed) {
             0 => Standing::Healthy,
@@ -48,7 +48,7 @@ impl Health {
         }
     }
 
-    /// Claims the trial of a half-open place; false when another connection has it.
+    /// Claims the trial of a half-open endpoint; false if another connection has it.
     pub(crate) fn claim_trial(&self, now: u64) -> bool {
         let until = self.until.load(Ordering::Relaxed);
         until != 0
@@ -59,7 +59,7 @@ impl Health {
                 .is_ok()
     }
 
-    /// A connection that began at a time failed now: true when this ejects a place that was healthy.
+    /// Records the failure of a connection that started at `began`. Returns true if this ejects a healthy endpoint.
     pub(crate) fn failed(&self, began: u64, now: u64) -> bool {
         let over = self.over.load(Ordering::Relaxed);
         let pause = (FIRST_MS << self.failures.load(Ordering::Relaxed).min(16)).min(LONGEST_MS);
@@ -77,19 +77,19 @@ impl Health {
         !self.is_probing.swap(true, Ordering::Relaxed)
     }
 
-    /// The background probe has ended.
+    /// Marks the background probe as ended.
     pub(super) fn stop_probing(&self) {
         self.is_probing.store(false, Ordering::Relaxed);
     }
 
-    /// Whether it is ejected because it did not answer.
+    /// Whether the endpoint is ejected because it did not respond.
     pub(crate) fn is_silent(&self) -> bool {
         self.until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
     }
 
-    /// It served.
+    /// Records a success, which ends the ejection.
     pub(crate) fn served(&self) {
-        // Almost always healthy already: no write to a line that every connection shares.
+        // The endpoint is almost always healthy already. Avoid writing to a cache line that all connections share.
         if self.until.load(Ordering::Relaxed) != 0 {
             self.failures.store(0, Ordering::Relaxed);
             self.over.store(0, Ordering::Relaxed);
@@ -97,7 +97,7 @@ impl Health {
         }
     }
 
-    /// Its failures in a row, and for how many more milliseconds it is ejected.
+    /// The consecutive failures, and the remaining ejection time in milliseconds.
     pub(crate) fn shown(&self, now: u64) -> (u32, u64) {
         (self.failures.load(Ordering::Relaxed), self.until.load(Ordering::Relaxed).saturating_sub(now))
     }
@@ -130,7 +130,7 @@ mod tests {
         let failed: Vec<bool> = (0..12).map(|n| health.failed(900 + n, 1_000 + n)).collect();
         assert_eq!((failed[0], failed[1..].contains(&true)), (true, false));
         assert_eq!(health.shown(1_000), (1, 1_000));
-        // Nor does one that was tried for want of a better one.
+        // A fallback attempt during the ejection does not extend it either.
         health.failed(1_500, 1_600);
         assert_eq!(health.shown(1_000), (1, 1_000));
     }

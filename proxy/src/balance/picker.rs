@@ -1,34 +1,34 @@
-//! The choice among candidates: a pure function of what is seen of them and one random number, or the client's address where
-//! clients keep their place.
+//! Load balancing: a pure function of the candidates' state and one random number, or the client's address with ClientIP
+//! affinity.
 
 use crate::balance::Standing;
 use sealane_core::model::service::Turn;
 
-/// A candidate as the choice sees it.
+/// The load balancer's input for one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// When it has its turn.
+    /// The priority; lower values are used first.
     pub(crate) turn: Turn,
-    /// Its share within the turn; 0 takes nothing.
+    /// The weight within its priority; 0 gets no traffic.
     pub(crate) weight: u32,
-    /// How it stands.
+    /// The ejection state.
     pub(crate) standing: Standing,
-    /// Whether this connection tried it already.
+    /// Whether this connection has already tried the candidate.
     pub(crate) tried: bool,
-    /// Its mark: see [`mark`].
+    /// Its hash for session affinity: see [`stable_hash`].
     pub(crate) mark: u64,
 }
 
-/// What one candidate is chosen by.
+/// The input that selects one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lot {
-    /// A random number: shares follow weights.
+    /// A random number, for a weighted random choice.
     Roll(u64),
-    /// The mark of a client, which comes to the same place each time, by whichever proxy.
+    /// A client's hash. It selects the same endpoint each time, in every proxy.
     Client(u64),
 }
 
-/// A number for some bytes: the same in every process and version, and as good as random (FNV-1a, then stirred).
+/// A well-distributed hash that is the same in every process and version (FNV-1a, then mixed).
 pub(crate) fn mark(bytes: &[u8]) -> u64 {
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -43,8 +43,8 @@ pub(crate) fn stir(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The candidate for the next attempt: of the first turn that has one that is not ejected, by weight. When all are
-/// ejected the best of those is tried rather than none.
+/// Picks the candidate for the next attempt: by weight, from the first priority that has one that is not ejected. If all are
+/// ejected, picks the best of those.
 pub(crate) fn pick(candidates: &[Seen], lot: Lot) -> Option<usize> {
     let open = |c: &Seen| !c.tried && c.weight > 0;
     weighted(candidates, lot, |c| open(c) && c.standing != Standing::Ejected)
@@ -57,7 +57,7 @@ fn weighted(candidates: &[Seen], lot: Lot, eligible: impl Fn(&Seen) -> bool) -> 
     let roll = match lot {
         Lot::Roll(roll) => roll,
         Lot::Client(client) => {
-            // Ways to one endpoint have one mark: clients are spread over them.
+            // All routes to one endpoint have the same hash. Spread clients over them.
             let way = |at: usize| stir(client ^ at as u64);
             let nearest = of_turn().min_by(|(at, a), (bt, b)| {
                 distance(client, a).total_cmp(&distance(client, b)).then_with(|| way(*at).cmp(&way(*bt)))
@@ -77,26 +77,28 @@ fn weighted(candidates: &[Seen], lot: Lot, eligible: impl Fn(&Seen) -> bool) -> 
     })
 }
 
-/// How far a client is from a candidate (rendezvous hashing): it goes to the nearest, so that a candidate which comes or goes
-/// moves its own clients alone. An exponential variable of the weight's rate is the least of several as often as the weight says.
+/// The distance in weighted rendezvous hashing. A client goes to the nearest candidate, so adding or removing one moves only
+/// its own clients. The distance is exponentially distributed with the weight as its rate, so each candidate is nearest in
+/// proportion to its weight.
 fn distance(client: u64, candidate: &Seen) -> f64 {
     // The upper 53 bits, which a float holds exactly, as a number above 0 and up to 1.
     let uniform = ((stir(client ^ candidate.mark) >> 11) + 1) as f64 / (1u64 << 53) as f64;
     -uniform.ln() / f64::from(candidate.weight)
 }
 
-/// An endpoint as its own gateway sees it.
+/// The load balancer's input for one backend of the proxy's own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// How it stands.
+    /// The ejection state.
     pub(crate) standing: Standing,
-    /// Connections that it has from us now.
+    /// The number of open connections from this proxy.
     pub(crate) load: u32,
-    /// Whether this connection tried it already.
+    /// Whether this connection has already tried the backend.
     pub(crate) tried: bool,
 }
 
-/// The endpoint for the next attempt: the less loaded of two random ones that are not ejected; when all are, of all.
+/// Picks the backend for the next attempt by power of two choices (P2C): the less loaded of two random ones. Ejected
+/// backends count only if all are ejected.
 pub(crate) fn pick_place(places: &[Place], roll: u64) -> Option<usize> {
     let candidates = |ejected: bool| -> Vec<usize> {
         let open = |p: &Place| !p.tried && (ejected || p.standing != Standing::Ejected);
@@ -112,7 +114,7 @@ pub(crate) fn pick_place(places: &[Place], roll: u64) -> Option<usize> {
         1 => return open.first().copied(),
         _ => {
             let first = roll % n;
-            // A second one that is never the first.
+            // The second choice always differs from the first.
             (first, (first + 1 + (roll >> 32) % (n - 1)) % n)
         }
     };
@@ -132,7 +134,7 @@ mod tests {
         Seen { turn, weight, standing, tried, mark: 0 }
     }
 
-    /// Places with these weights, each with a mark of its own.
+    /// Candidates with these weights and distinct hashes.
     fn places(weights: &[u32]) -> Vec<Seen> {
         let place = |(at, weight): (usize, &u32)| Seen {
             mark: mark(format!("west gateway 192.0.2.{at}:15443").as_bytes()),

@@ -1,36 +1,36 @@
-//! For how many callers an application is dialled before they proved who they are.
+//! Limits the connections that are opened to an application for callers that have not authenticated yet.
 //!
-//! It is dialled first, so that a dead one is a failed handshake, and the caller goes elsewhere. But a caller that then fails to
-//! prove itself leaves it a connection on which nothing was said: it costs the application a place, and some block whoever
-//! opens a few of those in a row. So those who have yet to prove themselves and those who failed to, since somebody last did,
-//! are few together. Beyond that a caller has to prove itself first.
+//! The proxy connects to the application before the handshake, so that a dead application fails the handshake and the caller
+//! retries elsewhere. If the caller then fails to authenticate, the application sees an empty connection. That uses one of
+//! its slots, and some applications block a host after a few of those in a row. So pending callers, plus those that failed
+//! since the last success, share a small limit. Above it, a caller must authenticate first.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// The most of them together: MySQL may block after ten.
+/// The limit for pending plus empty connections. MySQL may block a host after ten.
 const MOST: u32 = 3;
 
-/// Who an application is dialled for.
+/// Whether the caller has authenticated when the proxy connects to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Somebody who proved to be let in.
+    /// The caller is authenticated and authorized.
     Proven,
-    /// Somebody who has yet to.
+    /// The caller's handshake has not finished.
     Unknown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Count {
-    /// Their connections are open, and they have yet to prove themselves.
+    /// Open connections whose caller has not authenticated yet.
     waiting: u32,
-    /// They did not, since somebody last did.
+    /// Connections whose caller failed to authenticate, since the last success.
     empty: u32,
 }
 
 impl Count {
-    /// One more is let to the application; `None` when it has to prove itself first.
+    /// Counts a new connection; `None` if the caller must authenticate first.
     fn enter(self, caller: Caller) -> Option<Self> {
         match caller {
             Caller::Proven => Some(self),
@@ -39,7 +39,7 @@ impl Count {
         }
     }
 
-    /// It is known what became of one.
+    /// Counts the outcome of a connection.
     fn leave(self, caller: Caller, visit: Was) -> Self {
         let unknown = u32::from(caller == Caller::Unknown);
         let empty = match visit {
@@ -51,35 +51,36 @@ impl Count {
     }
 }
 
-/// What a visit was to the application.
+/// How a connection looked to the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Was {
-    /// A connection of somebody who is let in, or none at all because nobody listens: whoever counted empty ones begins anew.
+    /// The caller was authorized, or the application is not listening. Either resets the application's count of empty
+    /// connections.
     Harmless,
-    /// A connection on which nothing was said.
+    /// The connection closed without any data.
     Empty,
     /// A connection that the application has not accepted.
     Connecting,
 }
 
-/// The callers of one application, whichever services it serves.
+/// The pre-authentication limiter of one application, shared by all its services.
 #[derive(Debug, Default)]
 pub(crate) struct Strangers {
     count: Mutex<Count>,
-    /// Connects that are pending.
+    /// The number of pending connects.
     connecting: AtomicU32,
-    /// Connects that succeeded; it wraps.
+    /// The number of successful connects; the counter wraps.
     connected: AtomicU32,
     connect_ended: Notify,
 }
 
 impl Strangers {
     fn count(&self) -> MutexGuard<'_, Count> {
-        // Two numbers that are exchanged at once: never half changed.
+        // Both counts are replaced in one assignment, so a poisoned lock holds a consistent value.
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a caller's connection to the application; `None` when the caller has to prove itself first.
+    /// Takes a permit to connect to the application; `None` if the caller must authenticate first.
     fn visit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
         let mut count = self.count();
         *count = count.enter(caller)?;
@@ -87,8 +88,8 @@ impl Strangers {
         Some(Visit { to: Arc::clone(self), caller, was: Was::Connecting, is_connecting: true })
     }
 
-    /// The same, but `None` is delayed while connects are pending, until one succeeds. A finished handshake ties the caller to
-    /// this endpoint, so it must not finish while the application may be dead or hung.
+    /// Like `try_acquire`, but delays `None` while connects are pending, until one succeeds. A finished handshake ties the
+    /// caller to this endpoint, so it must not finish while the application may be dead or hung.
     pub(crate) async fn admit(self: &Arc<Self>, caller: Caller) -> Option<Visit> {
         let connected = self.connected.load(Ordering::SeqCst);
         loop {
@@ -111,7 +112,7 @@ impl Strangers {
     }
 }
 
-/// A connection to an application. Once connected, it was an empty one, unless it is said that it was not.
+/// A permit for one connection to an application. Once connected, it counts as empty unless `mark_harmless` is called.
 #[derive(Debug)]
 pub(crate) struct Visit {
     to: Arc<Strangers>,
@@ -121,14 +122,14 @@ pub(crate) struct Visit {
 }
 
 impl Visit {
-    /// The application's kernel accepted the connection.
+    /// Records that the application's kernel accepted the connection.
     pub(crate) fn connected(&mut self) {
         (self.was, self.is_connecting) = (Was::Empty, false);
         self.to.connected.fetch_add(1, Ordering::SeqCst);
         self.to.end_connect();
     }
 
-    /// The caller proved itself, or nobody listened.
+    /// Records that the caller authenticated, or that the application is not listening.
     pub(crate) fn was_harmless(mut self) {
         self.was = Was::Harmless;
     }

@@ -1,7 +1,7 @@
-//! Background probes of silent endpoints, so that no call has to wait for one to find out whether it is back.
+//! Background probes of unresponsive endpoints, so that no call has to wait on one to learn whether it has recovered.
 //!
-//! A probe repeats the attempt that got no answer, without a call behind it. An application sees one empty connection when
-//! its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it at little cost.
+//! A probe repeats the connection attempt that got no response, without carrying a call. An application sees one empty
+//! connection when its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it cheaply.
 
 use super::{Health, Standing};
 use sealane_runtime::monotonic_clock::now_ms;
@@ -50,7 +50,7 @@ mod tests {
     const HEDGE_DELAY: Duration = Duration::from_secs(1);
     const LATER: Duration = Duration::from_secs(600);
 
-    /// An ejected endpoint, and what its probes find: `None` is silence.
+    /// An ejected endpoint, and a sender for its probe results: `None` means no response.
     fn ejected() -> (Arc<Health>, watch::Sender<Option<bool>>) {
         let (health, (answer, answers)) = (Arc::<Health>::default(), watch::channel(None));
         health.failed(1, 1);

@@ -1,57 +1,57 @@
-//! Whose fault it is that a connection did not come about, or broke: a place that is to blame is left alone for a while, and one
-//! that is not would only be missing.
+//! Decides whether a failed connection is retried and whether its endpoint is ejected. Ejecting an endpoint that is not at
+//! fault would only reduce capacity.
 
 use rustix::io::Errno;
 use std::io;
 
-/// Whether this side lacked what a connection takes wherever it goes: a descriptor, memory or a local port.
+/// Whether the error is local resource exhaustion: file descriptors, memory or local ports.
 pub(crate) fn is_ours(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
         || error.kind() == io::ErrorKind::AddrNotAvailable
 }
 
-/// How a connection to a peer broke after our side of the handshake.
+/// Why a connection to a peer failed after our side of the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Broke {
-    /// Our application's side of it.
+    /// The local application's side failed.
     Application,
-    /// The peer refused our certificate, whose time is over.
+    /// The peer rejected our certificate, which has expired.
     Expired,
-    /// The peer refused our certificate, which is valid.
+    /// The peer rejected this proxy's certificate, although it is valid.
     Refused,
-    /// A kept session ended, and nobody at its other end had taken the connection.
+    /// A pooled session closed before the peer had accepted the stream.
     Session,
-    /// Anything else of the peer's side.
+    /// Any other failure on the peer's side.
     Peer,
 }
 
-/// What had been taken from our application by then.
+/// Whether the data already read from the application can be replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// Nothing.
+    /// No data has been read.
     Nothing,
-    /// So little that it is still there to be said again.
+    /// All data read is still in the replay buffer.
     Kept,
-    /// More, or it was answered.
+    /// The data exceeded the replay buffer, or the peer has responded.
     Lost,
 }
 
-/// What follows.
+/// What to do after a connection failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// The place is to blame, and another may serve.
+    /// Eject the endpoint, and retry on another one.
     Elsewhere,
-    /// The same place may serve by another session: it is not to blame.
+    /// Retry the same endpoint on another session, without ejecting it.
     Again,
-    /// The place is to blame, but it is too late for another.
+    /// Eject the endpoint. It is too late to retry.
     Blamed,
-    /// It is over, and no place is to blame.
+    /// Fail the connection, and eject no endpoint.
     Over,
 }
 
-/// Judges a connection that broke. Whoever refuses our certificate has passed nothing on, so what was said may be said again;
-/// of any other break nobody knows that.
+/// Decides on a retry. A peer that rejects our certificate has forwarded nothing, so the data can be replayed. After any
+/// other peer failure that is unknown.
 pub(crate) fn judge(broke: Broke, taken: Taken) -> Then {
     match (broke, taken) {
         (Broke::Application | Broke::Expired, _) => Then::Over,

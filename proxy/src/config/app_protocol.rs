@@ -1,18 +1,19 @@
-//! What a port's connections speak: the seam for HTTP. Today every one is opaque, whatever its Service states.
+//! The application protocol of a port: the extension point for HTTP. All ports are opaque today, whatever their Service
+//! declares.
 //!
-//! It is decided by what is declared, once a change: nothing is read from a connection for it, because a server that
-//! speaks first would wait for ever.
+//! The protocol comes from the declaration, once per config change. Connections are never sniffed, because a server-first
+//! protocol would wait forever.
 
 use sealane_core::model::service::Port;
 
-/// A protocol that the proxy treats in its own way.
+/// An application protocol that the proxy handles specifically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speaks {
-    /// Bytes, relayed as they come.
+    /// Opaque TCP: bytes are relayed without inspection.
     Opaque,
 }
 
-/// What is spoken at an import's port.
+/// The declared protocol of an import's port.
 pub(crate) fn declared(_port: &Port) -> Speaks {
     Speaks::Opaque
 }

@@ -1,5 +1,5 @@
-//! From items to a snapshot: only what a change can affect is made anew, and what is remembered of places (health,
-//! load) outlives the change.
+//! Builds snapshots from config items. Only the parts that a change affects are rebuilt. Per-endpoint state (health, load)
+//! survives the change.
 
 mod gateway_ports;
 
@@ -37,22 +37,22 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use tokio_util::sync::CancellationToken;
 
-/// Places that are remembered without a look at whether they are still used.
+/// The cache size below which unused entries are not swept.
 const SWEEP: usize = 256;
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
 type DialKey = (ClusterName, BTreeSet<SpiffeId>, Answerer);
 type ShelfKey = (GatewayAddress, Target, BTreeSet<SpiffeId>, Answerer);
 
-/// Keeps the items and makes snapshots of them.
+/// Holds the config items, and builds snapshots from them.
 #[derive(Debug)]
 pub(crate) struct Builder {
     identity: Identity,
     cluster: Option<ClusterName>,
     on_kubernetes: bool,
-    /// Where this proxy is.
+    /// This proxy's region and zone.
     locality: Locality,
-    /// Whether it was somewhere else when the choices were made.
+    /// Whether the locality changed since the choices were built.
     moved: bool,
     version: u64,
     revision: Revision,
@@ -66,22 +66,22 @@ pub(crate) struct Builder {
     by_socket: OrdMap<SocketAddr, ServiceKey>,
     domains: Arc<Domains>,
     probe_tls: Option<Arc<rustls::ServerConfig>>,
-    /// Who claims an address: an agent gives each to one import, and of several the first by name has it.
+    /// The imports that claim each address. An agent assigns an address to one import; on a conflict the first by name wins.
     claims: BTreeMap<SocketAddr, BTreeSet<ServiceKey>>,
     doors: Doors,
     dials: BTreeMap<DialKey, Weak<rustls::ClientConfig>>,
-    /// With what a place was dialled: other roots make other sessions.
+    /// Each session pool, with its TLS configuration. New roots need new sessions.
     shelves: BTreeMap<ShelfKey, (Weak<Shelf>, Weak<rustls::ClientConfig>)>,
     health: BTreeMap<HealthKey, Weak<Health>>,
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
-    /// By the application's address.
+    /// The pre-authentication connection limiters, keyed by application address.
     strangers: BTreeMap<SocketAddr, Weak<Strangers>>,
-    /// How many places are remembered before those that nothing uses any more are looked for.
+    /// The cache size at which unused entries are next swept.
     sweep_at: usize,
 }
 
 impl Builder {
-    /// No items yet.
+    /// Creates a builder without items.
     pub(crate) fn new(identity: Identity) -> Self {
         Builder {
             identity,
@@ -112,23 +112,23 @@ impl Builder {
         }
     }
 
-    /// The agent said which cluster we are in.
+    /// Sets this proxy's cluster.
     pub(crate) fn welcome(&mut self, cluster: ClusterName) {
         self.cluster = Some(cluster);
     }
 
-    /// The agent said whether that is a Kubernetes cluster.
+    /// Sets whether the cluster is a Kubernetes cluster.
     pub(crate) fn settle(&mut self, on_kubernetes: bool) {
         self.on_kubernetes = on_kubernetes;
     }
 
-    /// The agent said where we are.
+    /// Sets this proxy's locality.
     pub(crate) fn stand(&mut self, locality: Locality) {
         self.moved |= self.locality != locality;
         self.locality = locality;
     }
 
-    /// Applies a delta, whole. Clusters that are no more have their connections ended.
+    /// Applies a delta atomically, and terminates the connections of removed clusters.
     pub(crate) fn apply(&mut self, change: Change) -> Snapshot {
         (self.version, self.revision) = (change.version, change.revision);
         (self.mtls, self.gateway_drain) = (change.mtls, change.gateway_drain);
@@ -202,7 +202,7 @@ impl Builder {
     fn upsert_peer(&mut self, item: PeerItem, dirty: &mut Dirty) {
         let former = self.peers.get(&item.name).filter(|p| p.trust_domain == item.trust_domain);
         if let Some(stranger) = self.peers.get(&item.name).filter(|p| p.trust_domain != item.trust_domain) {
-            // Another cluster under the name of a removed one.
+            // A new cluster reuses the name of a removed one.
             stranger.gone.cancel();
         }
         let bundle = item.bundle.as_ref().and_then(bundle);
@@ -256,7 +256,7 @@ impl Builder {
         self.sweep();
     }
 
-    /// Forgets places that nothing uses any more, once there may be as many of them as of others.
+    /// Drops unused cache entries, once they could be as many as the used ones.
     fn sweep(&mut self) {
         let remembered = |b: &Builder| {
             let places = b.health.len().max(b.loads.len()).max(b.strangers.len());
@@ -365,8 +365,8 @@ impl Builder {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
                 let kept = self.kept(item, port, candidate);
-                // Pods that came while no server could tell of them are behind the same gateway: it chooses where none that is
-                // known by name answers.
+                // Pods that started while no server was reachable are behind the same gateway. If no known endpoint answers,
+                // let the gateway choose.
                 let rest = (!kept.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
                 choices.extend(kept);
                 let candidate = rest.as_ref().unwrap_or(candidate);
@@ -386,7 +386,7 @@ impl Builder {
         }
     }
 
-    /// For each endpoint that has a door of its own at a port, the ways that lead to it and to no other.
+    /// For each endpoint with its own gateway port for this service port, the choices that reach only that endpoint.
     fn endpoints(
         &mut self,
         item: &OutboundItem,
@@ -411,8 +411,9 @@ impl Builder {
         ends
     }
 
-    /// Where clients keep their endpoint: the way to each that is behind a gateway, since the gateway can not know the client.
-    /// Empty where the gateway chooses: also where it answers for some of them itself, as only it knows for which.
+    /// With ClientIP affinity, returns one choice for each endpoint behind a gateway, since the gateway does not know the
+    /// client. Returns none if the gateway picks the endpoint. That includes a gateway that terminates TLS for some
+    /// endpoints, as only it knows which.
     fn kept(&mut self, item: &OutboundItem, port: &Port, candidate: &Candidate) -> Vec<Arc<Choice>> {
         let Path::Gateway { weights, answered, endpoints, .. } = &candidate.path else { return Vec::new() };
         let import = &item.import;
@@ -424,7 +425,7 @@ impl Builder {
         endpoints.iter().filter_map(|(id, _)| self.way_to(item, port, candidate, id)).collect()
     }
 
-    /// The way by a gateway to one endpoint and to no other.
+    /// The choice that reaches exactly one endpoint through a gateway.
     fn way_to(
         &mut self,
         item: &OutboundItem,
@@ -443,13 +444,13 @@ impl Builder {
         Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, turn), wanted)))
     }
 
-    /// When a candidate has its turn.
+    /// The priority of a candidate.
     fn turn(&self, candidate: &Candidate, traffic: Traffic) -> Turn {
         let turn = traffic.turn(candidate.tier, self.is_near(&candidate.path));
         if candidate.draining { turn.of_draining() } else { turn }
     }
 
-    /// The places that a candidate means for a port: none, one, or a few gateways that stand in for it.
+    /// Adds the choices of a candidate for a port: none, one, or several gateways that terminate TLS for it.
     fn choices(
         &mut self,
         service: &ServiceKey,
@@ -494,13 +495,14 @@ impl Builder {
         }
     }
 
-    /// Whether a place is in the zone that this proxy is in.
+    /// Whether a path ends in this proxy's zone.
     fn is_near(&self, path: &Path) -> bool {
         let (Path::Direct { locality, .. } | Path::Gateway { locality, .. }) = path;
         locality.zone.is_some() && *locality == self.locality
     }
 
-    /// What a gateway leads to. Where it answers for some endpoints only, it is accepted for their part of the calls alone.
+    /// Adds the choices for a gateway. If it terminates TLS for only some endpoints, its own identity is accepted only for
+    /// their share of the calls.
     fn led(
         &self,
         candidate: &Candidate,
@@ -522,7 +524,7 @@ impl Builder {
         add(Via::GatewayItself, share(milli_weight, by_gateway, all), identities.clone());
     }
 
-    /// An endpoint without an inbound proxy is reached by its own cluster's gateways, which terminate for it.
+    /// Adds the choices for an endpoint without an inbound proxy: its cluster's gateways, which terminate TLS for it.
     fn stand_ins(&self, candidate: &Candidate, endpoint: &EndpointId, into: &mut Vec<Wanted>) {
         let Some(peer) = self.peers.get(&candidate.cluster) else { return };
         let gateways = &peer.probes[..peer.probes.len().min(MAX_PROBES)];
@@ -535,7 +537,7 @@ impl Builder {
         }));
     }
 
-    /// One of the places that a candidate means.
+    /// Builds one choice of a candidate.
     fn choice(
         &mut self,
         service: &ServiceKey,
@@ -551,7 +553,8 @@ impl Builder {
         };
         let wanted = via.endpoint().cloned().map_or(sni::Wanted::Any, sni::Wanted::Endpoint);
         let target = Target { wanted, port, service: service.clone() };
-        // Several gateways lead to one endpoint: whoever keeps it keeps it by any of them.
+        // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
+        // them.
         let kept = if matches!(via, Via::GatewayTo(_)) { via.to_string() } else { named.clone() };
         let mark = picker::mark(format!("{cluster} {kept}").as_bytes());
         let health = self.health(named, &cluster, service, port);
@@ -592,7 +595,7 @@ impl Builder {
         Ok(Dial { address, target, server_name, accepted, tls, gone, shelf })
     }
 
-    /// The sessions with a place that is dialled by this configuration.
+    /// The session pool for this key and TLS configuration.
     fn shelf(&mut self, key: ShelfKey, tls: &Arc<rustls::ClientConfig>) -> Arc<Shelf> {
         let (shelf, by) = self.shelves.get(&key).cloned().unwrap_or_default();
         let is_same = by.upgrade().is_some_and(|by| Arc::ptr_eq(&by, tls));
@@ -630,7 +633,7 @@ struct Wanted {
     identities: BTreeSet<SpiffeId>,
 }
 
-/// The bundle as the verifier takes it; one that it does not take is as none, and said.
+/// Converts a bundle for the verifier. An invalid bundle is logged and treated as missing.
 fn bundle(published: &sealane_core::model::trust_bundle::Bundle) -> Option<Bundle> {
     let roots = published.roots.iter().map(|r| CertificateDer::from(r.clone())).collect();
     Bundle::new(published.trust_domain.clone(), roots)

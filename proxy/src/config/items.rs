@@ -1,4 +1,4 @@
-//! What the agent sends, as values: parsed whole or refused with the field that is wrong.
+//! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
 use crate::authz::policy::{Mode, Mtls, Policy, Rule};
 use crate::config::snapshot::Door;
@@ -17,118 +17,118 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The key of one item.
+/// The key of a config item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
-    /// An import.
+    /// The key of an imported service.
     Outbound(ServiceKey),
-    /// A service that we serve.
+    /// The key of a service that this proxy serves.
     Inbound(ServiceKey),
-    /// A cluster that we talk with.
+    /// A peer cluster.
     Peer(ClusterName),
 }
 
-/// One item.
+/// A config item.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Item {
-    /// See [`Key::Outbound`].
+    /// An import.
     Outbound(OutboundItem),
-    /// See [`Key::Inbound`].
+    /// A service that we serve.
     Inbound(InboundItem),
-    /// See [`Key::Peer`].
+    /// A peer cluster.
     Peer(PeerItem),
 }
 
-/// An import.
+/// The configuration of an imported service.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct OutboundItem {
-    /// As the view has it.
+    /// The import, as in the view.
     pub(crate) import: Import,
-    /// Its own addresses.
+    /// The import's virtual IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Where callers go first.
+    /// The traffic policy: which endpoints callers prefer.
     pub(crate) traffic: Traffic,
-    /// Where a gateway listens for it, by port.
+    /// The import's gateway ports, by listen port.
     pub(crate) doors: BTreeMap<u16, Arc<Door>>,
 }
 
-/// A service that we serve.
+/// The configuration of a service that this proxy serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InboundItem {
-    /// The service.
+    /// The service's namespace and name.
     pub(crate) service: ServiceKey,
-    /// Its ports.
+    /// The targets of each port.
     pub(crate) ports: BTreeMap<u16, Vec<TargetItem>>,
-    /// Who may come in.
+    /// The clusters that may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
-    /// Whether they may keep sessions.
+    /// Whether callers may use sessions.
     pub(crate) carries: Carries,
 }
 
 /// An endpoint that serves a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TargetItem {
-    /// Its id.
+    /// The endpoint's id.
     pub(crate) endpoint: EndpointId,
-    /// Its address.
+    /// The endpoint's IP address.
     pub(crate) address: IpAddr,
     /// The application's port.
     pub(crate) app_port: u16,
-    /// Its inbound proxy's port.
+    /// The port of the endpoint's inbound proxy.
     pub(crate) inbound_port: Option<u16>,
-    /// Whether it takes new connections.
+    /// Whether the endpoint accepts new connections.
     pub(crate) ready: bool,
-    /// The access policies that apply to it.
+    /// The access policies that apply to the endpoint.
     pub(crate) access: Vec<Arc<Policy>>,
 }
 
-/// A cluster that we talk with.
+/// A peer cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerItem {
-    /// Its name.
+    /// The peer cluster's name.
     pub(crate) name: ClusterName,
-    /// Its trust domain.
+    /// The peer cluster's trust domain.
     pub(crate) trust_domain: TrustDomain,
-    /// Its roots.
+    /// Its root certificates.
     pub(crate) bundle: Option<Bundle>,
-    /// Whether we import from it.
+    /// Whether this cluster imports from the peer.
     pub(crate) exports_to_us: bool,
-    /// Whether it imports from us.
+    /// Whether the peer imports from this cluster.
     pub(crate) imports_from_us: bool,
-    /// Where it is probed.
+    /// The gateway addresses at which it is probed.
     pub(crate) probes: Vec<GatewayAddress>,
-    /// Whether it is ours.
+    /// Whether it is this proxy's own cluster.
     pub(crate) own: bool,
 }
 
-/// A delta, with what of it could not be understood.
+/// A parsed delta, including the items that were rejected.
 #[derive(Debug, Default)]
 pub(crate) struct Change {
-    /// The agent's version after it.
+    /// The agent's config version after this delta.
     pub(crate) version: u64,
-    /// The view that it was made from.
+    /// The revision of the view that it was built from.
     pub(crate) revision: Revision,
-    /// What it does not name is dropped.
+    /// Whether this is a full delta, which deletes all items that it does not contain.
     pub(crate) full: bool,
-    /// What is asked of callers that come to the proxy's own pod without a proxy.
+    /// How the proxy's own pod treats plaintext callers.
     pub(crate) mtls: Mtls,
-    /// For how many seconds connections go on through any gateway of our cluster that stops, where all say it.
+    /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
-    /// New and changed items, with the messages that they came as.
+    /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(Key, Item, wire::ProxyItem)>,
-    /// Items that are no more.
+    /// Deleted items.
     pub(crate) deletes: Vec<Key>,
-    /// Items that were refused: they are dropped, the rest is applied.
+    /// Invalid items. They are deleted, and the rest is applied.
     pub(crate) refused: Vec<(Option<Key>, Invalid)>,
-    /// Whom addresses belong to, where it says anything of that.
+    /// Changes to the mapping of source addresses to workloads, if any.
     pub(crate) origins: Option<Told>,
 }
 
 impl Change {
-    /// Reads a delta.
+    /// Parses a delta.
     ///
     /// # Errors
-    /// When its frame is wrong; single items that are wrong go to `refused`.
+    /// Fails if the revision or a deleted key is invalid. Invalid items go to `rejected`.
     pub(crate) fn parse(delta: wire::ProxyDelta) -> Result<Self, Invalid> {
         let mut change = Change {
             version: delta.version,
@@ -153,12 +153,12 @@ impl Change {
     }
 }
 
-/// What the agent sent and is not in use, until something else is said of it.
+/// The items that were rejected. Each stays until a later delta replaces or deletes it.
 #[derive(Debug, Default)]
 pub(crate) struct Refused(BTreeMap<Option<Key>, Invalid>);
 
 impl Refused {
-    /// Takes in what a delta says.
+    /// Updates the set from a delta.
     pub(crate) fn follow(&mut self, change: &Change) {
         if change.full {
             self.0.clear();
@@ -169,7 +169,7 @@ impl Refused {
         self.0.extend(change.refused.iter().cloned());
     }
 
-    /// The refusals as one bounded text, empty when there are none.
+    /// The rejections as one bounded text; empty if there are none.
     pub(crate) fn error(&self) -> String {
         let mut text = String::new();
         for invalid in self.0.values().take(8) {
@@ -182,7 +182,7 @@ impl Refused {
     }
 }
 
-/// The key of an item that may be invalid otherwise: its former version must not stay in use.
+/// The key of a possibly invalid item, so that its previous version can be deleted.
 fn item_key(message: &wire::ProxyItem) -> Option<Key> {
     use wire::proxy_item::Kind;
     let service = |s: &Option<sealane_proto::types::v1::ServiceKey>| {
@@ -219,7 +219,7 @@ fn outbound(message: wire::Outbound) -> Result<(Key, Item), Invalid> {
     let import: Import = field::present(message.import, "import")?;
     let addresses =
         message.addresses.iter().map(|a| field::address(a, "addresses")).collect::<Result<Vec<_>, _>>()?;
-    // An older agent says nothing of it. What a newer one says that we do not know is no reason to refuse connections.
+    // An older agent omits the field. An unknown value from a newer agent must not fail connections.
     let traffic = Traffic::from_number(message.traffic, "traffic").unwrap_or_default();
     let doors = doors(&import.service, message.gateway_ports)?;
     let key = Key::Outbound(import.service.clone());
@@ -246,7 +246,7 @@ fn doors(
     Ok(doors)
 }
 
-/// An address whose workload can not be read belongs to nobody: whoever calls from there must not pass for its former owner.
+/// Parses origins. An address with an invalid workload is deleted, so that its callers are not taken for the previous owner.
 fn origins(message: wire::Origins) -> Told {
     let address = |bytes: &[u8]| field::address(bytes, "origins.address").map(|ip| ip.to_canonical());
     let mut told = Told { watched: message.watched, ..Told::default() };
@@ -291,7 +291,7 @@ fn inbound(message: wire::Inbound) -> Result<(Key, Item), Invalid> {
     Ok((Key::Inbound(service), Item::Inbound(item)))
 }
 
-/// A policy that is not understood is refused, and its service with it: without the policy anybody could come in.
+/// Parses a policy. An unknown mode rejects the whole service, since dropping only the policy would allow every caller.
 fn policy(message: wire::AccessPolicy) -> Result<Arc<Policy>, Invalid> {
     let mode = match wire::AccessMode::try_from(message.mode) {
         Ok(wire::AccessMode::Enforce) => Mode::Enforce,

@@ -1,7 +1,7 @@
-//! The last configuration on disk, so that a restarted proxy serves with its agent away.
+//! Saves the last configuration on disk, so that a restarted proxy can serve while its agent is down.
 //!
-//! One file: the SHA-256 of the rest, then two length-delimited messages, the welcome and a full delta. A damaged file
-//! is as none, and said; it is never used in part.
+//! One file: the SHA-256 of the rest, then two length-delimited messages, the welcome and a full delta. A damaged file is
+//! logged and ignored; it is never used in part.
 
 use super::items::Key;
 use prost::Message;
@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 const FILE: &str = "config.bin";
 const MAX_FILE: u64 = 256 * 1024 * 1024;
 
-/// Writes and reads the file.
+/// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
 pub(crate) struct Store(PathBuf);
 
 impl Store {
-    /// In a directory that exists.
+    /// Creates a store in an existing directory.
     pub(crate) fn new(directory: &Path) -> Self {
         Store(directory.join(FILE))
     }
 
-    /// What was saved last, where that is whole.
+    /// Loads the saved configuration, if it is intact.
     pub(crate) fn load(&self) -> Option<(ProxyWelcome, ProxyDelta)> {
         if !self.0.exists() {
             return None;
@@ -38,7 +38,7 @@ impl Store {
         loaded
     }
 
-    /// Saves. Not on a worker: it syncs the disk.
+    /// Saves the configuration. It blocks on fsync, so do not call it on a runtime worker.
     pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) {
         if let Err(error) = file::write(&self.0, &encode(welcome, delta), Access::Private) {
             tracing::warn!(%error, "cannot save the configuration");
@@ -46,7 +46,7 @@ impl Store {
     }
 }
 
-/// A full delta of all items.
+/// Builds a full `ProxyDelta` that contains all items.
 pub(crate) fn full(
     version: u64,
     revision: sealane_core::time::Revision,

@@ -1,6 +1,7 @@
-//! The configuration in use: immutable, whole, and exchanged at once. Every decision is a function over one of these.
+//! The active configuration: an immutable snapshot that is replaced atomically. Every decision is a function of one
+//! snapshot.
 //!
-//! What costs work for a connection (TLS configurations, names) is made here, once a change, not once a connection.
+//! Expensive values (TLS configurations, names) are built once per change, not per connection.
 
 use crate::authz::peer::Peer;
 use crate::authz::policy::{Mtls, Policy};
@@ -25,223 +26,223 @@ use std::sync::atomic::AtomicU32;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Everything the agent told us, made ready for use. Maps share structure with the former one's: a change costs what
-/// changed.
+/// The agent's configuration, prepared for use. Its maps share structure with the previous snapshot, so a change costs only
+/// what changed.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    /// The agent's version of it.
+    /// The agent's config version.
     pub(crate) version: u64,
-    /// The view that it was made from.
+    /// The revision of the view that it was built from.
     pub(crate) revision: Revision,
-    /// Our own cluster, once known.
+    /// This proxy's cluster, once known.
     pub(crate) cluster: Option<ClusterName>,
-    /// Whether that is a Kubernetes cluster, whose machines serve many.
+    /// Whether it is a Kubernetes cluster, whose nodes are shared by many pods.
     pub(crate) on_kubernetes: bool,
-    /// Imports.
+    /// The imported services.
     pub(crate) outbound: OrdMap<ServiceKey, Arc<Outbound>>,
-    /// What we serve.
+    /// The services that we serve.
     pub(crate) inbound: OrdMap<ServiceKey, Arc<Inbound>>,
-    /// Clusters that we talk with.
+    /// The peer clusters.
     pub(crate) peers: OrdMap<ClusterName, Arc<Peer>>,
-    /// For connections that end here without a service (probes): any known cluster may come.
+    /// The TLS configuration for probes. It accepts any known cluster.
     pub(crate) probe_tls: Option<Arc<rustls::ServerConfig>>,
-    /// The imports' own addresses, with their ports.
+    /// The imported services, keyed by their addresses and ports.
     pub(crate) by_socket: OrdMap<SocketAddr, ServiceKey>,
-    /// Where a gateway listens for pods without a proxy, by port.
+    /// The gateway ports for pods without a proxy, by listen port.
     pub(crate) doors: OrdMap<u16, Arc<Door>>,
-    /// What is asked of callers that come to our own pod without a proxy.
+    /// How our own pod treats plaintext callers.
     pub(crate) mtls: Mtls,
-    /// For how many seconds connections go on through any gateway of our cluster that stops, where all say it.
+    /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
 }
 
-/// What a port of a gateway leads to, on which it listens for pods without a proxy.
+/// The target of a gateway port, on which a gateway listens for pods without a proxy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Door {
-    /// The import.
+    /// The imported service.
     pub(crate) service: ServiceKey,
-    /// Its port.
+    /// The service port.
     pub(crate) port: u16,
-    /// The only endpoint that connections may go to; any where there is none.
+    /// If set, connections may go only to this endpoint.
     pub(crate) endpoint: Option<EndpointId>,
 }
 
-/// An import.
+/// The outbound configuration of an imported service.
 #[derive(Debug)]
 pub(crate) struct Outbound {
-    /// The service.
+    /// The imported service.
     pub(crate) service: ServiceKey,
-    /// Its own addresses.
+    /// The import's virtual IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
-    /// Its Service ports.
+    /// The import's Service ports.
     pub(crate) ports: BTreeMap<u16, OutboundPort>,
-    /// Whether a client keeps its place.
+    /// The session affinity.
     pub(crate) affinity: SessionAffinity,
-    /// Where a gateway listens for it, by port.
+    /// The import's gateway ports, by listen port.
     pub(crate) doors: BTreeMap<u16, Arc<Door>>,
 }
 
 /// A port of an import.
 #[derive(Debug)]
 pub(crate) struct OutboundPort {
-    /// What is spoken there.
+    /// The application protocol.
     pub(crate) speaks: Speaks,
-    /// Where its connections may go, in the order of their turns.
+    /// The candidates, ordered by priority.
     pub(crate) choices: Vec<Arc<Choice>>,
-    /// For each endpoint that has a door of its own, the ways that lead to it alone.
+    /// For each endpoint with its own gateway port, the choices that reach only that endpoint.
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<Choice>>>,
 }
 
-/// One place that a connection to an import may go to.
+/// One possible upstream for connections to an import.
 #[derive(Debug)]
 pub(crate) struct Choice {
-    /// The cluster that serves it.
+    /// The cluster that the candidate belongs to.
     pub(crate) cluster: ClusterName,
-    /// Its tier.
+    /// The candidate's tier.
     pub(crate) tier: Tier,
-    /// When it has its turn.
+    /// The priority; lower values are used first.
     pub(crate) turn: Turn,
-    /// Its share of the connections of its turn, in parts of [`SHARE`]: every endpoint has the same, however many ways lead
-    /// there.
+    /// The weight within its priority, in units of [`ENDPOINT_SHARE`]. Every endpoint has the same total, however many
+    /// routes reach it.
     pub(crate) share: u32,
-    /// How it is reached.
+    /// The route to the candidate: direct or through a gateway.
     pub(crate) via: Via,
-    /// How to dial it, or why it can not be dialled.
+    /// The candidate's dial configuration, or the reason why it cannot be dialled.
     pub(crate) dial: Result<Dial, Unusable>,
-    /// Whether it served lately.
+    /// The outlier detection state.
     pub(crate) health: Arc<Health>,
-    /// Its mark in the choice of clients that keep their place: the same in every proxy.
+    /// The hash for ClientIP affinity, which is the same in every proxy.
     pub(crate) mark: u64,
 }
 
-/// How a place is reached.
+/// How an upstream is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Via {
     /// The endpoint's own inbound proxy.
     Direct(EndpointId),
-    /// A gateway of its cluster, any endpoint.
+    /// A gateway of its cluster, which picks the endpoint.
     Gateway,
-    /// A gateway of its cluster, which terminates for any of those endpoints that have no proxy, beside others that have one.
+    /// A gateway of its cluster, which terminates TLS for the endpoints without a proxy, when others have one.
     GatewayItself,
-    /// A gateway of its cluster, which terminates for this endpoint.
+    /// A gateway of its cluster, which terminates TLS for this endpoint.
     GatewayFor(EndpointId),
-    /// A gateway of its cluster, which leads to this endpoint alone.
+    /// A gateway of its cluster, which forwards only to this endpoint.
     GatewayTo(EndpointId),
 }
 
-/// All that dialling takes.
+/// The settings for dialling an upstream.
 #[derive(Debug)]
 pub(crate) struct Dial {
-    /// Where.
+    /// The address to dial.
     pub(crate) address: GatewayAddress,
-    /// What to ask for.
+    /// The target to name in the SNI.
     pub(crate) target: Target,
-    /// The same, as the TLS library takes it.
+    /// The same target as a rustls server name.
     pub(crate) server_name: rustls::pki_types::ServerName<'static>,
-    /// Who may answer.
+    /// The server identities that are accepted.
     pub(crate) accepted: BTreeSet<SpiffeId>,
-    /// Accepts the right identities of the right trust domain and no others.
+    /// The TLS configuration, which accepts only those identities under their cluster's roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
     /// Cancelled when the cluster is removed.
     pub(crate) gone: CancellationToken,
-    /// The sessions that are kept with it.
+    /// The session pool of this upstream.
     pub(crate) shelf: Arc<Shelf>,
 }
 
 /// Why a candidate can not be dialled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unusable {
-    /// No configuration for its cluster has come.
+    /// Its cluster is not in the configuration.
     #[error("its cluster is not among the trusted peers")]
     UnknownCluster,
     /// The cluster has published no roots.
     #[error("its cluster has not published its root certificates yet")]
     NoBundle,
-    /// The endpoint publishes no identity, so nobody can prove to be it.
+    /// The endpoint has published no identity to verify.
     #[error("the endpoint has no published identity")]
     NoIdentity,
-    /// Neither an inbound proxy nor a gateway to stand in for it: plain text is never sent.
+    /// The endpoint has neither an inbound proxy nor a terminating gateway, and plaintext is never sent.
     #[error("the endpoint has no inbound proxy, and no gateway of its cluster decrypts the traffic for it")]
     NoProxy,
-    /// The name can not be written in a ClientHello.
+    /// The server name is too long for a ClientHello.
     #[error("its name is too long for a TLS server name")]
     Name,
 }
 
-/// A service that we admit connections for.
+/// A service for which we accept connections.
 #[derive(Debug)]
 pub(crate) struct Inbound {
-    /// The service.
+    /// The exported service.
     pub(crate) service: ServiceKey,
-    /// Clusters whose workloads may come in.
+    /// The clusters whose workloads may call it.
     pub(crate) importers: BTreeSet<ClusterName>,
-    /// For each Service port the places that serve it.
+    /// The backends of each Service port.
     pub(crate) ports: BTreeMap<u16, Vec<Arc<Place>>>,
-    /// Admits exactly the importers.
+    /// Authorizes exactly the importers.
     pub(crate) admission: Arc<Admission>,
-    /// The same, for connections to places without access policies.
+    /// The TLS configuration with that check, for backends without access policies.
     pub(crate) tls: Arc<rustls::ServerConfig>,
-    /// Whether callers may keep sessions.
+    /// Whether callers may use sessions.
     pub(crate) carries: Carries,
 }
 
-/// An endpoint of ours.
+/// An endpoint of our own cluster that serves an inbound service.
 #[derive(Debug)]
 pub(crate) struct Place {
-    /// Its id.
+    /// The backend's endpoint id.
     pub(crate) endpoint: EndpointId,
-    /// Its address.
+    /// The backend's IP address.
     pub(crate) address: IpAddr,
     /// The application's port.
     pub(crate) app_port: u16,
-    /// Its inbound proxy's port, where it has one.
+    /// The port of the backend's inbound proxy, if it has one.
     pub(crate) inbound_port: Option<u16>,
-    /// Whether it takes new connections.
+    /// Whether it accepts new connections.
     pub(crate) ready: bool,
-    /// The access policies that apply to it.
+    /// The access policies that apply to the backend.
     pub(crate) access: Vec<Arc<Policy>>,
-    /// Connections that we have to it now.
+    /// The number of open connections from this proxy.
     pub(crate) load: Arc<AtomicU32>,
-    /// Whether it answered lately.
+    /// The outlier detection state.
     pub(crate) health: Arc<Health>,
-    /// Who was let to its application before they proved who they are.
+    /// Limits connections to its application for unauthenticated callers.
     pub(crate) strangers: Arc<Strangers>,
 }
 
-/// What the share of one endpoint is counted in: a number that as many gateways as may stand in for it divide.
+/// The weight of one endpoint. It is divisible by each possible number of gateways that terminate for it.
 pub(crate) const SHARE: u32 = 120;
 
-/// The share of so many endpoints, of which a choice stands for a part.
+/// The weight of a choice that stands for `part` in `of` of these endpoints.
 pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
     let share = u128::from(endpoints) * u128::from(SHARE) * u128::from(part) / u128::from(of.max(1));
     match (endpoints, part) {
         (0, _) | (_, 0) => 0,
-        // However small: without any it would never be tried.
+        // At least 1, since a choice with weight 0 is never tried.
         _ => u32::try_from(share).unwrap_or(u32::MAX).max(1),
     }
 }
 
 impl Choice {
-    /// How many endpoints it stands for, rounded up.
+    /// The number of endpoints that the candidate represents, rounded up.
     pub(crate) fn weight(&self) -> u32 {
         self.share.div_ceil(SHARE)
     }
 }
 
 impl Place {
-    /// The application itself.
+    /// The application's address.
     pub(crate) fn application(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.app_port)
     }
 
-    /// Its inbound proxy.
+    /// The inbound proxy's address, if there is one.
     pub(crate) fn inbound_proxy(&self) -> Option<SocketAddr> {
         self.inbound_port.map(|port| SocketAddr::new(self.address, port))
     }
 }
 
 impl Via {
-    /// One word for dumps.
+    /// The label for the config dump.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Via::Direct(_) => "direct",
@@ -252,7 +253,7 @@ impl Via {
         }
     }
 
-    /// The endpoint, where it is a certain one.
+    /// The endpoint, if the route is to a specific one.
     pub(crate) fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             Via::Direct(endpoint) | Via::GatewayFor(endpoint) | Via::GatewayTo(endpoint) => Some(endpoint),
@@ -274,7 +275,7 @@ impl fmt::Display for Via {
 }
 
 impl Outbound {
-    /// Its own addresses, with its ports.
+    /// Every combination of the import's addresses and ports.
     pub(crate) fn sockets(&self) -> BTreeSet<SocketAddr> {
         let ports = || self.ports.keys().copied();
         self.addresses.iter().flat_map(|ip| ports().map(|port| SocketAddr::new(*ip, port))).collect()
@@ -282,7 +283,7 @@ impl Outbound {
 }
 
 impl Snapshot {
-    /// Whether any configuration has come.
+    /// Whether a configuration has been received.
     pub(crate) fn configured(&self) -> bool {
         self.cluster.is_some()
     }
@@ -293,7 +294,7 @@ impl Snapshot {
     }
 }
 
-/// The server name of a service, as the TLS library takes it.
+/// Converts a server name for rustls.
 pub(crate) fn tls_name(name: &ServerName) -> Option<rustls::pki_types::ServerName<'static>> {
     rustls::pki_types::ServerName::try_from(name.to_string()).ok()
 }
@@ -303,19 +304,19 @@ pub(crate) fn gateway_identity(peer: &Peer) -> SpiffeId {
     SpiffeId::gateway(&peer.trust_domain)
 }
 
-/// The snapshot in use, and word of each new one.
+/// The active snapshot, and notifications of its changes.
 #[derive(Debug)]
 pub(crate) struct Current {
     snapshot: ArcSwap<Snapshot>,
     version: watch::Sender<u64>,
-    /// Whom the addresses of this cluster belong to. Apart: it changes with every pod.
+    /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: Origins,
-    /// How the gateway's doors stand.
+    /// The bind status of the gateway ports.
     pub(crate) doors: watch::Sender<Opened>,
 }
 
 impl Current {
-    /// Empty.
+    /// Creates an empty configuration.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Current {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
@@ -325,33 +326,33 @@ impl Current {
         })
     }
 
-    /// The one in use.
+    /// The active snapshot.
     pub(crate) fn load(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 
-    /// Puts another in its place; open connections keep what they have.
+    /// Replaces the snapshot. Open connections keep the old one.
     pub(crate) fn store(&self, snapshot: Snapshot) {
         self.snapshot.store(Arc::new(snapshot));
         self.version.send_modify(|n| *n += 1);
     }
 
-    /// Is told of each exchange.
+    /// Subscribes to snapshot changes.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 }
 
-/// How the doors stand, for the agent and for whoever asks whether the gateway is ready.
+/// The bind status of the gateway ports, for the agent and for `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Opened {
-    /// Whether some of the first configuration have never been open.
+    /// Whether some port of the first configuration has never been bound.
     pub(crate) is_awaited: bool,
-    /// Which ones can not be opened, and why; empty when all are open.
+    /// The ports that cannot be bound, and why; empty if all are bound.
     pub(crate) trouble: String,
 }
 
-/// An import's port.
+/// One port of an imported service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ImportPort {
     /// The service.

@@ -1,7 +1,8 @@
-//! Whom the addresses of this cluster belong to, as the agent says: by that a gateway knows who calls it in plain text.
+//! Maps this cluster's pod addresses to workloads, as reported by the agent. A gateway identifies plaintext callers by it.
 //!
-//! Law: an address is believed only while the agent sees which pods there are, and for a minute after that. So nothing of this
-//! is kept on disk: a gateway that starts while the agent is away knows nobody, however old its configuration is.
+//! Invariant: the mapping is trusted only while the agent watches the pods, and for a minute afterwards. So it is never
+//! saved to disk: a gateway that starts while the agent is down identifies no caller, however recent its saved configuration
+//! is.
 
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
@@ -15,21 +16,21 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How long addresses are believed while the agent does not see which pods there are: long enough for an agent that starts
-/// again, and shorter than the time after which a cluster usually gives the address of a pod to another one.
+/// How long the mapping is trusted while the agent does not watch the pods. Long enough for an agent restart, and shorter
+/// than a cluster usually takes to reuse a pod's address.
 const BELIEVED: Duration = Duration::from_secs(60);
 
 /// A namespace and a ServiceAccount in it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Workload {
-    /// The namespace.
+    /// The workload's namespace.
     pub(crate) namespace: Namespace,
-    /// The ServiceAccount.
+    /// The workload's ServiceAccount.
     pub(crate) account: ServiceAccount,
 }
 
 impl Workload {
-    /// Whether an identity is that of a gateway which calls for this workload.
+    /// Whether `id` is a gateway's delegated identity for this workload.
     pub(crate) fn is_called_for_by(&self, id: &SpiffeId, domain: &TrustDomain) -> bool {
         *id == SpiffeId::gateway_for(domain, &self.namespace, &self.account)
     }
@@ -41,41 +42,41 @@ impl fmt::Display for Workload {
     }
 }
 
-/// Whom an address belongs to.
+/// The owner of a source address.
 #[derive(Debug)]
 pub(crate) struct Origin {
-    /// The workload; `None` is an agent, which only asks whether somebody listens.
+    /// The workload; `None` for an agent, which only checks that the port is open.
     pub(crate) workload: Option<Workload>,
-    /// Cancelled when the address belongs to another workload or to nobody.
+    /// Cancelled when the address is released or reassigned to another workload.
     pub(crate) over: CancellationToken,
 }
 
-/// What a delta says of addresses.
+/// The address changes in a delta.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Told {
-    /// Whether the agent sees now which pods there are.
+    /// Whether the agent currently watches the pods.
     pub(crate) watched: bool,
     /// Addresses with their workloads.
     pub(crate) upserts: Vec<(IpAddr, Option<Workload>)>,
-    /// Addresses that belong to nobody any more.
+    /// Addresses that were released.
     pub(crate) deletes: Vec<IpAddr>,
 }
 
-/// Why nobody is known to have an address.
+/// Why a source address has no known owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stranger {
-    /// It is no pod's.
+    /// The address belongs to no pod.
     #[error(
         "its address belongs to no pod: it runs on the host network, or its address is translated on the way"
     )]
     NoPod,
-    /// Its pod ended a moment ago.
+    /// The address belonged to a pod that ended recently.
     #[error(
         "its address belonged to a pod that is gone, and the agent does not know yet whose it is now: a new pod can call within \
          seconds"
     )]
     Former,
-    /// The agent has not seen the pods for too long.
+    /// The agent has not watched the pods for too long.
     #[error(
         "the agent has not said for a minute which pods there are: see whether it runs and reaches its API server"
     )]
@@ -85,18 +86,19 @@ pub(crate) enum Stranger {
 #[derive(Debug, Clone, Default)]
 struct Known {
     told: OrdMap<IpAddr, Arc<Origin>>,
-    /// Told before the last full delta, and not again. An agent that does not see the pods yet can not take them back.
+    /// Entries from before the last full delta that it did not repeat. An agent that does not watch the pods yet cannot
+    /// delete them.
     former: OrdMap<IpAddr, Arc<Origin>>,
-    /// Addresses whose pods are gone, and since when. They are remembered for as long as an address is believed.
+    /// When each address lost its pod. Entries are kept for `STALE_ORIGIN_TTL`.
     left: OrdMap<IpAddr, Instant>,
-    /// Since when the agent does not see the pods.
+    /// When the agent stopped watching the pods.
     unwatched: Option<Instant>,
 }
 
 impl Known {
     fn apply(&mut self, told: Told, full: bool, now: Instant) {
         if full {
-            // Of both the later word counts.
+            // For an address in both maps, the newer entry wins.
             self.former = std::mem::take(&mut self.told).union(std::mem::take(&mut self.former));
         }
         let is_past = |at: &Instant| now.saturating_duration_since(*at) > BELIEVED;
@@ -135,7 +137,7 @@ impl Known {
     }
 
     fn whose(&self, address: IpAddr, now: Instant) -> Result<Arc<Origin>, Stranger> {
-        // A listener on [::] has IPv4's connections too, under mapped addresses.
+        // A listener on `[::]` also gets IPv4 connections, with mapped addresses.
         let address = address.to_canonical();
         if self.unwatched.is_some_and(|since| now.saturating_duration_since(since) > BELIEVED) {
             return Err(Stranger::Unwatched);
@@ -148,16 +150,16 @@ impl Known {
     }
 }
 
-/// The addresses in use. One task changes them, and every connection reads them without a lock.
+/// The shared address mapping. One task updates it, and connections read it without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
     known: ArcSwap<Known>,
-    /// Wakes those who wait for a change.
+    /// Wakes lookups that wait for a change.
     news: Notify,
 }
 
 impl Origins {
-    /// Takes in what a delta says; connections from addresses that changed hands end.
+    /// Applies an update, and terminates connections from addresses whose owner changed.
     pub(crate) fn apply(&self, told: Told, full: bool) {
         let mut known = Known::clone(&self.known.load());
         known.apply(told, full, Instant::now());
@@ -165,31 +167,31 @@ impl Origins {
         self.news.notify_waiters();
     }
 
-    /// The agent says nothing any more.
+    /// Records that the stream from the agent was lost.
     pub(crate) fn lost(&self) {
         self.apply(Told::default(), false);
     }
 
-    /// Whom an address belongs to.
+    /// Looks up the owner of an address.
     ///
     /// # Errors
-    /// When nobody is known to have it.
+    /// Fails if the address has no known owner.
     pub(crate) fn whose(&self, address: IpAddr) -> Result<Arc<Origin>, Stranger> {
         self.known.load().whose(address, Instant::now())
     }
 
-    /// A workload that has a pod now: one of this namespace, where there is one.
+    /// Any workload that has a pod now, preferably in this namespace.
     pub(crate) fn example(&self, namespace: &Namespace) -> Option<Workload> {
         let known = self.known.load();
         let all = || known.told.values().filter_map(|origin| origin.workload.as_ref());
         all().find(|workload| workload.namespace == *namespace).or_else(|| all().next()).cloned()
     }
 
-    /// The same for an address that may be a new pod's: it waits until the agent has told of it. One whose former pod is gone does
-    /// not wait, because that pod may be the one that called.
+    /// Like `lookup`, but waits for the agent to report a new pod's address. It does not wait for an address whose pod is
+    /// gone, because that pod may be the caller.
     ///
     /// # Errors
-    /// When nobody is known to have it by then.
+    /// Fails if the address has no known owner after the wait.
     pub(crate) async fn whose_soon(
         &self,
         address: IpAddr,
@@ -197,7 +199,7 @@ impl Origins {
     ) -> Result<Arc<Origin>, Stranger> {
         let known = async {
             loop {
-                // Before the look, so that no change is missed.
+                // Subscribe before the lookup, so that no change is missed.
                 let news = self.news.notified();
                 match self.whose(address) {
                     Err(Stranger::NoPod) => news.await,
@@ -258,7 +260,7 @@ mod tests {
         known.apply(told(true, &[(1, "web"), (2, "web")], &[]), true, start);
         let later = start + Duration::from_secs(3600);
         known.apply(Told::default(), false, later);
-        // It starts again, twice, and has seen one pod so far.
+        // The agent restarts twice, and has seen one pod so far.
         known.apply(told(false, &[], &[]), true, later + BELIEVED / 2);
         known.apply(told(false, &[(1, "web")], &[]), true, later + BELIEVED);
         let web = || Ok("web".to_owned());

@@ -1,4 +1,4 @@
-//! The configuration from the agent: one stream of deltas down, what was applied and probed up.
+//! The config stream from the agent. Deltas come down; applied versions and probe results go up.
 //!
 //! Lost, it is opened again after a pause of full jitter; meanwhile the last configuration stays in use. An agent that
 //! is away takes nothing from anyone, but for its word on whom addresses belong to: see [`crate::config::workload_index`].
@@ -33,26 +33,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-/// Requests on their way to the agent: it reads them at once or is not well.
+/// Capacity of the request queue. A healthy agent reads requests at once.
 const REQUESTS: usize = 64;
-/// Parts of answers on their way, apart from those: a long log must not be taken for an agent that reads nothing.
+/// Capacity of the separate queue for query responses, so that a long log does not look like a stuck agent.
 const ANSWERS: usize = 2;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// A stream that lived this long was a good one: the next pause is short again.
+/// A stream that lasted this long resets the reconnect backoff.
 const GOOD_STREAM: Duration = Duration::from_secs(10);
-/// The agent is told at most this often what is applied: the latest says all that came before it.
+/// Minimum interval between reports of the applied version. The latest report supersedes all earlier ones.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// Whom policies refuse is told at most this often: anybody can make us refuse him again and again.
+/// Minimum interval between reports of denied calls, since any client can trigger denials repeatedly.
 const JUDGED_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the agent is told what connections experience.
+/// How often connection stats are reported to the agent.
 const EXPERIENCE_INTERVAL: Duration = Duration::from_secs(5);
-/// The configuration is saved at most this often.
+/// The minimum interval between saves of the configuration to disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The largest delta that is taken: a full one of many imports.
+/// The size limit of a delta. It must fit a full delta with many imports.
 const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
-/// Why a stream ended.
+/// The reason why the config stream ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
     #[error("{}", sealane_runtime::error_text::causes(.0))]
@@ -73,7 +73,7 @@ enum StreamError {
     Behind { found: Revision, held: Revision },
 }
 
-/// Keeps the configuration.
+/// Receives the configuration from the agent, applies it and saves it.
 #[derive(Debug)]
 pub(crate) struct Discovery {
     channel: Channel,
@@ -90,13 +90,13 @@ pub(crate) struct Discovery {
     unsaved_since: Option<Instant>,
     answered: CancellationToken,
     app_ports: AppPorts,
-    /// Who answers what people ask by way of the agent.
+    /// Handles the diagnostic queries that the agent forwards.
     answers: Option<Answers>,
     drain: Drain,
 }
 
 impl Discovery {
-    /// Over a channel to the agent.
+    /// Creates a client that uses this channel to the agent.
     pub(crate) fn new(
         channel: Channel,
         hello: wire::ProxyHello,
@@ -125,32 +125,32 @@ impl Discovery {
         }
     }
 
-    /// Reports to the agent when this drain begins.
+    /// Sets the drain whose start is reported to the agent.
     pub(crate) fn report_drain(&mut self, drain: Drain) {
         self.drain = drain;
     }
 
-    /// Says who answers questions.
+    /// Sets the handler for diagnostic queries.
     pub(crate) fn answer_by(&mut self, answers: Answers) {
         self.answers = Some(answers);
     }
 
-    /// Says what becomes of connections to the application's own ports.
+    /// Sets whether connections to the application's own ports are captured.
     pub(crate) fn has(&mut self, app_ports: AppPorts) {
         self.app_ports = app_ports;
     }
 
-    /// Has the agent told what connections experience, where it takes that.
+    /// Enables reports of connection stats, if the agent supports them.
     pub(crate) fn tells(&mut self, teller: Teller) {
         self.teller = Some(teller);
     }
 
-    /// Cancelled once the agent has welcomed this proxy.
+    /// A token that is cancelled once the agent's `Welcome` message arrives.
     pub(crate) fn answered(&self) -> CancellationToken {
         self.answered.clone()
     }
 
-    /// Takes the saved configuration into use, where there is one.
+    /// Applies the saved configuration, if there is one.
     pub(crate) fn restore(&mut self) {
         let Some((welcome, delta)) = self.store.as_ref().and_then(Store::load) else { return };
         match self.welcome(welcome).and_then(|()| self.apply(delta)) {
@@ -161,7 +161,7 @@ impl Discovery {
         }
     }
 
-    /// Follows the agent for ever; probe results go up with it.
+    /// Runs the stream forever, reconnecting as needed, and forwards probe results.
     pub(crate) async fn run(mut self, mut probes: mpsc::Receiver<Round>) {
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).with_jitter(Jitter::Full);
         loop {
@@ -198,14 +198,14 @@ impl Discovery {
         tracing::info!(cluster = self.welcome.cluster, "the agent sends the configuration");
         self.metrics.agent_connected.set(1);
         self.answered.cancel();
-        // Results of before are stale; each address is probed again within a second.
+        // Drop stale probe results. Each address is probed again within a second.
         while probes.try_recv().is_ok() {}
         let mut report = Report { applied: None, error: String::new(), next: Instant::now() };
         let mut doors = self.current.doors.subscribe();
         let mut judged = self.metrics.judged.news();
         let mut proved = self.metrics.proof.news();
         let mut judged_next = Instant::now();
-        // Before the first delta there is nothing that the agent could refer a report to.
+        // Send no report before the first delta: the agent could not match it to a version.
         let mut has_delta = false;
         let mut drain_reported = false;
         let listens = self.welcome.hello.as_ref().is_some_and(|theirs| hello::has(theirs, hello::SUMMARIES));
@@ -268,7 +268,7 @@ impl Discovery {
 
     fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, StreamError> {
         let mut change = Change::parse(delta)?;
-        // An agent that restarted from an older disk while the store is away must not take back what it once gave.
+        // Reject an older revision: an agent may have restarted from an older disk while the store is unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(StreamError::Behind { found: change.revision, held: self.applied.1 });
         }
@@ -284,7 +284,7 @@ impl Discovery {
         tracing::debug!(version = applied.0, revision = %applied.1, outbound = snapshot.outbound.len(),
             inbound = snapshot.inbound.len(), peers = snapshot.peers.len(), "applied a configuration");
         self.current.store(snapshot);
-        // After the doors: nobody is believed at one that may lead elsewhere by now.
+        // Update origins after the snapshot, so that no caller is trusted at a gateway port whose target is outdated.
         if full || origins.is_some() {
             self.current.origins.apply(origins.unwrap_or_default(), full);
         }
@@ -293,7 +293,7 @@ impl Discovery {
         Ok(self.report())
     }
 
-    /// What is in use, what is wrong with it, and whom it keeps out.
+    /// Builds the report: the applied version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
         let (version, revision) = self.applied;
         let wrong = [self.refused.error(), self.current.doors.borrow().trouble.clone()];
@@ -317,7 +317,7 @@ impl Discovery {
             self.items.remove(key);
         }
         self.items.extend(change.upserts.iter().map(|(key, _, message)| (key.clone(), message.clone())));
-        // A mere revision is not worth a write: a restart with the older one asks for the same again.
+        // A new revision alone is not worth a write: after a restart the proxy just requests it again.
         let current = self.current.load();
         if change.full
             || (change.mtls, change.gateway_drain) != (current.mtls, current.gateway_drain)
@@ -344,18 +344,18 @@ impl Discovery {
     }
 }
 
-/// What the agent is to be told.
+/// The pending report for the agent, and its rate limit.
 #[derive(Debug)]
 struct Report {
     applied: Option<wire::ProxyApplied>,
-    /// What it was told last to be wrong.
+    /// The error text of the last report.
     error: String,
-    /// Not before.
+    /// The earliest time of the next report.
     next: Instant,
 }
 
 impl Report {
-    /// What is to be told now: what goes wrong at once.
+    /// Takes the report if it is due. A changed error is due at once.
     fn due(&mut self, now: Instant) -> Option<wire::ProxyApplied> {
         let applied = self.applied.take_if(|applied| now >= self.next || applied.error != self.error)?;
         self.error.clone_from(&applied.error);
@@ -364,7 +364,7 @@ impl Report {
     }
 }
 
-/// Waits for something that counts only from then on.
+/// Sleeps until `then`, then awaits the future.
 async fn after<T>(then: Instant, what: impl Future<Output = T>) -> T {
     tokio::time::sleep_until(then).await;
     what.await

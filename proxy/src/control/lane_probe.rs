@@ -1,7 +1,7 @@
-//! Probes of other clusters: a handshake with their gateway identity, every second, all addresses of one in a round.
+//! Probes of other clusters: a TLS handshake with their gateway identity, once a second, at all addresses of a cluster.
 //!
-//! A probe proves the whole way that traffic takes: the address, the port, the certificate and its roots. Results go to
-//! the agent, which debounces them. A probe that failed for want of something here has no result.
+//! A probe checks the whole path of real traffic: address, port, certificate and roots. The agent receives and debounces the
+//! results. A probe that fails from local resource exhaustion has no result.
 
 use crate::authz::peer::Peer;
 use crate::balance::retry::is_ours;
@@ -24,14 +24,14 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-/// The time between two probes of an address, give or take a tenth.
+/// The interval between two probes of an address, with 10 % jitter.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a probe may take.
+/// The timeout for one probe of a cluster.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The most addresses of a cluster that are probed.
+/// The maximum number of probed addresses per cluster.
 const MAX_ADDRESSES: usize = 16;
 
-/// The results of one round over a cluster's addresses.
+/// The results of probing each of a cluster's addresses once.
 pub(crate) type Round = Vec<ProbeResult>;
 
 struct Running {
@@ -81,14 +81,14 @@ async fn probing(context: Arc<Context>, peer: Arc<Peer>, results: mpsc::Sender<R
         let accepted = BTreeSet::from([gateway_identity(&peer)]);
         tls::client::config(&context.identity, bundle, accepted, Answerer::Anyone)
     });
-    // Those who were told of a cluster together do not probe it together.
+    // Start at a random offset, so that proxies that learn of a cluster together do not probe it together.
     tokio::time::sleep(INTERVAL.mul_f64(rand::random())).await;
     loop {
         let began = Instant::now();
         let round = peer.probes.iter().take(MAX_ADDRESSES).map(|a| one(&context, &peer, a, config.as_ref()));
         let round: Round = futures::future::join_all(round).await.into_iter().flatten().collect();
         if !round.is_empty() {
-            // While the agent is away rounds pile up to the channel's bound; the newest are of no use to it then.
+            // While the agent is down the channel fills up. Drop further rounds, which would be stale anyway.
             let _ = results.try_send(round);
         }
         let pause = INTERVAL.mul_f64(rand::random_range(0.9..1.1));
@@ -98,9 +98,9 @@ async fn probing(context: Arc<Context>, peer: Arc<Peer>, results: mpsc::Sender<R
 
 /// Why a probe failed.
 enum Failed {
-    /// It says something of the peer.
+    /// The failure is evidence about the peer.
     Theirs(String),
-    /// This side lacked what it takes to ask.
+    /// This proxy lacked a local resource.
     Ours(String),
 }
 
@@ -111,7 +111,7 @@ impl Failed {
     }
 }
 
-/// The result of one probe; `None` when it says nothing of the peer.
+/// Runs one probe; `None` if it failed for a local reason.
 async fn one(
     context: &Context,
     peer: &Peer,
@@ -156,7 +156,7 @@ async fn probe(
     if addresses.is_empty() {
         return Err(theirs("DNS has no address for its name"));
     }
-    // Traffic goes on to the next one where one does not answer: the cluster is reached when any does.
+    // Traffic fails over between addresses, so the cluster is reachable if any of them answers.
     let shakes = addresses.into_iter().map(|to| Box::pin(shake(context, to, name.clone(), config)));
     futures::future::select_ok(shakes).await.map(|((), _)| ())
 }
@@ -170,7 +170,7 @@ async fn shake(
     let stream = tls::client::connect(to, context.mark).await.map_err(|e| Failed::of(&e))?;
     let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
     let mut stream = connector.connect(name, Wire::new(stream)).await.map_err(|e| Failed::of(&e))?;
-    // The answer was the handshake; a failure to say goodbye does not change it.
+    // The handshake is the result. A failed shutdown does not change it.
     let _ = stream.shutdown().await;
     Ok(())
 }

@@ -1,8 +1,7 @@
-//! Questions that a person puts to this proxy, by way of its agent: the last lines of its log, and calls that show how far
-//! callers come.
+//! Diagnostic queries that an operator sends to this proxy through its agent: the log tail and test calls.
 //!
-//! Law: a question costs little and changes nothing. Few are answered at a time, each ends in time, and what is called is an
-//! import, which the applications here may call as well.
+//! Invariant: a query is cheap and changes nothing. Concurrency is limited and each query has a timeout. A test call can
+//! reach only imports, which local applications can call too.
 
 use crate::context::Context;
 use crate::identity::Behalves;
@@ -19,18 +18,18 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-/// Questions at a time.
+/// Queries beyond this number are refused.
 const AT_ONCE: usize = 4;
-/// How long a call may take in all: its agent waits a little longer.
+/// Total timeout of a test call. The agent's timeout is slightly longer.
 const LONGEST: Duration = Duration::from_secs(20);
-/// The longest path that is asked for.
+/// The maximum length of a test call's HTTP path.
 const PATH: usize = 1024;
 
-/// Answers them.
+/// Handles diagnostic queries.
 #[derive(Clone)]
 pub(crate) struct Answers {
     context: Arc<Context>,
-    /// In a gateway: the certificates to call under.
+    /// In a gateway: the delegated certificates for test calls.
     behalves: Option<Arc<Behalves>>,
     turns: Arc<Semaphore>,
 }
@@ -42,17 +41,17 @@ impl fmt::Debug for Answers {
 }
 
 impl Answers {
-    /// Those of this proxy.
+    /// Creates the handler.
     pub(crate) fn new(context: Arc<Context>, behalves: Option<Arc<Behalves>>) -> Self {
         Answers { context, behalves, turns: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// Takes a question. The answer comes in one part or several; nobody is told when its reader is gone.
+    /// Handles a query in the background. The response has one or more parts, which are dropped if the receiver is closed.
     pub(crate) fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let number = ask.number;
         let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
             let busy = format!("the proxy answers {AT_ONCE} questions at a time: try again");
-            // Whoever asks that often, and reads nothing, is not told.
+            // If the reply channel is full, drop the refusal.
             let _ = reply.try_send(refused(number, busy));
             return;
         };
@@ -97,14 +96,14 @@ impl Answers {
     }
 }
 
-/// What is to be called.
+/// Validates a test call request.
 fn parse(call: Call) -> Result<Wanted, String> {
     let Call { service, port, cluster, http_path, proxy: _ } = call;
     let invalid = |error: sealane_proto::Invalid| format!("the question is not valid: {error}");
     let service = field::present(service, "service").map_err(invalid)?;
     let port = field::optional_port(port, "port").map_err(invalid)?;
     let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
-    // It becomes a line of a request.
+    // The path goes into an HTTP request line.
     let is_path = |path: &String| {
         path.starts_with('/') && path.len() <= PATH && path.bytes().all(|byte| byte.is_ascii_graphic())
     };

@@ -1,6 +1,6 @@
-//! By what the agent tells who we are: a workload token, which is good for one certificate, or the ServiceAccount token of our
-//! pod, which the kubelet keeps fresh. What a pod is given is read anew each time. By the roots among it a proxy learns that its
-//! certificate ended before its time, because a stolen root was dropped.
+//! The credentials with which the proxy proves its identity to the agent: a single-use workload token, or the pod's
+//! ServiceAccount token, which the kubelet refreshes. The pod's files are reread on every use. Their roots show when a
+//! compromised root was dropped, which invalidates the certificate early.
 
 use super::expiry::stands;
 use super::token_file::Token;
@@ -20,34 +20,34 @@ use tonic::{Code, Status};
 
 const MAX_ROOTS_FILE: u64 = 256 * 1024;
 
-/// What a pod is given to get its identity with.
+/// The files with which a pod gets its identity.
 #[derive(Debug, Clone)]
 pub(crate) struct PodFiles {
-    /// Its ServiceAccount token.
+    /// The path of the pod's ServiceAccount token.
     pub(crate) token: PathBuf,
-    /// The root certificates of its cluster, in PEM.
+    /// The path of the cluster's root certificates, in PEM.
     pub(crate) roots: PathBuf,
 }
 
-/// One of them can not be used.
+/// A pod's token file or root certificate file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PodFileError {
-    /// It can not be read.
+    /// The file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It is something else.
+    /// The file has the wrong content.
     #[error("{path} cannot be used: {why}", path = .path.display())]
     Format {
-        /// The file.
+        /// The path of the unusable file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         why: String,
     },
 }
 
 impl PodFiles {
-    /// The token as it is now. Where the containers of a pod run as several users, the kubelet lets all of them read it; nobody
-    /// else sees the volume.
+    /// Reads the current token. Permissions are not checked: if a pod's containers run as several users, the kubelet lets
+    /// all of them read it, and the volume is private to the pod.
     pub(crate) fn token(&self) -> Result<String, PodFileError> {
         match file::read_text(&self.token, MAX_TOKEN as u64)?.trim() {
             token if !token.is_empty() && token.is_ascii() => Ok(token.to_owned()),
@@ -55,7 +55,7 @@ impl PodFiles {
         }
     }
 
-    /// The roots as they are now, and those that the agent told of.
+    /// Reads the current roots, and adds those received from the agent.
     pub(crate) fn roots(&self, told: Option<&Bundle>) -> Result<Bundle, PodFileError> {
         let text = file::read(&self.roots, MAX_ROOTS_FILE)?;
         let mut roots = pem::certificates(&text).map_err(|e| unusable(&self.roots, e))?;
@@ -67,18 +67,18 @@ impl PodFiles {
         Bundle::of_roots(roots).map_err(|e| unusable(&self.roots, e))
     }
 
-    /// The roots as they are now; `None` where they can not be used.
+    /// Reads the current roots; `None` if they are unusable.
     pub(super) async fn given(&self) -> Option<Bundle> {
         let files = self.clone();
         beside(move || files.roots(None).ok()).await.ok().flatten()
     }
 
-    /// Waits until the roots are others than those of before, and none of them stands for our certificate.
+    /// Waits until the roots change and none of them verifies our certificate.
     pub(super) async fn disown(&self, ours: &Identity, before: &mut Option<Bundle>) {
         loop {
             tokio::time::sleep(LOOK).await;
             let Some(given) = self.given().await else { continue };
-            // A new certificate may be of a newer root than the kubelet has brought so far.
+            // Require a change: a new certificate may come from a root that the kubelet has not delivered yet.
             if before.as_ref().is_some_and(|before| *before != given) && !stands(ours, &given) {
                 return;
             }
@@ -91,17 +91,17 @@ fn unusable(path: &Path, why: impl fmt::Display) -> PodFileError {
     PodFileError::Format { path: path.to_owned(), why: why.to_string() }
 }
 
-/// Why the agent issued nothing.
+/// Why the agent issued no certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unissued {
-    /// It will not.
+    /// The agent refuses permanently.
     Refused(String),
-    /// It can not now, or does not answer.
+    /// The agent cannot issue now, or does not answer.
     Later(String),
 }
 
 impl Unissued {
-    /// By what the agent answered, or by how the question was lost.
+    /// Classifies a gRPC status.
     pub(super) fn of(status: &Status) -> Self {
         match status.code() {
             Code::InvalidArgument
@@ -110,7 +110,7 @@ impl Unissued {
             | Code::NotFound
             | Code::FailedPrecondition
             | Code::AlreadyExists => Unissued::Refused(status.message().to_owned()),
-            // It knows workload tokens since the first release.
+            // Every release supports workload tokens, so this is about ServiceAccount tokens.
             Code::Unimplemented => {
                 Unissued::Later("the agent is too old for ServiceAccount tokens: upgrade it".to_owned())
             }
@@ -119,7 +119,7 @@ impl Unissued {
     }
 }
 
-/// What we show.
+/// The credential that the proxy presents to the agent.
 #[derive(Debug)]
 pub(super) enum Proof<'a> {
     /// A workload token.
@@ -129,7 +129,7 @@ pub(super) enum Proof<'a> {
 }
 
 impl Proof<'_> {
-    /// Asks once for a certificate.
+    /// Sends one certificate request.
     pub(super) async fn show(&self, channel: Channel, csr: &Csr) -> Result<wire::IssueReply, Unissued> {
         let (mut client, csr) = (IdentityClient::new(channel), csr.der().to_vec());
         let answer = match self {

@@ -1,9 +1,9 @@
-//! Certificates under which a gateway calls for workloads without a proxy.
+//! Delegated certificates, with which a gateway calls on behalf of workloads without a proxy.
 //!
-//! Each is asked for when the first connection needs it, by one request however many connections wait, and asked for anew when
-//! it is used in the second half of its life, or after the gateway got another certificate itself: the cluster may have dropped
-//! the root that signed both. Then nobody takes the former one any more, and connections wait for the new one. What has not been used
-//! for an hour is forgotten.
+//! A certificate is requested when the first connection needs it, with one request for all waiting connections. It is
+//! renewed when used past half-life, or after the gateway's own certificate changed, since the cluster may have dropped the
+//! root that signed both. In that case peers reject the old one, and connections wait for the new one. Entries unused for an
+//! hour are evicted.
 
 use super::CALL;
 use super::attestation::Unissued;
@@ -26,69 +26,69 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// How long a connection waits for a certificate: as long as for a handshake.
+/// How long a connection waits for a certificate: the same as for a handshake.
 const WAIT: Duration = Duration::from_secs(5);
-/// A failure is told for so long before the agent is asked again, so that many connections are not as many requests.
+/// A failure is cached for this long, so that many connections do not cause as many requests.
 const FAILED: Duration = Duration::from_secs(1);
-/// How long one that nobody uses is kept.
+/// How long an unused certificate is cached.
 const UNUSED: Duration = Duration::from_secs(3600);
-/// How often those are looked for.
+/// How often unused certificates are evicted.
 const LOOK: Duration = Duration::from_secs(60);
-/// The most that are kept: more workloads than most clusters have, in some ten megabytes.
+/// The cache capacity: more workloads than most clusters have, in about ten megabytes.
 const MOST: usize = 4096;
 
-/// Why there is no certificate for a workload.
+/// The reason why a gateway has no delegated certificate for a workload.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unattested {
-    /// The agent does not know such requests: it issued for the gateway itself.
+    /// The agent does not support delegation, and issued a certificate for the gateway itself.
     #[error(
         "the agent is too old to issue certificates for pods without a proxy: upgrade the chart sealane-cluster, or the agent"
     )]
     TooOld,
-    /// The agent issued for somebody else.
+    /// The agent issued a certificate for another identity.
     #[error("the agent issued a certificate for {0} instead")]
     Another(SpiffeId),
-    /// The agent does not issue it.
+    /// The agent refused the request.
     #[error("the agent issues no certificate: {0}")]
     Refused(String),
-    /// No answer came in time.
+    /// The request timed out.
     #[error("the agent did not answer in time")]
     Silent,
-    /// What the agent issued, or our own key, can not be used.
+    /// The issued certificate, or our own key, is unusable.
     #[error("the certificate cannot be used: {0}")]
     Unusable(String),
 }
 
-/// How a certificate is had for a workload.
+/// Requests a certificate for a workload.
 type Issue = dyn Fn(Workload) -> BoxFuture<'static, Result<Identity, Unattested>> + Send + Sync;
 
-/// The certificates in use.
+/// Caches a gateway's delegated certificates by workload.
 pub(crate) struct Behalves {
     issue: Box<Issue>,
-    /// Who asks for them.
+    /// The gateway's own identity, which requests the certificates.
     gateway: Identity,
-    /// By the cluster's roots the agent is known, and so are these certificates.
+    /// The cluster's roots, which verify both the agent and these certificates.
     agent: Arc<FederationPeers>,
     kept: Mutex<BTreeMap<Workload, Arc<Kept>>>,
 }
 
-/// What there is for one workload.
+/// The cache entry of one workload.
 struct Kept {
-    /// Held by whoever asks the agent.
+    /// Held while a request to the agent is in flight.
     asking: Arc<tokio::sync::Mutex<()>>,
     held: Mutex<Held>,
 }
 
 struct Held {
     identity: Option<Identity>,
-    /// The gateway's certificate with which it was asked for.
+    /// The serial of the gateway certificate that requested it.
     by: Option<Serial>,
     failed: Option<(Instant, Unattested)>,
     used: Instant,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing is half-changed under these locks.
+    // Ignore poisoning: no update under these locks can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -98,8 +98,8 @@ impl Kept {
         Kept { asking: Arc::default(), held: Mutex::new(held) }
     }
 
-    /// What can be said without the agent: a certificate that others take, or what went wrong a moment ago. `by` is the gateway's
-    /// certificate: while that is the same, no root was dropped.
+    /// The cached result: a valid certificate, or a recent failure. While `gateway_serial` is unchanged, no root was
+    /// dropped.
     fn known(
         &self,
         now: Instant,
@@ -117,7 +117,7 @@ impl Kept {
         (now.saturating_duration_since(*at) < FAILED).then(|| Err(why.clone()))
     }
 
-    /// Whether there should be another certificate, and no request failed a moment ago. `by` is the gateway's certificate.
+    /// Whether a new certificate is needed, and no request failed recently.
     fn is_due(&self, now: Instant, by: &Serial) -> bool {
         let held = lock(&self.held);
         let failed = held.failed.as_ref().is_some_and(|(at, _)| now.saturating_duration_since(*at) < FAILED);
@@ -135,7 +135,7 @@ impl Kept {
 }
 
 impl Behalves {
-    /// None yet; each is had like this for a gateway of this identity, whose agent is known by the cluster's roots.
+    /// Creates an empty cache that gets its certificates from `issue`.
     pub(crate) fn new(
         gateway: Identity,
         agent: Arc<FederationPeers>,
@@ -144,7 +144,7 @@ impl Behalves {
         Arc::new(Behalves { issue: Box::new(issue), gateway, agent, kept: Mutex::default() })
     }
 
-    /// Those that the agent issues to the gateway of this identity.
+    /// Creates a cache that requests certificates from the agent.
     pub(super) fn of_agent(channel: Channel, gateway: Identity, agent: Arc<FederationPeers>) -> Arc<Self> {
         let asks = gateway.clone();
         Self::new(gateway, agent, move |workload| Box::pin(ask(channel.clone(), asks.clone(), workload)))
@@ -154,10 +154,10 @@ impl Behalves {
         kept.known(Instant::now(), &self.gateway.current().serial, &self.agent)
     }
 
-    /// The identity to call under for a workload.
+    /// Returns the delegated identity for a workload.
     ///
     /// # Errors
-    /// When there is none within 5 s.
+    /// Fails if the agent refuses, or no certificate arrives within 5 s.
     pub(crate) async fn of(self: &Arc<Self>, workload: &Workload) -> Result<Identity, Unattested> {
         let kept = self.kept(workload, Instant::now());
         if let Some(known) = self.known(&kept) {
@@ -174,7 +174,7 @@ impl Behalves {
             if let Some(known) = self.known(&kept) {
                 return known;
             }
-            // Apart: whoever waited too long must not take the answer away from the others.
+            // Use a separate task, so that one waiter's timeout does not cancel the request for the others.
             let renewing = Arc::clone(self).renew(workload.clone(), Arc::clone(&kept), asking);
             tokio::spawn(renewing).await.unwrap_or(Err(Unattested::Silent))
         };
@@ -196,7 +196,7 @@ impl Behalves {
         answer
     }
 
-    /// What there is for a workload, which is used now. The one that was not used for longest makes room for it.
+    /// Gets or creates a workload's entry, and marks it as used. A full cache evicts the least recently used entry.
     fn kept(&self, workload: &Workload, now: Instant) -> Arc<Kept> {
         let mut all = lock(&self.kept);
         if let Some(kept) = all.get(workload) {
@@ -218,7 +218,7 @@ impl Behalves {
         lock(&self.kept).retain(|_, kept| now.saturating_duration_since(lock(&kept.held).used) < UNUSED);
     }
 
-    /// Forgets what nobody uses, for ever.
+    /// Evicts unused entries periodically, forever.
     pub(crate) async fn follow(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -227,7 +227,7 @@ impl Behalves {
     }
 }
 
-/// Asks the agent once.
+/// Requests one delegated certificate from the agent.
 async fn ask(channel: Channel, gateway: Identity, workload: Workload) -> Result<Identity, Unattested> {
     let unusable = |error: &dyn std::fmt::Display| Unattested::Unusable(error.to_string());
     let key = PrivateKey::generate().map_err(|e| unusable(&e))?;
@@ -250,8 +250,8 @@ async fn ask(channel: Channel, gateway: Identity, workload: Workload) -> Result<
     Ok(identity)
 }
 
-/// Asks again, once, where no answer came: the agent ends each connection with the certificate that it began under, and what is
-/// asked at that moment is lost.
+/// Retries once after a transient error. The agent closes a connection when its client certificate expires, which loses the
+/// requests in flight.
 async fn answered<T, A>(mut ask: impl FnMut() -> A) -> Result<T, Status>
 where
     A: Future<Output = Result<T, Status>>,
@@ -262,7 +262,7 @@ where
     }
 }
 
-/// Takes a certificate for the workload and for nobody else.
+/// Checks that the issued identity is the workload's delegated one.
 fn accept(workload: &Workload, gateway: &SpiffeId, issued: SpiffeId) -> Result<(), Unattested> {
     if workload.is_called_for_by(&issued, gateway.trust_domain()) {
         return Ok(());
@@ -289,7 +289,7 @@ mod tests {
         Identity::new(chain, &key).unwrap()
     }
 
-    /// An issuer that counts, and whose certificates began and end so many seconds from its request on.
+    /// An issuer that counts requests. Its certificates are valid from `from_s` to `to_s` seconds after the request.
     fn issuer(from_s: i64, to_s: i64) -> (Arc<Behalves>, Arc<AtomicUsize>) {
         let asked = Arc::new(AtomicUsize::new(0));
         let (count, ca) = (Arc::clone(&asked), Ca::new("east.test"));

@@ -1,4 +1,4 @@
-//! What our certificate is still good for: when it has expired, for its renewal and nothing else.
+//! The validity of the proxy's certificate. An expired one can be used only to renew itself.
 
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
@@ -8,19 +8,19 @@ use sealane_trust::svid::Svid;
 use sealane_trust::tls::Identity;
 use sealane_trust::verify::{Expiry, RENEW_GRACE, Usage, last_renewal, verify_chain};
 
-/// What a certificate is good for.
+/// Whether a certificate is valid, or can at least be renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// For everything.
+    /// It has not expired.
     Valid,
-    /// It expired, and the agent still renews it.
+    /// The certificate has expired, but the agent still renews it.
     Renewable,
-    /// It expired too long ago.
+    /// It expired too long ago to be renewed.
     Over,
 }
 
 impl Standing {
-    /// That of a certificate at a time.
+    /// The validity of a certificate at `now`.
     pub(crate) fn of(svid: &Svid, now: Millis) -> Self {
         match svid.is_expired(now) {
             false => Standing::Valid,
@@ -30,12 +30,12 @@ impl Standing {
     }
 }
 
-/// Whether those who trust these roots take our certificate.
+/// Whether our certificate verifies against these roots.
 pub(super) fn stands(ours: &Identity, roots: &Bundle) -> bool {
     verify_chain(roots, &ours.chain(), clock::now(), Usage::Client, Expiry::Strict).is_ok()
 }
 
-/// That a certificate has expired, and what brings another one; `None` for one that has not.
+/// The message for an expired certificate, with the remedy; `None` if it has not expired.
 pub(crate) fn expired(svid: &Svid, now: Millis) -> Option<String> {
     let way = match Standing::of(svid, now) {
         Standing::Valid => return None,
@@ -52,8 +52,8 @@ pub(crate) fn expired(svid: &Svid, now: Millis) -> Option<String> {
     Some(format!("the proxy's certificate expired at {}: {way}", clock::rfc3339(svid.not_after)))
 }
 
-/// Why a proxy must get no new connections, by its certificate. A sidecar gets them all the same: whoever takes it for ill
-/// takes its application away from callers who need no certificate.
+/// Why the certificate makes this proxy unready. Only a gateway becomes unready: an unready sidecar would also cut off its
+/// application from callers that need no certificate.
 pub(crate) fn turns_away(svid: &Svid, now: Millis) -> Option<String> {
     let is_gateway = svid.spiffe_id == SpiffeId::gateway(svid.spiffe_id.trust_domain());
     expired(svid, now).filter(|_| is_gateway)

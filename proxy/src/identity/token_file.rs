@@ -1,5 +1,5 @@
-//! The token file that an agent wrote for this workload, and what is kept of it: where the agent is and how it is
-//! known. The secret is used once and never kept, but for its hash, by which another token is told from it.
+//! The workload token file that an agent wrote, and the saved part of it: the agent's addresses and roots. The secret is
+//! used once. Only its hash is saved, to recognize a new token.
 
 use data_encoding::{BASE64URL, BASE64URL_NOPAD, HEXLOWER};
 use sealane_core::name::{NameError, TrustDomain};
@@ -12,36 +12,36 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "agent.json";
 const MAX_FILE: u64 = 256 * 1024;
-/// The hash of the secret that brought the identity.
+/// The file with the hash of the secret that obtained the identity.
 const SPENT: &str = "token.spent";
 
-/// A token file that was refused.
+/// Why a token file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
-    /// None was given.
+    /// No token file was given.
     #[error(
         "the proxy has no identity yet: create a token with `sealane agent workload-token`, and give its file as \
          --token-file"
     )]
     Absent,
-    /// It can not be read.
+    /// The file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It is no token.
+    /// The file is not a token.
     #[error("{path} is not a token file as `sealane agent workload-token` writes it: {why}", path = .path.display())]
     Format {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the token file is invalid.
         why: String,
     },
-    /// Its trust domain is none.
+    /// The token's trust domain is invalid.
     #[error("the token file is damaged: {0}")]
     Name(#[from] NameError),
 }
 
 impl TokenError {
-    /// Whether there is no token at all, rather than one that is not fit to be used.
+    /// Whether the token is missing, as opposed to invalid.
     pub(crate) fn is_absent(&self) -> bool {
         match self {
             TokenError::Absent => true,
@@ -51,10 +51,10 @@ impl TokenError {
     }
 }
 
-/// Where the agent is and how it is known.
+/// The agent's addresses, and the roots that verify it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Agent {
-    /// HOST:PORT each.
+    /// The agent's addresses, each as HOST:PORT.
     pub(crate) addresses: Vec<String>,
     /// The cluster's trust domain.
     pub(crate) trust_domain: TrustDomain,
@@ -76,9 +76,9 @@ struct TokenFile {
     secret: String,
 }
 
-/// A single-use token.
+/// A single-use workload token.
 pub(crate) struct Token {
-    /// The agent that takes it.
+    /// The agent that accepts the token.
     pub(crate) agent: Agent,
     secret: Vec<u8>,
 }
@@ -90,10 +90,10 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// Reads the file.
+    /// Reads and parses a workload token file.
     ///
     /// # Errors
-    /// When others may read it, or it is no token.
+    /// Fails if other users can read the file, or it is not a token.
     pub(crate) fn read(path: &Path) -> Result<Self, TokenError> {
         let text = file::read_private_text(path, MAX_FILE)?;
         let other = |why: String| TokenError::Format { path: path.to_owned(), why };
@@ -107,12 +107,13 @@ impl Token {
         Ok(Token { agent: token.agent.try_into()?, secret })
     }
 
-    /// What the agent is given.
+    /// The secret to send to the agent.
     pub(crate) fn secret(&self) -> &[u8] {
         &self.secret
     }
 
-    /// Whether it is another one than brought the identity of a directory; one that does not say which did takes this.
+    /// Whether this token differs from the one that obtained the directory's identity. A directory without that record
+    /// adopts this token.
     pub(crate) fn is_new(&self, directory: &Path) -> bool {
         match file::read(&directory.join(SPENT), 64) {
             Ok(spent) => spent != self.hash().as_bytes(),
@@ -125,10 +126,10 @@ impl Token {
         }
     }
 
-    /// Notes that it brought the identity of a directory.
+    /// Records that this token obtained the directory's identity.
     ///
     /// # Errors
-    /// When that can not be written.
+    /// Fails if the file cannot be written.
     pub(crate) fn spend(&self, directory: &Path) -> Result<(), FileError> {
         file::write(&directory.join(SPENT), self.hash().as_bytes(), Access::Private)
     }
@@ -150,26 +151,26 @@ impl TryFrom<AgentFile> for Agent {
 }
 
 impl Agent {
-    /// One of which the addresses and the roots are given.
+    /// Creates a contact from explicit addresses and roots.
     pub(crate) fn known(addresses: Vec<String>, bundle: &Bundle) -> Self {
         let roots = vec![pem::encode_certificates(bundle.roots())];
         Agent { addresses, trust_domain: bundle.trust_domain().clone(), roots }
     }
 
-    /// The same agent, at addresses given by hand where there are any.
+    /// Overrides the addresses, unless the list is empty.
     pub(crate) fn at(self, addresses: Vec<String>) -> Self {
         if addresses.is_empty() { self } else { Agent { addresses, ..self } }
     }
 
-    /// The same agent under other roots.
+    /// Replaces the roots.
     pub(crate) fn with_roots(self, bundle: &Bundle) -> Self {
         Agent { roots: vec![pem::encode_certificates(bundle.roots())], ..self }
     }
 
-    /// Its roots.
+    /// The agent's root certificates.
     ///
     /// # Errors
-    /// When they are none.
+    /// Fails if they are not valid root certificates.
     pub(crate) fn bundle(&self) -> Result<Bundle, BundleError> {
         let parsed: Result<Vec<Vec<_>>, PemError> =
             self.roots.iter().map(|root| pem::certificates(root.as_bytes())).collect();
@@ -177,16 +178,16 @@ impl Agent {
         Bundle::new(self.trust_domain.clone(), roots)
     }
 
-    /// What was saved.
+    /// Loads the saved contact.
     pub(crate) fn load(directory: &Path) -> Option<Self> {
         let bytes = file::read(&directory.join(FILE), MAX_FILE).ok()?;
         serde_json::from_slice::<AgentFile>(&bytes).ok()?.try_into().ok()
     }
 
-    /// Saves it.
+    /// Saves the contact in the state directory.
     ///
     /// # Errors
-    /// When the file can not be written.
+    /// Fails if the file cannot be written.
     pub(crate) fn save(self, directory: &Path) -> Result<(), TokenError> {
         let file = AgentFile {
             agent: self.addresses,

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What a proxy without an identity waits for. Clones share it.
+/// Why the proxy has no identity yet. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Awaited(Arc<Mutex<Option<String>>>);
 
 impl Awaited {
-    /// Says what it is now.
+    /// Replaces the reason.
     pub(crate) fn tell(&self, why: String) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
     }

@@ -1,11 +1,12 @@
-//! Connections to the application's own ports, which the kernel redirected here with where they were going.
+//! Inbound capture: connections to the application's own ports that the kernel redirected here, with their original
+//! destination.
 //!
-//! Proxies never come this way: they connect to `--inbound`. So whoever is here has none, and the pod's policy decides what
-//! becomes of it. The redirect rule must leave out the proxy's own ports and what the pod says to itself: the proxy is in the pod
-//! too, and its connections to the application would go round for ever.
+//! Proxies connect to `--inbound`, so every caller here is plaintext, and the pod's mTLS mode decides whether it passes. The
+//! redirect rule must exclude the proxy's own ports and pod-local traffic. Otherwise the proxy's connections to the
+//! application would loop forever.
 //!
-//! The application sees the pod's own address as the source of what is passed on. The kubelet's probes are callers without a proxy
-//! too: `app_health` answers them at another port.
+//! The application sees the pod's own address as the source of forwarded connections. The kubelet's probes are plaintext
+//! too, so the proxy answers them at `--probe-port`.
 
 use crate::authz::audit::{Call, Outcome};
 use crate::authz::policy::Mtls;
@@ -20,22 +21,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Whether connections to the application's own ports come to the proxy.
+/// Whether connections to the application's own ports are redirected to the proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppPorts {
-    /// They do.
+    /// They are redirected to the proxy.
     Captured,
-    /// They go straight to the application.
+    /// Connections to the application's ports bypass the proxy.
     Open,
 }
 
 impl AppPorts {
-    /// By the listener for them.
+    /// Enabled if `--capture-inbound` has an address.
     pub(crate) fn taken_at(listener: Option<SocketAddr>) -> Self {
         if listener.is_some() { AppPorts::Captured } else { AppPorts::Open }
     }
 
-    /// Why the proxy can not do what the pod's policy asks for; empty when it can.
+    /// Why the proxy cannot enforce the pod's mTLS mode; empty if it can.
     pub(crate) fn gap(self, mtls: Mtls) -> &'static str {
         match (self, mtls) {
             (AppPorts::Captured, _) | (AppPorts::Open, Mtls::Permissive) => "",
@@ -51,7 +52,7 @@ impl AppPorts {
     }
 }
 
-/// What becomes of a caller without a proxy; `None` where nobody minds.
+/// The audit outcome for a plaintext caller; `None` in permissive mode.
 fn answer(mtls: Mtls) -> Option<Outcome> {
     match mtls {
         Mtls::Permissive => None,
@@ -76,7 +77,7 @@ async fn captured(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, fro
             return reset_on_drop(&stream);
         }
     };
-    // There is no handshake in which it could dally.
+    // There is no handshake, so the connection is never evicted.
     pass.settle();
     let Some(to) = original(&stream).filter(|to| !context.is_own(*to)) else {
         context.metrics.turned_away("made_to_the_capture_listener");
@@ -85,10 +86,10 @@ async fn captured(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, fro
     lead(&context, stream, from, to).await;
 }
 
-/// To the application, or nowhere.
+/// Forwards a plaintext connection to the application, or rejects it.
 async fn lead(context: &Context, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
     let connection = context.connections.begin(Direction::Plain, None, from);
-    // Once it is on record: if the policy changes from here on, that ends it.
+    // Read the mode after the connection is recorded, so that a later change revokes it.
     let answer = answer(context.current.load().mtls);
     if let Some(outcome) = answer {
         let caller = from.ip().to_canonical().to_string();
@@ -109,7 +110,7 @@ mod tests {
     use crate::config::snapshot::Snapshot;
     use crate::role::tests::{LOCALHOST, context, hear, listener, says};
 
-    /// What a caller without a proxy hears, and of how many calls the policy did not approve: refused, passed.
+    /// Whether a plaintext caller gets a response, and the counts of denied and audited calls.
     async fn called(mtls: Mtls) -> (bool, u64, u64) {
         let (context, app) = (context(Vec::new()), says("hello").await);
         context.current.store(Snapshot { mtls, ..Snapshot::default() });

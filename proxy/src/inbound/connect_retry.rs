@@ -1,7 +1,8 @@
-//! The endpoints of one inbound connection, tried with hedging: the less loaded of two, each once, and eight at most.
+//! Connect retries over the backends of one inbound connection, with hedging. Backends are picked by power of two choices,
+//! each once, and eight at most.
 //!
-//! It ejects endpoints that fail or are overtaken. Whether one served is for the caller to say: a proxy that accepts connections
-//! may have a dead application.
+//! Backends that fail or are overtaken are ejected. The calling code records success, because a proxy that accepts
+//! connections may have a dead application.
 
 use crate::balance::Standing;
 use crate::balance::picker::{self, pick_place};
@@ -24,20 +25,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-/// The most endpoints that one connection tries.
+/// The maximum number of backends that one connection tries.
 const MAX_ATTEMPTS: usize = 8;
 
-/// What an inbound proxy reports by the alert `internal_error`.
+/// The explanation for an `internal_error` TLS alert from an inbound proxy.
 const UNABLE: &str = "its application does not answer, or its proxy's certificate has expired";
 
-/// Where the connection goes if none of these endpoints answers.
+/// The fallback for a connection if none of these endpoints responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fallback {
-    /// Nowhere, so a busy endpoint gets the full timeout.
+    /// There is no fallback, so a busy endpoint gets the full timeout.
     None,
-    /// To the gateway's other endpoints: those with a sidecar, or those without.
+    /// Fall back to the gateway's other group of endpoints: those with a sidecar, or those without.
     OtherEndpoints,
-    /// Back to the caller of a stream, which retries on a new connection. There a busy endpoint gets the full timeout.
+    /// The stream's caller retries on a new connection, where a busy endpoint gets the full timeout.
     CallerRetry,
 }
 
@@ -48,7 +49,8 @@ pub(crate) enum AttemptError {
     Connect(io::Error),
     /// The inbound proxy reported that it cannot serve.
     Unable,
-    /// The connection broke before an answer. A stranger can cause that, so it does not count against the endpoint.
+    /// The connection broke before a response. An unauthenticated peer can cause that, so it does not count against the
+    /// endpoint.
     Broken(io::Error),
     /// The caller is gone. This ends all attempts.
     Cancelled(io::Error),
@@ -56,27 +58,27 @@ pub(crate) enum AttemptError {
     Unauthenticated,
 }
 
-/// Why the attempts ended.
+/// The reason why no more backends were tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StopReason {
-    /// No endpoint is left, or no time.
+    /// No endpoint is left to try, or the deadline has passed.
     Exhausted,
-    /// See [`AttemptError::Cancelled`].
+    /// The caller is gone.
     Cancelled,
-    /// See [`AttemptError::Unauthenticated`].
+    /// The caller must authenticate first.
     Unauthenticated,
 }
 
-/// The places of one connection, and what became of them.
+/// The connect attempts of one inbound connection, and their results.
 #[derive(Debug)]
 pub(crate) struct Tries<'a> {
     context: &'a Context,
     places: &'a [Arc<Place>],
-    /// Who is connected to there.
+    /// Whether the attempts go to the applications or to their sidecars.
     end: End,
     fallback: Fallback,
     tried: Vec<bool>,
-    /// The one to begin with.
+    /// The index of the backend to try first.
     first: Option<usize>,
     left: usize,
     deadline: Instant,
@@ -84,21 +86,21 @@ pub(crate) struct Tries<'a> {
     failures: Vec<Failure>,
 }
 
-/// Why none of the places served.
+/// Why no backend accepted the connection.
 #[derive(Debug)]
 pub(crate) struct Unserved {
-    /// Why no more were tried.
+    /// The reason why no more backends were tried.
     pub(crate) stop: StopReason,
-    /// In words.
+    /// The reasons as text.
     pub(crate) why: String,
-    /// By place.
+    /// The failure at each backend.
     pub(crate) failures: Vec<Failure>,
 }
 
 type EndpointAttempt<'a> = Attempt<(&'a Arc<Place>, SocketAddr)>;
 
 impl<'a> Tries<'a> {
-    /// None tried yet.
+    /// Creates the state before the first attempt.
     pub(crate) fn new(context: &'a Context, places: &'a [Arc<Place>], end: End, fallback: Fallback) -> Self {
         let timeout = match (fallback, end) {
             (Fallback::None, End::Application) => APP_CONNECT_TIMEOUT,
@@ -119,15 +121,16 @@ impl<'a> Tries<'a> {
         }
     }
 
-    /// Begins with this place, unless it failed lately.
+    /// Tries this backend first, unless it is ejected.
     pub(crate) fn first(self, first: Option<usize>) -> Self {
         Tries { first, ..self }
     }
 
-    /// Runs `connect` for one endpoint after another until one succeeds. Calls `reprobe` for each that was ejected as silent.
+    /// Runs `connect` for one endpoint after another until one succeeds. Calls `reprobe` for each that was ejected as
+    /// unresponsive.
     ///
     /// # Errors
-    /// When none succeeded.
+    /// Fails if no attempt succeeded.
     pub(crate) async fn run<T, F>(
         mut self,
         connect: impl Fn(&'a Arc<Place>, SocketAddr) -> F,
@@ -224,7 +227,7 @@ impl<'a> Tries<'a> {
         let place = &self.places[at];
         self.tried[at] = true;
         if seen[at].standing == Standing::HalfOpen {
-            // Whoever holds the trial, this one goes there as well: it was the best that is left.
+            // Use this backend even if another connection has the trial: it is the best one left.
             let _ = place.health.claim_trial(now);
         }
         Some(place)
@@ -237,7 +240,7 @@ impl<'a> Tries<'a> {
             tracing::info!(endpoint = %place.endpoint, address = %to, why, "not using an endpoint for a while, because \
                                                                             it failed");
         }
-        // An only endpoint gets every call anyway, so a probe would just cost its application a connection.
+        // A sole endpoint gets every call anyway, so a probe would only cost its application an extra connection.
         if attempt.is_slow() && (self.places.len() > 1 || self.fallback == Fallback::OtherEndpoints) {
             reprobe(place, to);
         }
@@ -260,7 +263,7 @@ impl<'a> Tries<'a> {
 /// Waits until a caller that has sent its ClientHello sends more.
 ///
 /// # Errors
-/// When it closes the connection instead.
+/// Fails if the caller closes the connection instead.
 pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
     match caller.peek(&mut [0]).await? {
         0 => Err(io::Error::other("the caller closed the connection before an endpoint answered")),
@@ -268,12 +271,12 @@ pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// One connection on a place; it counts while this lives.
+/// Counts one connection in a backend's load until dropped.
 #[derive(Debug)]
 pub(crate) struct Load(Arc<AtomicU32>);
 
 impl Load {
-    /// One more.
+    /// Increments the backend's load.
     pub(crate) fn on(place: &Place) -> Self {
         place.load.fetch_add(1, Ordering::Relaxed);
         Load(Arc::clone(&place.load))

@@ -1,7 +1,7 @@
-//! The policies' part in a handshake: a caller whom no place takes is refused within it, by an alert. Its proxy then knows that
-//! nothing was passed on, and tries elsewhere.
+//! Evaluates access policies during the TLS handshake. A caller that all backends deny gets a TLS alert, so its proxy knows
+//! that no data was forwarded and can retry elsewhere.
 //!
-//! Only connections to places with policies have one; all others share their service's TLS configuration.
+//! Only connections to backends with policies need an authorizer. All others share their service's TLS configuration.
 
 use crate::authz::policy::{Judgement, Subject, judge};
 use crate::config::snapshot::{Inbound, Place};
@@ -14,7 +14,7 @@ use sealane_trust::verify::{Usage, Verified, VerifyError};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-/// What the policies say of a caller, for each place that it may be led to.
+/// The access decision for one caller at each backend that it could be routed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ruling {
     /// The caller's SPIFFE ID.
@@ -28,7 +28,7 @@ impl Ruling {
         Ruling { caller: caller.identity().to_owned(), judgements: judgements.collect() }
     }
 
-    /// The policies that refuse it, where no place takes it.
+    /// The policies that deny the caller, if all backends deny it.
     pub(crate) fn refusal(&self) -> Option<Vec<String>> {
         let mut refusing = BTreeSet::new();
         for judgement in &self.judgements {
@@ -39,7 +39,7 @@ impl Ruling {
     }
 }
 
-/// One connection's hearing.
+/// Authorizes the caller of one connection during its handshake.
 #[derive(Debug)]
 pub(crate) struct Hearing {
     admission: Arc<Admission>,
@@ -49,7 +49,7 @@ pub(crate) struct Hearing {
 }
 
 impl Hearing {
-    /// For a connection to one of these places; `None` where no policy applies to any.
+    /// Creates an authorizer for these backends; `None` if none of them has a policy.
     pub(crate) fn new(service: &Inbound, places: &[Arc<Place>]) -> Option<Arc<Self>> {
         let is_guarded = places.iter().any(|place| !place.access.is_empty());
         is_guarded.then(|| {
@@ -63,19 +63,19 @@ impl Hearing {
         admitting(identity, Arc::clone(self) as Arc<dyn PeerPolicy>, self.carries)
     }
 
-    /// Whether some place takes a caller that proved this identity.
+    /// Whether at least one backend allows this verified identity.
     pub(crate) fn hears(&self, id: &SpiffeId) -> bool {
         let Some(cluster) = self.admission.cluster_of(id) else { return false };
         let caller = Subject::new(id, &cluster.name);
         self.ruling.get_or_init(|| Ruling::of(&self.places, &caller)).refusal().is_none()
     }
 
-    /// What came of it; `None` before the caller has shown a certificate that is good.
+    /// The decisions; `None` until the caller has presented a valid certificate.
     pub(crate) fn ruling(&self) -> Option<&Ruling> {
         self.ruling.get()
     }
 
-    /// The places that take the caller.
+    /// The backends that allow the caller.
     pub(crate) fn open(&self) -> Vec<Arc<Place>> {
         let Some(ruling) = self.ruling() else { return Vec::new() };
         let judged = self.places.iter().zip(&ruling.judgements);
@@ -85,7 +85,7 @@ impl Hearing {
             .collect()
     }
 
-    /// The policies that are only tried, and would keep the caller from a place.
+    /// The audit policies that would deny the caller at this backend.
     pub(crate) fn tried(&self, place: &Arc<Place>) -> &[String] {
         let at = self.places.iter().position(|one| Arc::ptr_eq(one, place));
         match at.and_then(|at| self.ruling()?.judgements.get(at)) {

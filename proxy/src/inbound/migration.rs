@@ -1,4 +1,5 @@
-//! A connection by which a caller continues a stream of its session. No application is dialled for it: the stream has one.
+//! A dedicated connection to which a caller migrates a stream of its session. No application is dialled: the stream already
+//! has one.
 
 use super::{Arrived, evicted};
 use crate::config::snapshot::Inbound;
@@ -16,10 +17,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How long the caller's word may take. Much longer than the caller waits for ours: if we missed its word, the transfer would break.
+/// Timeout for the caller's confirmation. Much longer than the caller waits for ours, since a missed confirmation would
+/// break the transfer.
 const WORD: Duration = Duration::from_secs(30);
 
-/// Verifies the caller, and leads the connection to the stream that it continues, until that ends.
+/// Verifies the caller, hands the connection to the migrating stream, and waits until that ends.
 pub(super) async fn serve(context: &Context, pass: &Pass, arrived: Arrived, service: &Inbound) {
     let Arrived { stream, hello, from } = arrived;
     let config = tls::server::continuing(&service.tls);
@@ -49,14 +51,14 @@ pub(super) async fn serve(context: &Context, pass: &Pass, arrived: Arrived, serv
     if goes_on {
         context.metrics.sessions.moved(Direction::Inbound);
         let over = CancellationToken::new();
-        // Where the stream has just ended the connection is dropped, and with it the guard.
+        // If the stream has just ended, the connection is dropped, and the guard with it.
         let _ = gives.send(Own::new(stream, Some(over.clone().drop_guard())));
-        // Its place at the gate is taken as long.
+        // Hold the connection permit until the stream ends.
         over.cancelled().await;
     }
 }
 
-/// Finds the stream that the caller's token means, and says whether there is one.
+/// Finds the stream for the caller's token, and tells the caller whether it exists.
 async fn find(context: &Context, stream: &mut ServerStream) -> io::Result<Gives> {
     let token = stream.read_u128().await?;
     let caller = tls::server::peer(stream);

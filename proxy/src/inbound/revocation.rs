@@ -1,8 +1,8 @@
-//! Whether open connections may go on: they outlive their export, or their caller's right to it, for a while and no longer.
+//! Revocation of open connections. They outlive their export, or their caller's authorization, only for a grace period.
 //!
-//! Whoever is called decides for both sides. Only what would be refused by its service or its caller's cluster ends: new roots and
-//! certificates end nothing. Where the pod's access policies would refuse it, it ends at once: somebody said that this caller must
-//! stay away, while an export may be missing by mistake.
+//! The called side decides for both. A connection is revoked only because of its service or its caller's cluster, never
+//! because of new roots or certificates. If an access policy denies it, it ends at once: a denial is deliberate, while an
+//! export may be missing by mistake.
 
 use crate::authz::audit::{Call, Outcome};
 use crate::authz::imports;
@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// How often is looked, at most and at least. What ends a connection may be off by that.
+/// Bounds of the check interval. A revocation may be late by one interval.
 const SHORTEST: Duration = Duration::from_millis(10);
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// Ends connections whose right ended so long ago, and those that access policies refuse, for ever.
+/// Forever terminates connections that have been unauthorized for `grace`, and those that access policies deny.
 pub(crate) async fn follow(context: Arc<Context>, grace: Duration) {
     let mut revoked = Revoked::default();
     let mut looks = interval((grace / 20).clamp(SHORTEST, LONGEST));
@@ -38,7 +38,7 @@ pub(crate) async fn follow(context: Arc<Context>, grace: Duration) {
             Ok(()) = changes.changed() => true,
         };
         let snapshot = context.current.load();
-        // Most changes are of imports, and take no right from anybody.
+        // Most changes affect only imports, and revoke nothing.
         if is_change && snapshot.inbound.ptr_eq(&seen.0) && snapshot.mtls == seen.1 {
             continue;
         }
@@ -56,7 +56,7 @@ pub(crate) async fn follow(context: Arc<Context>, grace: Duration) {
     }
 }
 
-/// Ends the connections that access policies refuse.
+/// Terminates the connections that access policies deny.
 fn bar(context: &Context, snapshot: &Snapshot) {
     let guarded = guarded(snapshot);
     if guarded.is_empty() && snapshot.mtls != Mtls::Strict {
@@ -74,7 +74,7 @@ fn bar(context: &Context, snapshot: &Snapshot) {
     }
 }
 
-/// The places with access policies, by their applications.
+/// The backends with access policies, by application address.
 type Guarded<'a> = BTreeMap<SocketAddr, &'a Place>;
 
 fn guarded(snapshot: &Snapshot) -> Guarded<'_> {
@@ -83,7 +83,7 @@ fn guarded(snapshot: &Snapshot) -> Guarded<'_> {
     guarded.map(|place| (place.application(), &**place)).collect()
 }
 
-/// The policies that would refuse a connection if it came now; none are named where the pod itself asks for mTLS.
+/// The policies that would deny this connection now. The list is empty if the pod's mTLS mode denies it.
 fn barred(snapshot: &Snapshot, guarded: &Guarded<'_>, connection: &Open) -> Option<Vec<String>> {
     if connection.direction == Direction::Plain {
         return (snapshot.mtls == Mtls::Strict).then(Vec::new);
@@ -100,13 +100,13 @@ fn cluster_of<'a>(snapshot: &'a Snapshot, id: &SpiffeId) -> Option<&'a Arc<Peer>
     snapshot.peers.values().find(|peer| peer.trust_domain == *id.trust_domain())
 }
 
-/// Whether a connection would be let in if it came now, by its service and its caller's cluster.
+/// Whether the service and the caller's cluster would still authorize this connection.
 fn is_entitled(snapshot: &Snapshot, connection: &Open) -> bool {
     let Some(service) = &connection.service else { return true };
     let inbound = snapshot.inbound.get(service);
     match connection.direction {
         Direction::Outbound | Direction::Passthrough | Direction::Plain | Direction::Probe => true,
-        // It can not know who calls.
+        // A forwarding gateway cannot see the caller's identity.
         Direction::Gateway => inbound.is_some(),
         Direction::Inbound => inbound.is_some_and(|inbound| {
             let calls = |id: &SpiffeId| {
@@ -117,12 +117,12 @@ fn is_entitled(snapshot: &Snapshot, connection: &Open) -> bool {
     }
 }
 
-/// Since when open connections have no right any more, by their numbers.
+/// When each open connection lost its authorization, by connection number.
 #[derive(Debug, Default)]
 struct Revoked(BTreeMap<u64, Instant>);
 
 impl Revoked {
-    /// Looks at what is open now. Gives what has been without a right for long enough.
+    /// Updates the timers, and returns the connections whose grace period is over.
     fn follow<'a>(
         &mut self,
         open: &'a [Open],
@@ -216,7 +216,7 @@ mod tests {
         let mut heard = [0; 5];
         client.read_exact(&mut heard).await.unwrap();
         assert_eq!(&heard, b"still");
-        // Nobody may take what came for the whole.
+        // The client must not mistake the truncated stream for a complete one.
         let ends = timeout(Duration::from_secs(20), client.read_u8()).await.unwrap();
         assert_ne!(ends.unwrap_err().kind(), ErrorKind::UnexpectedEof);
         let ended = &chain.server.connections("inbound", 1).await[0];

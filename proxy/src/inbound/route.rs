@@ -1,4 +1,4 @@
-//! Where a connection that names a service goes on this side: a pure function of the configuration and the name.
+//! Inbound routing by SNI: a pure function of the configuration and the server name.
 
 use crate::config::snapshot::{Inbound, Place, Snapshot};
 use crate::tls::client_hello::Alert;
@@ -6,55 +6,55 @@ use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::net::sni::{ServerName, Slot, Target, Wanted};
 use std::sync::Arc;
 
-/// What a server name stands for here.
+/// The target of a server name.
 #[derive(Debug)]
 pub(crate) enum Routed {
-    /// A service of ours, the places to choose from, all of them ready, and the slot that the caller prefers.
+    /// An exported service, its ready backends, and the slot that the caller prefers.
     Service(Arc<Inbound>, Vec<Arc<Place>>, Option<Slot>),
-    /// Our own probe endpoint.
+    /// This cluster's probe endpoint.
     Probe,
 }
 
-/// A name that leads nowhere. The peer is to blame, or late: the service may have gone a moment ago.
+/// Why a server name has no route. The peer is wrong, or out of date: the service may just have been removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Lost {
     /// No server name was sent.
     #[error("the client sent no server name")]
     NoName,
-    /// The name is not one of ours.
+    /// The name is not a valid Sealane server name.
     #[error(transparent)]
     BadName(#[from] NameError),
-    /// The service is not exported here, or no more.
+    /// The service is not, or no longer, exported from this cluster.
     #[error("{0} is not exported here")]
     NotExported(ServiceKey),
     /// The service has no such port.
     #[error("{0} has no port {1}")]
     NoPort(ServiceKey, u16),
-    /// Exactly this endpoint was asked for, and it is not here or not ready.
+    /// The caller requested a specific endpoint, which is not here or not ready.
     #[error("the endpoint {0} is not here, or is not ready")]
     NoEndpoint(sealane_core::name::EndpointId),
     /// The service has no ready endpoint for the port.
     #[error("{0} has no ready endpoint for port {1}")]
     NoneReady(ServiceKey, u16),
-    /// The caller takes no gateway's word for an endpoint, and no endpoint can answer itself.
+    /// The caller does not accept termination by a gateway, and no endpoint has a proxy.
     #[error("no ready endpoint of {0} has a proxy of its own, and the caller accepts no other answer")]
     NoProxy(ServiceKey),
-    /// Another cluster's probe, or we are not the gateway.
+    /// The probe is for another cluster, or this proxy is not a gateway.
     #[error("only the gateway of {0} answers its probes")]
     NotOurProbe(ClusterName),
 }
 
 impl Lost {
-    /// What the peer is told.
+    /// The TLS alert for the peer.
     pub(crate) fn alert(&self) -> Alert {
         match self {
-            // Nothing is wrong with the name: trying elsewhere may help.
+            // The name is valid, so a retry elsewhere may help.
             Lost::NoneReady(..) | Lost::NoProxy(_) => Alert::InternalError,
             _ => Alert::UnrecognizedName,
         }
     }
 
-    /// The service that was meant, where one of ours was named: safe as a metric's label.
+    /// The requested service, if it is a configured one and so safe as a metric label.
     pub(crate) fn service(&self) -> Option<&ServiceKey> {
         match self {
             Lost::NoPort(service, _) | Lost::NoneReady(service, _) | Lost::NoProxy(service) => Some(service),
@@ -66,16 +66,16 @@ impl Lost {
 /// Whether this proxy answers its cluster's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probes {
-    /// It does: a gateway.
+    /// A gateway answers them.
     Answered,
-    /// It does not.
+    /// A sidecar refuses them.
     Refused,
 }
 
-/// Finds the places for a server name.
+/// Finds the backends for a server name.
 ///
 /// # Errors
-/// When the name leads nowhere.
+/// Fails if the name has no route.
 pub(crate) fn route(snapshot: &Snapshot, name: Option<&str>, probes: Probes) -> Result<Routed, Lost> {
     match ServerName::parse(name.ok_or(Lost::NoName)?)? {
         ServerName::Probe(cluster)
@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    /// The endpoints chosen from, `probe`, or the refusal.
+    /// Routes a server name and returns the eligible endpoints, `probe`, or the error, as text.
     fn routed(name: Option<&str>, probes: Probes) -> String {
         match route(&snapshot(), name, probes) {
             Ok(Routed::Probe) => "probe".into(),

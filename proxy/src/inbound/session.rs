@@ -1,8 +1,8 @@
-//! A caller's session: its streams are taken one by one, and each is led to the application as a connection would be.
+//! The server side of a session. Each accepted stream is forwarded to the application like a connection.
 //!
-//! The certificate was verified once, in the handshake. Whether its owner may come in, and to which places, is decided for each
-//! stream by the configuration of that moment. A session whose certificate or root is over, or whose service wants no sessions
-//! any more, takes no new streams: the caller comes again. The same holds while applications leave much unread.
+//! The certificate is verified once, in the handshake. Authorization is checked for each stream against the current
+//! configuration. A session accepts no new streams once its certificate has expired, its root is gone, or its service has
+//! disabled sessions; the caller then reconnects. The same applies while applications leave much data unread.
 
 use super::{Dialled, Undialled, dial, heard, refused};
 use crate::authz::peer::Peer;
@@ -49,32 +49,34 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long the application that was dialled for the first stream waits for it. It comes right behind the handshake.
+/// How long the application connection that was dialled for the first stream is held. That stream normally follows the
+/// handshake at once.
 const FIRST: Duration = Duration::from_secs(1);
-/// How long a session is kept without a stream, at least. Callers end theirs sooner.
+/// The interval of the idle check, and so the minimum idle timeout of a session. Callers close theirs sooner.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// How long a caller whose session ends may take to hear that. One that reads nothing would keep its place here.
+/// How long to try to deliver the final GOAWAY. Without this limit, a caller that reads nothing would hold its permit
+/// forever.
 const LAST_WORD: Duration = Duration::from_secs(5);
 
-/// Why a stream was not led on that its caller took back.
+/// The reason recorded for a stream that its caller cancelled.
 const TAKEN_BACK: &str = "the caller went away before the application took the connection";
 
-/// Who opened a session, and what for.
+/// The caller and target of a session.
 struct Opened {
-    /// The server name of the handshake.
+    /// The server name (SNI) from the session's TLS handshake.
     name: Option<String>,
-    /// Where it comes from.
+    /// The source address.
     from: SocketAddr,
-    /// What the caller proved.
+    /// The caller's verified certificate.
     caller: Svid,
-    /// Its cluster, as it was then.
+    /// The caller's cluster at the time of the handshake.
     peer: Arc<Peer>,
-    /// Whether its places have proxies of their own. A gateway ends only the sessions for those that have none.
+    /// Whether the session's backends have their own proxies. A gateway terminates only sessions for backends without one.
     is_proxied: bool,
 }
 
-/// The first stream: the application was dialled before the handshake was finished.
+/// A stream's application connection. For the first stream it is dialled before the handshake finishes.
 pub(super) struct First {
     pub(super) connection: Connection,
     pub(super) dialled: Dialled,
@@ -82,17 +84,17 @@ pub(super) struct First {
 
 struct Session {
     opened: Opened,
-    /// The caller, to whom memory is counted.
+    /// The caller's SPIFFE ID, the key for memory accounting.
     whom: Arc<str>,
     told: Arc<Told>,
     conduct: Mutex<Conduct>,
-    /// It takes no new streams.
+    /// Cancelled to stop accepting new streams.
     leaves: CancellationToken,
-    /// It ends at once.
+    /// Cancelled to close the session at once.
     ends: CancellationToken,
 }
 
-/// Serves a session until it ends: one that came with this server name, from this address, and from this cluster.
+/// Serves a session until it ends.
 pub(super) async fn serve(
     context: &Arc<Context>,
     pass: &Pass,
@@ -107,7 +109,7 @@ pub(super) async fn serve(
     let opened = Opened { name, from, caller, peer, is_proxied };
     let session = Arc::new(Session::new(opened));
     let carrier = Carrier::new(stream, Frames::of_caller(), Arc::clone(&session.told));
-    // Apart: the session must not keep room for its beginning.
+    // Boxed, so that the session does not keep memory for its handshake.
     match Box::pin(timeout(HANDSHAKE, session::server().handshake(carrier))).await {
         Ok(Ok(streams)) => drive(context, pass, &session, streams, first).await,
         Ok(Err(error)) => first.unused(Verdict::Failed, &format!("the session did not begin: {error}")),
@@ -115,7 +117,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Moves the bytes of a session that has begun, and takes its streams.
+/// Drives an established session and accepts its streams.
 async fn drive(
     context: &Arc<Context>,
     pass: &Pass,
@@ -141,7 +143,7 @@ async fn drive(
     let mut looks = interval_at(began + LOOK, LOOK);
     loop {
         tokio::select! {
-            // The end first: streams without end must not keep it off.
+            // Check shutdown first, so that a flood of streams cannot delay it.
             biased;
             () = &mut leaves, if !is_leaving => {
                 is_leaving = true;
@@ -164,7 +166,7 @@ async fn drive(
                 Some(Ok((request, respond))) => {
                     let counted = guest.as_ref().and_then(Guest::stream);
                     if counted.is_none() {
-                        // Beyond its caller's limits it carries the stream that it was opened for, and no others.
+                        // A caller over its limits gets only the stream that it opened the session for.
                         session.leaves.cancel();
                     }
                     let is_late = is_used && session.leaves.is_cancelled();
@@ -185,10 +187,10 @@ async fn drive(
                 }
             }
             _ = looks.tick() => {
-                // A caller may have none just now, and many in between.
+                // A session without streams now may have had many since the last check.
                 let rests = !std::mem::take(&mut is_busy) && !streams.has_streams();
                 if rests && is_leaving {
-                    // The HTTP/2 library would wait for the caller's consent for ever.
+                    // h2 would wait forever for the caller to acknowledge the graceful shutdown.
                     session.ends.cancel();
                 } else if rests || began.elapsed() > LIFE {
                     session.leaves.cancel();
@@ -202,7 +204,8 @@ async fn drive(
 }
 
 impl First {
-    /// Nobody needs it. The application saw a connection of somebody who may come in.
+    /// Discards the unused application connection. Its caller was authorized, so it does not count against the
+    /// pre-authentication limit.
     fn unused(self, verdict: Verdict, why: &str) {
         let First { connection, dialled } = self;
         dialled.visit.was_harmless();
@@ -222,7 +225,7 @@ impl Session {
         }
     }
 
-    /// Waits until it must end, and for so long after that.
+    /// Waits until the session must end, and then for `delay`.
     async fn over(&self, pause: Duration) {
         tokio::select! {
             () = self.opened.peer.gone.cancelled() => {}
@@ -231,8 +234,8 @@ impl Session {
         sleep(pause).await;
     }
 
-    /// A stream came to nothing: its caller took it back, or it was refused. A caller with too many of them loses the session. Ours
-    /// leave it at the first refusal.
+    /// Counts a stream that was cancelled or refused. Too many of them end the session (rapid reset protection). Our own
+    /// proxies abandon a session at the first refusal.
     fn goes_too_far(&self, context: &Context) {
         let mut conduct = self.conduct.lock().unwrap_or_else(PoisonError::into_inner);
         match conduct.takes_back(now_ms()) {
@@ -245,7 +248,7 @@ impl Session {
         }
     }
 
-    /// Where a new stream may go now.
+    /// Routes a new stream by the current configuration.
     fn find(&self, snapshot: &Snapshot) -> Result<(Arc<Inbound>, Vec<Arc<Place>>), Turned> {
         let (service, mut places) = match route(snapshot, self.opened.name.as_deref(), Probes::Refused) {
             Ok(Routed::Service(service, places, _)) => (service, places),
@@ -276,7 +279,7 @@ impl Session {
         connection
     }
 
-    /// Counts what a stream holds, and ends its connection when that is too much.
+    /// The memory account for a stream, which terminates its connection if the budget is exceeded.
     fn holder(&self, context: &Context, connection: &Connection) -> Holder {
         Holder {
             held: Arc::clone(&context.held),
@@ -286,7 +289,7 @@ impl Session {
         }
     }
 
-    /// Dials the application for a caller that may come in.
+    /// Authorizes the caller, and dials the application.
     async fn lead(
         &self,
         context: &Context,
@@ -312,58 +315,59 @@ impl Session {
     }
 }
 
-/// Whether a session may take new streams: its certificate and the roots that it was verified by hold, and the service still wants
-/// sessions.
+/// Whether a session may accept new streams: its certificate is valid, its cluster's roots are unchanged, and the service
+/// still allows sessions.
 fn stands(opened: &Opened, peer: Option<&Arc<Peer>>, carries: Carries, now: Millis) -> bool {
     let knows = |peer: &Arc<Peer>| Arc::ptr_eq(peer, &opened.peer) || peer.bundle == opened.peer.bundle;
     carries == Carries::Sessions && !opened.caller.is_expired(now) && peer.is_some_and(knows)
 }
 
-/// Why a stream is not led on that was not looked at closer.
+/// Why a stream is rejected before authorization.
 #[derive(Debug, PartialEq, Eq)]
 enum Turned {
-    /// The caller is told why.
+    /// The caller gets this refusal.
     Refused(Refusal),
-    /// The session is over, and the caller may come again by another connection.
+    /// The session is closing. The caller may retry on a new connection.
     Again,
 }
 
-/// Why no application took a stream.
+/// Why a stream reached no application.
 enum Barred {
-    /// The caller may not come in.
+    /// The caller is not authorized.
     Denied(String),
-    /// None answers.
+    /// No application answers.
     Dead(Undialled),
 }
 
-/// A stream that was opened just now.
+/// A newly opened stream.
 struct Stream {
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     first: Option<First>,
-    /// The session takes no new ones. Its caller hears which is the last only when it answers a ping, so it could go on for ever.
+    /// The stream arrived after GOAWAY. The final stream ID is sent only once the caller answers a ping, so a caller could
+    /// otherwise open streams forever.
     is_late: bool,
-    /// Among the streams of its caller.
+    /// The permit within the caller's stream limit.
     counted: Option<OwnedSemaphorePermit>,
 }
 
-/// A stream that an application has taken.
+/// A stream that is connected to an application.
 struct Taken {
     stream: Movable<ServerStream>,
     connection: Connection,
     dialled: Dialled,
-    /// Its places among the streams of its caller, and at the gate.
+    /// The permits of the caller's stream limit and of the connection limiter.
     _places: (Option<OwnedSemaphorePermit>, Option<Pass>),
 }
 
-/// The life of a stream: rights, application, bytes. What it needs to begin is allocated apart, so that it is small at rest.
+/// Runs a stream: authorize, dial, relay. The setup future is boxed, so that an idle stream stays small.
 async fn live(begin: Pin<Box<impl Future<Output = Option<Box<Taken>>>>>, peer: Arc<Peer>) {
     let Some(mut taken) = begin.await else { return };
     taken.dialled.carry(&mut taken.stream, &peer, taken.connection).await;
 }
 
 impl Stream {
-    /// Checks the caller's rights, and dials the application; `None` when the caller was told why not.
+    /// Authorizes the caller and dials the application; `None` if the stream was refused.
     async fn begin(
         self,
         context: Arc<Context>,
@@ -388,10 +392,10 @@ impl Stream {
             return None;
         }
         let mut came = (request.into_body(), Stock::default());
-        // Only the first stream's caller may not know it yet.
+        // Only the first response needs to carry the gateway drain time.
         let drain = first.as_ref().and_then(|_| context.current.load().gateway_drain);
         let (First { connection, dialled }, pass) = match first {
-            // It has the session's own place at the gate.
+            // The first stream uses the session's own connection permit.
             Some(first) => (first, None),
             None if is_late => {
                 respond.send_reset(Reason::REFUSED_STREAM);
@@ -423,7 +427,7 @@ impl Stream {
     }
 }
 
-/// Leads one more stream to the application; `None` when it was told why not.
+/// Routes, authorizes and dials for a later stream; `None` if it was refused.
 async fn next(
     context: &Context,
     session: &Session,
@@ -447,7 +451,7 @@ async fn next(
         }
     };
     let connection = session.record(context, &service);
-    // A caller may send a whole window before any application takes it.
+    // A caller may send a whole window before any application accepts the stream.
     let _counted = session.holder(context, &connection).count(receive.flow_control().clone());
     let taken_back = poll_fn(|cx| match stock.fill(receive, cx) {
         Ok(()) => respond.poll_reset(cx).map(drop),
@@ -480,14 +484,14 @@ async fn next(
     None
 }
 
-/// Whether a stream asks for a connection to the application.
+/// Whether a stream's request is for a tunnel to the application.
 fn is_tunnel(request: &Request<RecvStream>) -> bool {
     let protocol = request.extensions().get::<h2::ext::Protocol>();
     request.method() == Method::CONNECT && protocol.is_some_and(|protocol| protocol.as_str() == TUNNEL)
 }
 
 fn refuse(respond: &mut SendResponse<Bytes>, refusal: Refusal) {
-    // Whoever went away need not hear it.
+    // Ignore the error: the caller has disconnected.
     let _ = respond.send_response(refusal.answer(), true);
 }
 

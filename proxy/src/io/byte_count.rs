@@ -5,12 +5,12 @@ use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The bytes of one connection, as it moves them.
+/// The live byte counters of one connection.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     sent: AtomicU64,
     received: AtomicU64,
-    /// When the other side had said all that it will say, in milliseconds.
+    /// When the peer sent EOF, in milliseconds.
     heard_all: OnceLock<u64>,
     all_sent: Counter,
     all_received: Counter,
@@ -28,24 +28,24 @@ impl Traffic {
         self.heard_all.get().copied()
     }
 
-    /// Bytes went from the side that is nearer to the application (in a gateway: that dialled) to the other.
+    /// Counts bytes from the application's side (in a gateway: the client's side) to the other side.
     pub(crate) fn sent(&self, n: usize) {
         self.sent.fetch_add(n as u64, Ordering::Relaxed);
         self.all_sent.inc_by(n as u64);
     }
 
-    /// Bytes came back.
+    /// Counts bytes in the opposite direction.
     pub(crate) fn received(&self, n: usize) {
         self.received.fetch_add(n as u64, Ordering::Relaxed);
         self.all_received.inc_by(n as u64);
     }
 
-    /// The other side ended its direction: it said all, or it gave up.
+    /// Records that the peer closed its direction, because it finished or gave up.
     pub(crate) fn heard_all(&self) {
         self.heard_all.get_or_init(now_ms);
     }
 
-    /// Sent and received so far.
+    /// The bytes sent and received so far.
     pub(crate) fn so_far(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.received.load(Ordering::Relaxed))
     }

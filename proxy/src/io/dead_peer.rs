@@ -1,10 +1,10 @@
-//! Whether the other end of a connection is gone while something is on its way to it.
+//! Dead peer detection for connections that have unacknowledged or unsent data.
 //!
-//! The kernel tries for some 15 minutes. A bound for that (`TCP_USER_TIMEOUT`) ends a peer as well that lives and has no room,
-//! because its application reads nothing for a while. The two differ in whether the peer answers the tries, so we look for the
-//! answers: every two seconds, for as long as something moves or waits. A connection at rest costs nothing.
+//! The kernel retransmits for about 15 minutes. `TCP_USER_TIMEOUT` would shorten that, but it also kills a live peer whose
+//! receive window is closed because its application is not reading. Only a live peer acknowledges retransmissions and window
+//! probes, so we poll `TCP_INFO` every two seconds while data moves or is queued. An idle connection costs nothing.
 //!
-//! The same look finds a socket that was reset while nobody reads it: its direction has ended, or is blocked.
+//! The same check detects a reset on a socket that is not being read, because its direction has ended or is blocked.
 #![allow(unsafe_code)]
 
 use crate::io::linger::reset_on_drop;
@@ -19,51 +19,52 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Sleep;
 
-/// The time between two looks.
+/// Interval between two `TCP_INFO` checks.
 const LOOK: Duration = Duration::from_secs(2);
-/// How long tries may go unanswered. A network that finds a new way takes less.
+/// How long retransmissions may go unacknowledged. Rerouting in a network takes less.
 const GIVE_UP: Duration = Duration::from_secs(6);
-/// So many tries must have been lost: one or two may be by chance.
+/// Lost retransmissions before a peer counts as dead. One or two can be random loss.
 const LOST: u32 = 3;
-/// An answer to the last try may take this long.
+/// Time allowed for the ACK of the last retransmission.
 const ROUND_TRIP: Duration = Duration::from_secs(1);
 
-/// `TCP_CLOSE` among the kernel's states of a socket.
+/// The kernel's `TCP_CLOSE` socket state.
 const TCP_CLOSE: u8 = 7;
 
-/// What the kernel knows of a peer.
+/// The relevant fields of a socket's `TCP_INFO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Seen {
-    /// Whether the connection is over: in order, by a reset, or by a timeout.
+    /// Whether the connection is closed: gracefully, by a reset, or by a timeout.
     is_closed: bool,
-    /// Whether the peer has acknowledged only our SYN. A full listen queue drops all that follows, so it may just be busy.
+    /// Whether the peer has acknowledged only our SYN. A full listen queue drops all later packets, so the peer may just be
+    /// busy.
     is_unconfirmed: bool,
     /// Bytes that were not sent yet.
     unsent: u32,
-    /// Whether something is on its way to it.
+    /// Whether sent data is unacknowledged.
     in_flight: bool,
-    /// How often in a row what is on its way was sent again and brought nothing on.
+    /// Consecutive retransmissions without progress.
     resent: u32,
-    /// How often in a row it was asked for room and did not answer.
+    /// Consecutive unanswered zero-window probes.
     asked: u32,
-    /// How often the pause between two such questions was doubled.
+    /// How often the interval between zero-window probes has doubled.
     doubled: u32,
-    /// The pause before something is sent again, each time twice as long; when nothing is, the shortest one.
+    /// The retransmission timeout. It doubles with each retransmission, and is at its minimum without any.
     pause: Duration,
-    /// When something was sent last, how long ago.
+    /// Time since data was last sent.
     sent: Duration,
-    /// When it was heard of last, how long ago.
+    /// Time since data or an ACK was last received.
     heard: Duration,
 }
 
-/// How a peer stands.
+/// The liveness of a socket's peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Peer {
-    /// It has everything.
+    /// No data is outstanding.
     Settled,
-    /// It has yet to take something.
+    /// Data is unsent or unacknowledged.
     Owes,
-    /// Nobody is there any more.
+    /// The peer has stopped responding.
     Gone,
 }
 
@@ -72,22 +73,22 @@ fn judge(seen: Seen) -> Peer {
         return Peer::Settled;
     }
     let (lost, pause) = if seen.in_flight {
-        // A peer without room answers each try, and takes nothing.
+        // A peer with a closed receive window acknowledges each retransmission, but accepts no data.
         let unanswered = seen.heard > seen.sent && seen.sent >= ROUND_TRIP;
         (if unanswered { seen.resent } else { 0 }, seen.pause)
     } else if seen.unsent > 0 {
-        // The last question may be about to be answered.
+        // The ACK of the last probe may still be in flight.
         (seen.asked.saturating_sub(1), seen.pause.saturating_mul(2u32.saturating_pow(seen.doubled)))
     } else {
         return Peer::Settled;
     };
-    // All pauses but the one that lasts, when each was half of the next.
+    // The sum of all intervals before the current one; each is half of the next.
     let tried_for = pause - pause / 2u32.saturating_pow(lost);
     let limit = if seen.is_unconfirmed { APP_CONNECT_TIMEOUT } else { GIVE_UP };
     if lost >= LOST && tried_for >= limit { Peer::Gone } else { Peer::Owes }
 }
 
-/// Asks the kernel; a socket of which it tells nothing is left to it.
+/// Reads `TCP_INFO`. If that fails, the default state leaves the socket to the kernel's own timeouts.
 fn look(socket: BorrowedFd<'_>) -> Seen {
     let Some(info) = info(socket) else { return Seen::default() };
     let ms = |n: u32| Duration::from_millis(n.into());
@@ -106,14 +107,14 @@ fn look(socket: BorrowedFd<'_>) -> Seen {
     }
 }
 
-/// What a socket has yet to deliver.
+/// The state of a socket's send queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendQueue {
     /// The peer has acknowledged everything.
     Empty,
-    /// Something is unacknowledged, and so many bytes of it are not even sent.
+    /// Data is unacknowledged. The value is the number of bytes not yet sent.
     Pending(u32),
-    /// Nothing can be delivered any more.
+    /// The connection is dead: queued data can no longer be delivered.
     Dead,
 }
 
@@ -127,12 +128,13 @@ pub(crate) fn send_queue(socket: BorrowedFd<'_>) -> SendQueue {
     }
 }
 
-/// What is wrong with a socket.
+/// Why a socket is dead.
 #[derive(Debug)]
 pub(crate) enum Fault {
-    /// Its peer no longer answers.
+    /// The peer has stopped responding.
     Gone,
-    /// The kernel closed it with this error, which no later read or write reports. What it had received can still be read.
+    /// The kernel closed the socket with this error, which no later read or write reports. Data already received can still
+    /// be read.
     Closed(io::Error),
 }
 
@@ -145,10 +147,10 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// How the peer of a socket stands, unless the socket is dead.
+/// Returns the liveness of a socket's peer, or the fault of a dead socket.
 fn check(socket: BorrowedFd<'_>) -> Result<Peer, Fault> {
     let seen = look(socket);
-    // Only of a closed socket: an open one also reports ICMP errors that TCP survives.
+    // Take the error only from a closed socket: an open one also reports ICMP errors that TCP survives.
     if seen.is_closed
         && let Ok(Some(error)) = SockRef::from(&socket).take_error()
     {
@@ -156,7 +158,7 @@ fn check(socket: BorrowedFd<'_>) -> Result<Peer, Fault> {
     }
     let peer = judge(seen);
     if peer == Peer::Gone {
-        // Else the kernel would go on trying.
+        // Otherwise the kernel would keep retransmitting.
         reset_on_drop(&socket);
         return Err(Fault::Gone);
     }
@@ -172,36 +174,36 @@ fn info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
         let into = info.as_mut_ptr().cast();
         libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, into, &mut size)
     };
-    // SAFETY: it is made of integers, for which zeros are a value, and so is whatever the kernel wrote over them.
+    // SAFETY: `tcp_info` consists of integers, so zeros are valid, and so is whatever the kernel wrote over them.
     (done == 0).then(|| unsafe { info.assume_init() })
 }
 
 pin_project! {
-    /// Looks after the two sockets of a connection.
+    /// Detects dead peers and resets on the two sockets of a connection.
     pub(crate) struct Watch {
         #[pin]
         next: OnCall<Sleep>,
         looking: bool,
-        // Whether a socket was unread at some time since the last look.
+        // Whether a socket was not being read at some time since the last check.
         is_unread: bool,
         moved: (u64, u64),
     }
 }
 
 impl Watch {
-    /// Begins with the first byte that moves.
+    /// Creates an inactive detector. Checks start with the first transferred byte.
     pub(crate) fn new() -> Self {
         Watch { next: on_call(tokio::time::sleep(LOOK)), looking: false, is_unread: false, moved: (0, 0) }
     }
 
-    /// Keeps the watch from resting, because a socket is not being read: nothing else would find its reset. To be called before
-    /// each [`Watch::poll_fault`] for as long as that lasts.
+    /// Keeps the checks running while a socket is not being read, since nothing else would detect its reset. Call it before
+    /// each `poll_fault` during that time.
     pub(crate) fn keep_looking(self: Pin<&mut Self>) {
         *self.project().is_unread = true;
     }
 
-    /// Ready when one of the sockets is dead, with its index. To be polled after everything that may
-    /// move bytes, with how many were moved each way so far.
+    /// Returns the index and fault of a dead socket. Poll it after every operation that may transfer bytes; `moved` is the
+    /// total so far in each direction.
     pub(crate) fn poll_fault(
         self: Pin<&mut Self>,
         moved: (u64, u64),
@@ -235,7 +237,7 @@ impl Watch {
     }
 }
 
-/// What is said of a peer that is gone.
+/// The error for a dead peer.
 pub(crate) fn gone() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "it no longer answers, and something was on its way to it")
 }
@@ -263,7 +265,7 @@ mod tests {
     #[test]
     fn only_a_peer_that_answers_no_try_is_gone() {
         let (s, ms) = (Duration::from_secs, Duration::from_millis);
-        // Sent again after 0.2, 0.6, 1.4, 3 and 6.2 seconds, the last time 1.5 s ago.
+        // Retransmitted after 0.2, 0.6, 1.4, 3 and 6.2 seconds, the last time 1.5 s ago.
         let dead = Seen {
             in_flight: true,
             resent: 5,
@@ -272,7 +274,7 @@ mod tests {
             heard: s(8),
             ..Seen::default()
         };
-        // Has had no room for a while, and was asked for it at growing intervals.
+        // The receive window has been closed for a while, and was probed at growing intervals.
         let full =
             Seen { unsent: 1, pause: ms(200), doubled: 7, sent: s(60), heard: s(9), ..Seen::default() };
         for (name, seen, expected) in [

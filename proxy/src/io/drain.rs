@@ -1,6 +1,6 @@
-//! The end of a proxy: first it takes nothing new of others, then it waits for what is open, then it ends that too.
+//! Graceful shutdown: stop accepting inbound connections, wait for the open ones, then terminate the rest.
 //!
-//! Its own application may go on calling others until the last: that may be how it finishes its work.
+//! The local application may open outbound connections until the end, since it may need them to finish its work.
 
 use crate::io::poll_on_wake::until;
 use std::future::Future;
@@ -10,30 +10,30 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Shared by everything that serves connections.
+/// The graceful shutdown state, shared by all tasks that serve connections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Drain {
     leaving: CancellationToken,
     stop: CancellationToken,
     kill: CancellationToken,
     connections: TaskTracker,
-    /// How many there ever were.
+    /// The number of connections ever started.
     begun: Arc<AtomicU64>,
 }
 
 impl Drain {
-    /// Serves a connection, until it ends or must.
+    /// Spawns a connection task, which runs until it ends or is killed.
     pub(crate) fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
         self.begun.fetch_add(1, Ordering::Relaxed);
         self.connections.spawn(until(connection, self.kill.clone().cancelled_owned()));
     }
 
-    /// It is about to begin: whoever sends connections here should send them elsewhere.
+    /// Announces the coming drain, so that clients and load balancers go elsewhere.
     pub(crate) fn leave(&self) {
         self.leaving.cancel();
     }
 
-    /// Whether it began, or is about to.
+    /// Whether the drain has begun or was announced.
     pub(crate) fn leaving(&self) -> bool {
         self.leaving.is_cancelled() || self.draining()
     }
@@ -46,7 +46,7 @@ impl Drain {
         }
     }
 
-    /// Takes nothing new of others from now on.
+    /// Begins the drain: no new inbound connections are accepted.
     pub(crate) fn begin(&self) {
         if !self.stop.is_cancelled() {
             tracing::info!(open = self.connections.len(), "draining");
@@ -54,28 +54,28 @@ impl Drain {
         self.stop.cancel();
     }
 
-    /// Ends what is open.
+    /// Terminates all open connections.
     pub(crate) fn kill(&self) {
         self.begin();
         self.kill.cancel();
     }
 
-    /// Whether it began.
+    /// Whether the drain has begun.
     pub(crate) fn draining(&self) -> bool {
         self.stop.is_cancelled()
     }
 
-    /// Waits until it began.
+    /// Waits until the drain has begun.
     pub(crate) async fn began(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Waits until nothing is open any more, also of what the application may call meanwhile.
+    /// Waits until the drain is over, including the application's outbound connections.
     pub(crate) async fn over(&self) {
         self.kill.cancelled().await;
     }
 
-    /// Waits until nothing was open for a while, at most until the deadline, and ends the rest.
+    /// Waits until no connection was open for `idle_period`, at most for `deadline`, then terminates the rest.
     pub(crate) async fn finish(&self, deadline: Duration, quiet: Duration) {
         self.connections.close();
         tokio::select! {
@@ -133,7 +133,7 @@ mod tests {
             drain.over().await;
         };
         tokio::join!(drain.finish(Duration::from_secs(30), Duration::from_secs(1)), calls);
-        // The last call came after four seconds, and the end a quiet second later.
+        // The last call came after four seconds, and the drain ended one idle second later.
         assert!((5..7).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
     }
 

@@ -3,14 +3,14 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-/// Makes the drop of a plain stream a reset: what it carried was cut short.
+/// Makes dropping the socket send a reset, which marks its data as truncated.
 pub(crate) fn reset_on_drop(stream: &impl AsFd) {
-    // When even that fails the stream ends as the kernel likes; there is nothing left to do for it.
+    // If this fails, the kernel's default close applies; nothing else can be done.
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
 
-/// Makes the drop of a plain stream its ordinary end again: what it carried is whole.
+/// Makes dropping the socket close it gracefully again, because its data is complete.
 pub(crate) fn end_on_drop(stream: &impl AsFd) {
-    // Where that fails the stream is reset, and nobody takes it for whole that is not.
+    // If this fails the socket is reset, which is the safe outcome.
     let _ = socket2::SockRef::from(stream).set_linger(None);
 }

@@ -1,7 +1,7 @@
-//! Futures that are polled only when they were woken themselves.
+//! Futures that are polled only when their own waker fired.
 //!
-//! Several that are one task are otherwise all polled whenever one of them is woken: with every message that is passed on,
-//! the other direction and all that could end the connection. That costs as much as a tenth of passing it.
+//! Normally all futures of a task are polled whenever one is woken. For every relayed message that includes the other
+//! direction and every cancellation signal, which adds up to a tenth to the cost.
 
 use pin_project_lite::pin_project;
 use std::future::Future;
@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// Whether a future was woken, and the task that it is part of.
+/// Whether a future was woken, and the waker of its task.
 struct Call {
     came: AtomicBool,
     task: Mutex<Waker>,
@@ -30,18 +30,18 @@ impl Wake for Call {
 }
 
 pin_project! {
-    /// A future that is polled once, and then whenever it was woken.
+    /// A future that is polled once, and then only after its own waker fired.
     pub(crate) struct OnCall<F> {
         #[pin]
         future: F,
         call: Arc<Call>,
         waker: Waker,
-        // The same as in the call, to compare without a lock.
+        // A copy of the task's waker in `WakeFlag`, to compare without a lock.
         task: Waker,
     }
 }
 
-/// Lets a future sleep while others of its task are awake.
+/// Wraps a future so that wakeups of other futures in its task do not poll it.
 pub(crate) fn on_call<F: Future>(future: F) -> OnCall<F> {
     let task = Waker::noop().clone();
     let call = Arc::new(Call { came: AtomicBool::new(true), task: Mutex::new(task.clone()) });
@@ -49,7 +49,7 @@ pub(crate) fn on_call<F: Future>(future: F) -> OnCall<F> {
 }
 
 impl OnCall<Sleep> {
-    /// Sleeps again, from now on. To be polled after that.
+    /// Restarts the timer from now. Poll it afterwards.
     pub(crate) fn again(self: Pin<&mut Self>, pause: Duration) {
         let this = self.project();
         this.future.reset(Instant::now() + pause);
@@ -74,7 +74,7 @@ impl<F: Future> Future for OnCall<F> {
 }
 
 pin_project! {
-    /// Work that ends early when there is a word that it must.
+    /// A future that ends early when a cancellation future completes.
     pub(crate) struct Until<W, E> {
         #[pin]
         work: W,
@@ -83,7 +83,7 @@ pin_project! {
     }
 }
 
-/// Does the work; an error is what the word says if that comes first.
+/// Runs `work`. If the cancellation future completes first, returns its output as the error.
 pub(crate) fn until<W: Future, E: Future>(work: W, word: E) -> Until<W, E> {
     Until { work, word: on_call(word) }
 }
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(until(std::future::pending::<()>(), async { 2 }).await, Err(2));
         let token = CancellationToken::new();
         let mut waiting = Box::pin(until(std::future::pending::<()>(), token.clone().cancelled_owned()));
-        // Polled here first, and then by a task of its own.
+        // Polled here first, and then by its own task.
         assert!(std::future::poll_fn(|cx| Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
         let moved = tokio::spawn(waiting);
         tokio::task::yield_now().await;

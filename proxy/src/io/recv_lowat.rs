@@ -1,11 +1,11 @@
-//! How many bytes make a socket worth waking up for: `SO_RCVLOWAT` of socket(7), which no library of ours sets.
+//! `SO_RCVLOWAT` of socket(7): how many bytes make a socket readable. None of our libraries sets it.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
 
-/// A socket whose readiness may be held back until more has come. Dropping it takes that back.
+/// A socket's low-water mark, which can be raised to batch wakeups. Dropping this resets it.
 #[derive(Debug)]
 pub(crate) struct LowWater<'a> {
     socket: &'a TcpStream,
@@ -13,27 +13,27 @@ pub(crate) struct LowWater<'a> {
 }
 
 impl<'a> LowWater<'a> {
-    /// As every socket is: ready for a single byte.
+    /// Starts with the default mark of one byte.
     pub(crate) fn of(socket: &'a TcpStream) -> Self {
         LowWater { socket, raised: false }
     }
 
-    /// Whether readiness is held back.
+    /// Whether the mark is raised.
     pub(crate) fn raised(&self) -> bool {
         self.raised
     }
 
-    /// Holds readiness back until so many bytes wait, or the peer closed, or its window is used up.
+    /// Delays readiness until `bytes` are queued, the peer closes, or the receive window is full.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if `setsockopt` fails.
     pub(crate) fn raise(&mut self, bytes: i32) -> io::Result<()> {
         set(self.socket, bytes)?;
         self.raised = true;
         Ok(())
     }
 
-    /// Any byte makes ready again. Of bytes that wait already the kernel does not tell: they must be looked for.
+    /// Resets the mark to one byte. The kernel does not signal bytes that are already queued, so try a read afterwards.
     pub(crate) fn lower(&mut self) {
         if std::mem::take(&mut self.raised)
             && let Err(error) = set(self.socket, 1)
@@ -49,11 +49,11 @@ impl Drop for LowWater<'_> {
     }
 }
 
-/// Lets a connected socket hold at least so many unread bytes. The kernel enlarges its buffer for a low-water mark, and leaves it so.
-/// `SO_RCVBUF` would also keep the buffer from growing further on a fast link, and has a much lower limit.
+/// Grows a connected socket's receive buffer to at least `bytes`. The kernel enlarges the buffer for a low-water mark, and
+/// does not shrink it again. `SO_RCVBUF` would disable autotuning on a fast link, and has a much lower limit.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// Fails if `setsockopt` fails.
 pub(crate) fn make_room(socket: &impl AsRawFd, bytes: i32) -> io::Result<()> {
     set(socket, bytes)?;
     set(socket, 1)

@@ -1,11 +1,11 @@
 //! The relay between an application's plain stream and the TLS stream of its peer.
 //!
-//! Each direction ends for itself: the end of a plain stream becomes close_notify, and a close_notify the end of the
-//! plain stream. A stream that breaks (no close_notify) breaks the other one too, so that nobody takes half an answer
-//! for a whole one. That happens only after the [final flush](flush) of what it had sent. The same holds for a stream of a kept session.
+//! Each direction closes separately: EOF on the plain stream becomes close_notify, and the reverse. A stream that breaks (no
+//! close_notify) resets the other one, so that a truncated response is never mistaken for a complete one. The reset follows
+//! the [final flush](flush) of the data that it had sent. The same holds for a session stream.
 //!
-//! A direction at rest holds no buffer. A message goes on as it came; of a stream several records go on
-//! in one write, which costs less than a wake-up of the other side for each.
+//! An idle direction holds no buffer. Small messages are forwarded as they arrive. In a bulk transfer several records go
+//! into one write, which costs less than waking the receiver for each.
 
 pub(crate) mod final_flush;
 pub(crate) mod keepalive;
@@ -27,10 +27,10 @@ use teardown::{flush_to_application, flush_to_peer};
 use tokio::io::{AsyncBufRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 
-/// A piece of TLS from here on is part of a stream rather than a message: it waits for what else is there already.
+/// A TLS chunk of at least this size is treated as bulk data, and gathered with the records that have already arrived.
 const STREAM: usize = 8 * 1024;
 
-/// The most that is kept of what an application said first: a request with its headers.
+/// The size of the replay buffer: enough for a request with its headers.
 const OPENING: usize = 8 * 1024;
 
 /// Resolves with the reason when a client has reset its connection while the proxy still connects for it. Such a call must not be
@@ -41,8 +41,8 @@ pub(crate) async fn abandoned(client: &TcpStream) -> &'static str {
     "the client reset the connection before it was established"
 }
 
-/// What an application said before its peer said anything: there to be said to another one, when the first refuses us. It is
-/// kept until there is an answer.
+/// The application's first bytes, kept for a retry on another peer if the first one refuses us. They are dropped at the
+/// first response.
 #[derive(Debug, Default)]
 pub(crate) struct Opening {
     said: Vec<u8>,
@@ -50,17 +50,17 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    /// Nothing will be kept.
+    /// A disabled buffer, which keeps nothing.
     pub(crate) fn none() -> Self {
         Opening { said: Vec::new(), over: true }
     }
 
-    /// Whether all is still there that was ever said, and nothing was answered.
+    /// Whether all data sent so far is buffered, and no response has arrived.
     pub(crate) fn is_kept(&self, traffic: &Traffic) -> bool {
         !self.over && traffic.so_far().1 == 0
     }
 
-    /// How much more can be kept.
+    /// How many more bytes may be read.
     fn room(&self) -> usize {
         if self.over { PLAIN } else { OPENING - self.said.len() }
     }
@@ -76,7 +76,7 @@ impl Opening {
         }
     }
 
-    /// Begins with what was said to another peer. It counts as sent again, because it is.
+    /// The initial upload state, which replays the buffered bytes. They count as sent again.
     fn begin(&self) -> Up {
         if self.said.is_empty() {
             return Up::Reading;
@@ -88,24 +88,24 @@ impl Opening {
     }
 }
 
-/// On which side a relay broke.
+/// The side on which a relay broke.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// The application's.
+    /// The application's side.
     Plain,
-    /// The peer's.
+    /// The peer's side.
     Tls,
 }
 
-/// A relay that did not end by both sides closing.
+/// The error of a relay that did not end with both sides closing.
 #[derive(Debug, thiserror::Error)]
 #[error("the connection to the {} broke: {}", match .side { Side::Plain => "application", Side::Tls => "peer" }, root_cause(.source))]
 pub(crate) struct Broken {
-    /// Where.
+    /// The side that broke.
     pub(crate) side: Side,
-    /// Why.
+    /// The cause.
     pub(crate) source: io::Error,
-    /// Whether anything was taken from either side before.
+    /// Whether any data had been read from either side.
     pub(crate) touched: bool,
 }
 
@@ -113,11 +113,11 @@ fn broke(side: Side) -> impl FnOnce(io::Error) -> Broken {
     move |source| Broken { side, source, touched: true }
 }
 
-/// Relays until both directions ended or one side broke; then the caller drops both. `traffic.sent` counts what goes into TLS. What the opening has kept of
-/// an earlier relay is said first. `taken` is called once somebody at the other end has taken the connection.
+/// Relays until both directions have ended or one side broke; the caller then drops both. `traffic.sent` counts the bytes
+/// into TLS. Bytes in the replay buffer are sent first. `on_accepted` is called once the peer has accepted the connection.
 ///
 /// # Errors
-/// When one side broke, after what it had sent was passed on.
+/// Fails when one side broke, after its data has been forwarded.
 pub(crate) async fn relay<T>(
     plain: &mut TcpStream,
     tls: &mut T,
@@ -128,15 +128,15 @@ pub(crate) async fn relay<T>(
 where
     T: Far,
 {
-    // Also where nobody is left to say so: at the end of a drain, and when the process is killed.
+    // Reset by default, which also covers the end of a drain and a killed process.
     reset_on_drop(plain);
     let (mut up, mut down) = (opening.begin(), Down::Moving);
     let mut taken = Some(taken);
     let mut watch = pin!(Watch::new());
     let (mut keepalive, mut is_gone) = (None::<Box<Keepalive>>, false);
     let relayed = poll_fn(|cx| {
-        // Down first: its last bytes may be what lets the application close, and a refusal must be seen before
-        // anything is taken from it.
+        // Poll the download first: its last bytes may let the application close, and a refusal must be seen before any data
+        // is read from the application.
         let untouched = matches!(up, Up::Reading) && traffic.so_far() == (0, 0);
         let moved = down.poll(plain, tls, traffic, matches!(up, Up::Done), cx);
         let moved = moved.map_err(|e| Broken { touched: !untouched || traffic.so_far() != (0, 0), ..e })?;
@@ -173,13 +173,13 @@ where
         Poll::Ready(Err(broke(if at == 0 { Side::Plain } else { Side::Tls })(fault.into())))
     })
     .await;
-    // The flushes are boxed: few connections need the room for them.
+    // The flushes are boxed: few connections need their memory.
     let flush: Pin<Box<dyn Future<Output = _> + Send>> = match relayed {
         Ok(()) => {
             end_on_drop(plain);
             return Ok(());
         }
-        // Reading from such a socket would never end.
+        // A read from a dead peer's socket would never end.
         Err(broken) if is_gone => return Err(broken),
         Err(broken) => match broken.side {
             Side::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),
@@ -189,7 +189,7 @@ where
     flush.await
 }
 
-/// What the end of the plain stream means.
+/// Whether an EOF on the plaintext stream is a real FIN or follows a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Eof {
     /// The application has sent everything.
@@ -198,10 +198,10 @@ enum Eof {
     Reset,
 }
 
-/// Plain to TLS.
+/// The direction from the plain stream to TLS.
 enum Up {
     Reading,
-    /// Written to TLS, but perhaps not yet to its socket.
+    /// Data was written to TLS, but may not have reached the socket yet.
     Flushing,
     Writing(Filled),
     Closing,
@@ -231,7 +231,7 @@ impl Up {
                         false => 0,
                     };
                     if most == 0 {
-                        // What comes from the other end wakes us: the way down waits for it.
+                        // The download waits for the peer's response, which wakes this task.
                         return Poll::Pending;
                     }
                     *self = match ready!(poll_read_lent(plain, most, cx)).map_err(broke(Side::Plain))? {
@@ -268,19 +268,19 @@ impl Up {
     }
 }
 
-/// TLS to plain. The bytes stand in the TLS library's own buffer until the application takes them.
+/// The direction from TLS to the plain stream. Bytes stay in rustls's buffer until the application reads them.
 enum Down {
     Moving,
-    /// Gathered from several records, and what the TLS side said after them.
+    /// Data gathered from several records, and the error that followed them, if any.
     Writing(Filled, Option<io::Error>),
     Closing,
     Done,
-    /// The TLS side broke, and all before that was written.
+    /// The TLS side failed, and all data received before that was written.
     Failed,
 }
 
 impl Down {
-    /// Whether it has something that the application does not take.
+    /// Whether data is waiting because the application is not reading.
     fn is_blocked(&self) -> bool {
         matches!(self, Down::Writing(..))
     }
@@ -323,11 +323,11 @@ impl Down {
                         after.map_or(Ok(()), |error| Err(self.fail(error)))?;
                     }
                 }
-                // The other direction has ended, so the relay does too. Its caller closes the socket, which says the same.
+                // The other direction has ended, so the relay does too. Its caller closes the socket, which sends the FIN.
                 Down::Closing if is_last => *self = Down::Done,
                 Down::Closing => {
                     match ready!(Pin::new(&mut *plain).poll_shutdown(cx)) {
-                        // It is gone already: that is closed enough.
+                        // The socket is already disconnected, which counts as closed.
                         Err(error) if error.kind() == io::ErrorKind::NotConnected => {}
                         other => other.map_err(broke(Side::Plain))?,
                     }
@@ -339,7 +339,7 @@ impl Down {
     }
 }
 
-/// Writes to the application what it takes.
+/// Writes as much as the application's socket accepts.
 fn write(
     plain: &mut TcpStream,
     bytes: &[u8],
@@ -354,7 +354,7 @@ fn write(
     Poll::Ready(Ok(n))
 }
 
-/// Takes what is there, without waiting, up to a buffer full.
+/// Gathers the available data without waiting, up to one buffer.
 fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> Down {
     let mut buffer = Lent::take();
     let (mut end, mut after) = (0, None);
@@ -366,7 +366,7 @@ fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> Down {
                 Pin::new(&mut *tls).consume(n);
                 end += n;
             }
-            // The end is told again when it is asked for again; an error may not be.
+            // EOF is reported again on the next poll, but an error may not be.
             Poll::Ready(Ok(_)) | Poll::Pending => break,
             Poll::Ready(Err(error)) => {
                 after = Some(error);

@@ -1,17 +1,19 @@
-//! Bytes from socket to socket, unread: a gateway's passthrough and captured connections that are no import.
+//! Socket-to-socket forwarding without inspection: a gateway's passthrough, and captured connections that are not to an
+//! import.
 //!
-//! A direction begins with plain copies (a short exchange never pays for a pipe). Once it moved 64 KiB, and for as long
-//! as its bytes come in large pieces, it goes through a pipe by `splice(2)`, in the kernel; small messages are cheaper
-//! copied, however many they are. Pipes are pooled and bounded; a direction without one, or a kernel that refuses, goes
-//! on copying. A direction at rest holds neither buffer nor pipe.
+//! A direction starts with plain copies, so a short exchange never pays for a pipe. After 64 KiB, and while its data comes
+//! in large chunks, it uses `splice(2)` through a pipe. Small messages are always cheaper to copy. Pipes are pooled and
+//! bounded; without one, or if the kernel refuses, the direction keeps copying. An idle direction holds neither buffer nor
+//! pipe.
 //!
-//! The kernel grants each user a share of memory for pipes (`pipe-user-pages-soft`, 64 MiB), which on a Kubernetes node all pods
-//! of that user id have together. Beyond it a pipe is made, and holds next to nothing. Such a one is not used.
+//! The kernel limits pipe memory per user (`pipe-user-pages-soft`, 64 MiB), and on a Kubernetes node all pods of that user
+//! id share it. Beyond the limit a new pipe has almost no capacity, and is not used.
 //!
-//! A stream that goes on and on is taken in larger pieces yet: the socket is then not ready before a MiB has come, for
-//! at most two or three milliseconds.
+//! A sustained bulk transfer is read in still larger chunks: the socket becomes readable only after 1 MiB has arrived, or
+//! after two or three milliseconds.
 //!
-//! Urgent data (RFC 6093) is passed on among the rest, and not as urgent: splicing stops at its mark, and a copy passes it.
+//! TCP urgent data (RFC 6093) is forwarded inline, without the urgent flag: splicing stops at the urgent mark, and a plain
+//! copy gets past it.
 
 mod half_close;
 mod sockets;
@@ -35,41 +37,42 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// No client's part of a mutual handshake is so short, beside a mere change_cipher_spec.
+/// A client's part of an mTLS handshake is never shorter than this, apart from a bare change_cipher_spec.
 const FEW: u64 = 64;
-/// What a direction moves by copies before it takes a pipe.
+/// The bytes that a direction copies before it takes a pipe.
 const COPY_FIRST: u64 = 64 * 1024;
-/// Pieces from here on are worth a pipe: what a full TLS record carries.
+/// Chunks of at least this size are worth splicing: the payload of a full TLS record.
 const LARGE: usize = 16 * 1024;
-/// The wished capacity of a pipe; the kernel may give less to unprivileged processes.
+/// The requested capacity of a pipe. The kernel may grant less to unprivileged processes.
 const PIPE_SIZE: usize = 1024 * 1024;
 const FALLBACK_PIPE_SIZE: usize = 256 * 1024;
-/// A pipe that holds less than a copy takes at once is no gain.
+/// A pipe smaller than the copy buffer is no gain.
 const LEAST_PIPE_SIZE: usize = PLAIN;
-/// How long no other pipe is asked for after one that is of no use, in milliseconds.
+/// How long to wait before creating a pipe again after a failure.
 const PIPE_PAUSE_MS: u64 = 1_000;
-/// The most idle pipes that are kept.
+/// The maximum number of idle pipes in the pool.
 const KEPT: usize = 16;
 
-/// What a direction moves in large pieces before it is a stream, of which larger pieces yet are waited for.
+/// After this many bytes in large chunks, a direction is a bulk transfer and waits for larger chunks.
 const STREAM: usize = 1024 * 1024;
-/// A stream's pieces, in bytes: the larger, the less each costs. As much as a pipe holds.
+/// The low-water mark of a bulk transfer: the capacity of a pipe. Larger chunks cost less per byte.
 const AT_LEAST: i32 = 1024 * 1024;
-/// What is left of a stream below this is worth waiting for more.
+/// If less than this is left in the socket, a bulk transfer waits for more.
 const CRUMBS: u64 = 256 * 1024;
-/// How long a smaller piece of a stream may wait for more, its last one too. (The clock ticks in milliseconds.)
+/// How long a smaller chunk of a bulk transfer, including its last, may wait for more data. The timer has millisecond
+/// resolution.
 const LONGEST_WAIT: Duration = Duration::from_millis(3);
-/// What comes in so long at the least while a stream goes on: 43 MB/s. Less is not worth the wait.
+/// The bytes that must arrive within that delay for batching to continue: 43 MB/s. Less is not worth the wait.
 const GOES_ON: usize = 128 * 1024;
 
-/// Which way bytes count.
+/// Which byte counter a direction updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Sent,
     Received,
 }
 
-/// The pipes of a process.
+/// The pipe pool of a process.
 #[derive(Debug)]
 pub(crate) struct Pipes {
     limit: usize,
@@ -77,9 +80,9 @@ pub(crate) struct Pipes {
     opened: AtomicUsize,
     streams: AtomicUsize,
     idle: Mutex<Vec<Pipe>>,
-    /// What a new one should hold.
+    /// The capacity to request for a new pipe.
     size: usize,
-    /// Until when no new one is asked for.
+    /// No new pipe is created before this time.
     scarce_until: AtomicU64,
 }
 
@@ -105,14 +108,15 @@ impl Pipe {
     }
 }
 
-/// An empty pipe on loan. Given back by [`Loan::give_back`]; one that is dropped is closed, because it may hold bytes.
+/// An empty pipe borrowed from the pool. Return it with [`PipeLoan::give_back`]. A dropped one is closed, because it may
+/// hold bytes.
 struct Loan<'a> {
     pipe: Option<Pipe>,
     pipes: &'a Pipes,
 }
 
 impl Pipes {
-    /// At most `limit` pipes in use at a time; 0 turns splicing off.
+    /// Creates a pool with at most `limit` pipes in use; 0 disables splicing.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Self::of_size(limit, PIPE_SIZE)
     }
@@ -129,17 +133,17 @@ impl Pipes {
         })
     }
 
-    /// How many are in use.
+    /// The number of pipes in use.
     pub(crate) fn in_use(&self) -> usize {
         self.out.load(Ordering::Relaxed)
     }
 
-    /// How many were ever opened.
+    /// The number of pipes ever opened.
     pub(crate) fn opened(&self) -> usize {
         self.opened.load(Ordering::Relaxed)
     }
 
-    /// How many times a direction was a stream, taken in larger pieces.
+    /// How often a direction switched to bulk transfer.
     pub(crate) fn streams(&self) -> usize {
         self.streams.load(Ordering::Relaxed)
     }
@@ -155,7 +159,7 @@ impl Pipes {
         loan.pipe.is_some().then_some(loan)
     }
 
-    /// A new one, unless there was none a moment ago: to ask costs as much as to copy what would go through it.
+    /// Creates a pipe, unless that failed recently: the attempt costs as much as copying the data.
     fn open(&self) -> Option<Pipe> {
         let now = now_ms();
         if now < self.scarce_until.load(Ordering::Relaxed) {
@@ -186,13 +190,14 @@ impl Drop for Loan<'_> {
     }
 }
 
-/// Passes bytes both ways until both directions ended. `traffic.sent` counts from `near` to `far`; `begun` is called
-/// when `near` has said more than a few bytes. Both are non-blocking, and known to no reactor ([`TcpStream::into_std`]).
+/// Forwards bytes both ways until both directions have ended. `traffic.sent` counts from `near` to `far`. `on_progress` is
+/// called once `near` has sent more than a few bytes. Both sockets must be non-blocking and not registered with a reactor
+/// ([`TcpStream::into_std`]).
 ///
-/// If one socket died after it had closed in order, the drop of the other is a reset: the proxy behind it must free its side too.
+/// If one socket died after a graceful close, the other is reset on drop, so that the proxy behind it frees its side too.
 ///
 /// # Errors
-/// When one side breaks, after what it had sent was passed on; the caller drops both.
+/// Fails when one side breaks, after its data has been forwarded. The caller drops both sockets.
 ///
 /// [`TcpStream::into_std`]: tokio::net::TcpStream::into_std
 pub(crate) async fn pass(
@@ -203,9 +208,9 @@ pub(crate) async fn pass(
     begun: impl FnOnce() + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
-        // Else the urgent byte would be missing.
+        // Otherwise the urgent byte would be lost.
         set_socket_oobinline(socket, true)?;
-        // Also where nobody is left to say so, as when the process is killed.
+        // Reset by default, which also covers a killed process.
         reset_on_drop(socket);
     }
     let sent = pin!(on_call(one_way(Source::of(near), Sink::of(far), traffic, Way::Sent, pipes, begun)));
@@ -214,10 +219,10 @@ pub(crate) async fn pass(
     half_close::run([Half::new(near, sent), Half::new(far, received)], traffic).await
 }
 
-/// Says something to a socket of [`pass`] before that begins.
+/// Writes to a socket before [`splice_bidirectional`] starts.
 ///
 /// # Errors
-/// When it breaks.
+/// Fails on a socket error.
 pub(crate) async fn say(socket: &TcpStream, bytes: &[u8]) -> io::Result<()> {
     Sink::of(socket).write_all(bytes).await
 }
@@ -237,7 +242,7 @@ async fn one_way(
     };
     let mut moved = 0u64;
     let (mut may_splice, mut large, mut streak) = (pipes.limit > 0, false, 0);
-    // Whether the last splice found nothing.
+    // Whether the last splice found no data.
     let mut nothing = false;
     loop {
         if may_splice && large && moved >= COPY_FIRST {
@@ -245,8 +250,8 @@ async fn one_way(
             if let Some(loan) = pipes.borrow() {
                 match spliced(&mut from, &mut to, loan, &mut streak, &count).await? {
                     Spliced::Stopped => large = false,
-                    // The copy before had taken what there was. Where there is something again, and again nothing that can
-                    // be spliced, it must be copied.
+                    // The previous copy had drained the socket. If it is readable again and still nothing can be spliced,
+                    // the data must be copied.
                     Spliced::Idle(0) => large = !std::mem::replace(&mut nothing, true),
                     Spliced::Idle(run) => (large, nothing) = (run >= LARGE, false),
                     Spliced::Refused => may_splice = false,
@@ -268,15 +273,15 @@ async fn one_way(
         (large, nothing) = (n >= LARGE, false);
         streak = 0;
         count(n);
-        // A saturated pair of sockets is ready for ever: others of this worker must get their turn.
+        // A saturated pair of sockets is always ready, so yield to the other tasks of this worker.
         tokio::task::coop::consume_budget().await;
     }
 }
 
 enum Spliced {
-    /// The sender closed, maybe behind a mark of urgent data that only a copy passes.
+    /// The sender closed, or splicing reached an urgent data mark that only a copy passes.
     Stopped,
-    /// Nothing to read just now: the pipe went back. So much was moved since there was.
+    /// The socket is drained, and the pipe was returned. The value is the bytes moved in this run.
     Idle(usize),
     /// The kernel does not splice these sockets.
     Refused,
@@ -293,12 +298,12 @@ async fn spliced(
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let socket = from.socket;
     let mut low_water = LowWater::of(socket);
-    // What was moved, and what since the last wait.
+    // The bytes moved in this run, and since the last wait.
     let (mut run, mut since) = (0, 0);
-    // Whether the socket said that it is ready. What waits below a raised mark it does not tell of.
+    // Whether the socket reported readiness. It does not report data below a raised low-water mark.
     let mut told = true;
     loop {
-        // The pipe is empty here, so "would block" speaks of the socket alone.
+        // The pipe is empty here, so `WouldBlock` refers to the socket.
         let filled = match splice(socket, None, &pipe.write, None, pipe.size, flags).map_err(io::Error::from)
         {
             Ok(0) => {
@@ -312,12 +317,12 @@ async fn spliced(
         };
         (run, since, *streak) = (run + filled, since + filled, *streak + filled);
         drain(&pipe.read, to, filled, flags, count).await.map_err(CopyError::Write)?;
-        // Crumbs of a stream are worth waiting for more. How large the piece was says nothing: small packets fill a pipe early.
+        // Wait for more if only a small remainder is left. The chunk size says nothing: small packets fill a pipe early.
         let raised = low_water.raised();
         if filled == 0 || (raised && ioctl_fionread(socket).is_ok_and(|left| left < CRUMBS)) {
             if raised && since < GOES_ON && (!told || filled == 0) {
-                // The stream pauses, or has something that can not be spliced. What came before the mark was taken back is
-                // looked for once more.
+                // The transfer has paused, or has data that cannot be spliced. Check once more for data that arrived before
+                // the mark was lowered.
                 low_water.lower();
                 *streak = 0;
                 (since, told) = (0, true);
@@ -325,7 +330,7 @@ async fn spliced(
             }
             if !raised {
                 if *streak < STREAM || low_water.raise(AT_LEAST).is_err() {
-                    // It said that it is ready, and has nothing: it must be waited for, and not asked again and again.
+                    // The socket reported readiness but is empty. Clear the readiness to avoid a busy loop.
                     from.forget();
                     loan.give_back();
                     return Ok(Spliced::Idle(run));
@@ -340,12 +345,12 @@ async fn spliced(
             };
             from.forget();
         }
-        // A saturated pair of sockets is ready for ever: others of this worker must get their turn.
+        // A saturated pair of sockets is always ready, so yield to the other tasks of this worker.
         tokio::task::coop::consume_budget().await;
     }
 }
 
-/// Moves what is in a pipe to its socket.
+/// Moves the contents of a pipe to its socket.
 async fn drain(
     pipe: &OwnedFd,
     to: &mut Sink<'_>,

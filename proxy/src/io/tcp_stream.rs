@@ -1,7 +1,7 @@
-//! A TCP stream as the TLS library reads it: one large read for many records, into a buffer that is only lent.
+//! The TCP stream under TLS: one large read for many records, into a pooled buffer.
 //!
-//! Law: a connection at rest holds no buffer of ours. A buffer is taken when the socket is readable, and given back
-//! when its bytes are consumed. It also replays bytes that were read before TLS began (a ClientHello).
+//! Invariant: an idle connection holds none of our buffers. A buffer is taken when the socket is readable, and returned when
+//! its bytes are consumed. The stream also replays bytes that were read before TLS began (a ClientHello).
 
 use crate::io::linger::reset_on_drop;
 use socket2::{SockRef, TcpKeepalive};
@@ -15,30 +15,30 @@ use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The most plain bytes that are moved at once. The kernel's largest segment has a little less than 64 KiB, and this fits into one,
-/// also as TLS records. With 64 KiB, a second segment of a few bytes would follow each write.
+/// The most plaintext moved at once. It fits, also as TLS records, into the kernel's largest segment of just under 64 KiB.
+/// With 64 KiB, a second segment of a few bytes would follow each write.
 pub(crate) const PLAIN: usize = 60 * 1024;
-/// The size of a lent buffer: the four TLS records of so many plain bytes, as they are on the wire.
+/// The size of a pooled buffer: the four TLS records of one plaintext chunk.
 pub(crate) const LENT: usize = PLAIN + 4 * 22;
-/// The most buffers that a worker keeps for the next one who asks.
+/// The maximum number of idle buffers per worker thread.
 const KEPT: usize = 32;
-/// Silence before the peer is asked whether it lives.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// The time between two pings of a connection at rest. A load balancer that terminates TCP does not count TCP keepalive as activity,
-/// and the shortest common idle timeout is 30 s.
+/// The interval between pings of an idle connection. A load balancer that terminates TCP does not count TCP keepalive as
+/// activity, and the shortest common idle timeout is 30 s.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 thread_local! {
     static POOL: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A buffer of [`LENT`] bytes; dropping it gives it back.
+/// A buffer of [`POOLED_BUFFER_SIZE`] bytes. Dropping it returns it to the pool.
 #[derive(Debug)]
 pub(crate) struct Lent(Box<[u8]>);
 
 impl Lent {
-    /// Takes one. Its content is whatever its last holder left.
+    /// Takes a buffer from the pool. It still has the contents of its last use.
     pub(crate) fn take() -> Self {
         let kept = POOL.try_with(|pool| pool.borrow_mut().pop()).ok().flatten();
         Lent(kept.unwrap_or_else(|| vec![0u8; LENT].into_boxed_slice()))
@@ -71,7 +71,7 @@ impl DerefMut for Lent {
     }
 }
 
-/// Bytes of a lent buffer that are still to be consumed.
+/// The unconsumed bytes of a pooled buffer.
 #[derive(Debug)]
 pub(crate) struct Filled {
     buffer: Lent,
@@ -80,12 +80,12 @@ pub(crate) struct Filled {
 }
 
 impl Filled {
-    /// The first `end` bytes of a buffer.
+    /// Wraps a buffer whose first `end` bytes are filled.
     pub(crate) fn new(buffer: Lent, end: usize) -> Self {
         Filled { end: end.min(buffer.len()), buffer, at: 0 }
     }
 
-    /// What is left.
+    /// The unconsumed bytes.
     pub(crate) fn rest(&self) -> &[u8] {
         &self.buffer[self.at..self.end]
     }
@@ -97,7 +97,7 @@ impl Filled {
     }
 }
 
-/// Reads what a socket has, up to `most` bytes, into a buffer lent at that moment. `None` at the end of the stream.
+/// Reads up to `max_len` bytes into a buffer that is taken from the pool only then. `None` at EOF.
 pub(crate) fn poll_read_lent(
     stream: &mut TcpStream,
     most: usize,
@@ -109,7 +109,7 @@ pub(crate) fn poll_read_lent(
         let most = most.min(buffer.len());
         let mut space = ReadBuf::new(&mut buffer[..most]);
         match Pin::new(&mut *stream).poll_read(cx, &mut space) {
-            // The readiness was stale: give the buffer back and wait.
+            // The readiness event was stale: return the buffer to the pool and wait.
             Poll::Pending => {}
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Ready(Ok(())) => {
@@ -120,31 +120,31 @@ pub(crate) fn poll_read_lent(
     }
 }
 
-/// Sets what every connection of ours has: no delay of small writes, and a peer that vanished is noticed after about two
-/// minutes of silence, because idle connections are kept for as long as their sides want.
+/// Sets `TCP_NODELAY` and TCP keepalive. Idle connections have no timeout, so keepalive must detect a vanished peer, after
+/// about two minutes.
 ///
 /// Where something was on its way to that peer, [`crate::io::dead_peer`] notices it within seconds.
 ///
 /// # Errors
-/// When the socket is gone already.
+/// Fails if the socket is already closed.
 pub(crate) fn tune(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
     let keepalive =
         TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE_INTERVAL).with_retries(4);
     socket.set_tcp_keepalive(&keepalive)?;
-    // Last, because `inherit` takes it as the sign of all.
+    // Set this last, because `ensure_socket_options` takes it as the sign that all options are set.
     socket.set_tcp_nodelay(true)
 }
 
-/// The same for an accepted connection. It has everything already, unless it came before its listener was tuned.
+/// Sets the socket options of an accepted connection, unless it inherited them from its listener.
 ///
 /// # Errors
-/// When the socket is gone already.
+/// Fails if the socket is already closed.
 pub(crate) fn inherit(stream: &TcpStream) -> io::Result<()> {
     if stream.nodelay()? { Ok(()) } else { tune(stream) }
 }
 
-/// A TCP stream under TLS.
+/// The buffered TCP stream that carries TLS.
 #[derive(Debug)]
 pub(crate) struct Wire {
     stream: TcpStream,
@@ -152,50 +152,50 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// A stream of which nothing was read.
+    /// Wraps a stream from which nothing was read.
     pub(crate) fn new(stream: TcpStream) -> Self {
         Wire { stream, ahead: None }
     }
 
-    /// A stream whose first bytes were read already.
+    /// Wraps a stream and replays the bytes that were already read from it.
     pub(crate) fn replaying(stream: TcpStream, first: Filled) -> Self {
         Wire { stream, ahead: Some(first) }
     }
 
-    /// The socket.
+    /// The underlying TCP socket.
     pub(crate) fn socket(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// The socket alone; what was read ahead of it is gone.
+    /// Returns the socket, and discards buffered data.
     pub(crate) fn into_socket(self) -> TcpStream {
         self.stream
     }
 }
 
-/// The side of a relay that leads to another proxy.
+/// The side of a relay that faces another proxy.
 pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin + Send {
-    /// The socket under it, where it is this stream's alone.
+    /// The underlying socket, if this stream does not share it.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
-    /// Whether somebody at the other end has taken the connection. Until then no more is said than can be said again.
+    /// Whether the peer has accepted the connection. Until then only replayable data is sent.
     fn is_taken(&self) -> bool {
         true
     }
 
-    /// Whether it may be told something before that. Where the other end may be gone, what it was told could go nowhere else.
+    /// Whether data may be sent before the peer accepts. Data sent to a peer that may be dead could not be retried.
     fn is_heard(&self) -> bool {
         true
     }
 
-    /// Called when nothing can move on for now: because the near end does not take what it was given, or for whatever reason. What
-    /// comes meanwhile may be put in order. Ready when the far end broke while it is not being read. The error is `BrokenPipe` if
-    /// it had sent everything, as for a socket.
+    /// Called when the relay cannot make progress, as when the application is not reading. The stream may buffer incoming
+    /// data meanwhile. Ready if the peer breaks while it is not being read. As for a socket, the error is `BrokenPipe` if it
+    /// had sent everything.
     fn wait(&mut self, _is_blocked: bool, _: &mut Context<'_>) -> Poll<io::Error> {
         Poll::Pending
     }
 
-    /// Ready when what was written has gone to the socket, so that a [cut](Far::cut) does not take it back.
+    /// Ready when all written data has reached the socket, so that `abort` does not discard it.
     fn poll_said(&mut self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
@@ -205,13 +205,13 @@ pub(crate) trait Far: AsyncBufRead + AsyncWrite + Unpin + Send {
         false
     }
 
-    /// Makes its drop a break, so that the other end does not take what it got for the whole.
+    /// Makes dropping the stream a reset, so that the peer does not mistake truncated data for complete.
     fn cut(&mut self);
 }
 
-/// A stream of which we are the server.
+/// The server side of a TLS stream.
 pub(crate) type ServerStream = tokio_rustls::server::TlsStream<Wire>;
-/// A stream of which we are the client.
+/// The client side of a TLS stream.
 pub(crate) type ClientStream = tokio_rustls::client::TlsStream<Wire>;
 
 impl Far for ServerStream {
@@ -266,7 +266,7 @@ impl AsyncWrite for Wire {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match bytes {
-            // A message is one record, and `send` costs less than `writev`.
+            // A small message is one record, and `send` costs less than `writev`.
             [one] => Pin::new(&mut self.stream).poll_write(cx, one),
             several => Pin::new(&mut self.stream).poll_write_vectored(cx, several),
         }
@@ -285,7 +285,7 @@ impl AsyncWrite for Wire {
     }
 }
 
-/// Reads from what a stream lends.
+/// Implements `poll_read` by copying from an `AsyncBufRead` stream's buffer.
 pub(crate) fn poll_read_filled<S: AsyncBufRead>(
     mut stream: Pin<&mut S>,
     cx: &mut Context<'_>,

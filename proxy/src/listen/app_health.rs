@@ -1,8 +1,7 @@
-//! Kubernetes' probes of the application, where its pod keeps out callers without a proxy. The kubelet is one of those, and its
-//! address is also that of others. So it asks the proxy, at a port of its own, and the proxy asks the application.
+//! Forwards Kubernetes probes to the application in pods that reject plaintext callers. The kubelet is such a caller, and
+//! shares its address with others. So it probes a dedicated port of the proxy, and the proxy probes the application.
 //!
-//! Anybody may ask, and learns what the kubelet learns: whether the application is well. Nothing else reaches the application
-//! this way.
+//! The port is unauthenticated. It reveals only whether the application is healthy, and passes nothing else to it.
 
 mod insecure_tls;
 pub(crate) mod probe;
@@ -24,12 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where the probes are, followed by the container and the kind.
+/// The path prefix of probes, followed by the container and the kind.
 const PATH: &str = "/app-health/";
-/// How long a request's head may take.
+/// Timeout for reading the request headers.
 const HEAD: Duration = Duration::from_secs(2);
 
-/// Answers for ever: also while the proxy drains, since the application may still be at work.
+/// Serves forever, also while the proxy drains, since the application may still be running.
 pub(crate) async fn serve(probes: Vec<AppProbe>, listener: TcpListener) {
     let (probes, gate) = (Arc::new(probes), Gate::new(Limits::of_probes()));
     accept(listener, std::future::pending(), |stream, from| {
@@ -47,7 +46,7 @@ pub(crate) async fn serve(probes: Vec<AppProbe>, listener: TcpListener) {
     .await;
 }
 
-/// One request. Its head has two seconds, and its answer as long as the probe.
+/// Serves one request. The headers must arrive within two seconds; the response takes as long as the probe.
 async fn connection(probes: Arc<Vec<AppProbe>>, stream: TcpStream, pod: IpAddr) {
     let service = service_fn(move |request: Request<Incoming>| {
         let (probes, path) = (Arc::clone(&probes), request.uri().path().to_owned());

@@ -1,9 +1,9 @@
-//! The bounds at the door of a listener that strangers reach: connections in all and of one source, their rate, and
-//! how many may dally in their handshakes.
+//! Connection limits and rate limits for listeners that unauthenticated peers can reach: connections in total and per
+//! source, new connections per second, and pending handshakes.
 //!
-//! When too many dally the OLDEST of the source that has most of them is dropped, so that a flood evicts itself and a
-//! prompt client gets through. Those who came a moment ago are spared for as long as there are not far too many: when a
-//! whole cluster comes back at once, from one address, its handshakes are not dropped just before they end.
+//! When too many handshakes are pending, the oldest one of the busiest source is evicted. A flood thus evicts itself, and a
+//! prompt client gets through. Recent handshakes have a grace period unless the limit is far exceeded: when a whole cluster
+//! reconnects from one address, its handshakes are not dropped just before they finish.
 
 use sealane_core::net::cidr::Cidr;
 use sealane_runtime::eviction::EvictionQueue;
@@ -16,36 +16,39 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// The most sources that are remembered.
+/// The maximum number of tracked sources.
 const MAX_SOURCES: usize = 16 * 1024;
 const WINDOW: Duration = Duration::from_secs(1);
-/// Some round trips across continents, and the handshakes that stand before one's own.
+/// New handshakes are not evicted for this long. It covers a few intercontinental round trips, and queueing behind other
+/// handshakes.
 const SPARED: Duration = Duration::from_secs(2);
-/// So many times the usual number dally before nobody is spared any more.
+/// The grace period ends when pending handshakes exceed this multiple of the limit.
 const CROWD: usize = 4;
-/// Load balancers say at once for whom a connection is. They are not counted by source until then.
+/// The limit for load balancer connections whose PROXY protocol header is outstanding. It normally arrives at once; until
+/// then no per-source limit applies.
 const ANNOUNCING: usize = 1024;
-/// One pod that calls through a gateway's doors may take one of so many parts of their places.
+/// At a gateway's ports, one pod may use at most the total limit divided by this.
 const PARTS: usize = 10;
 
-/// What a listener lets in.
+/// The connection limits of a listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Limits {
-    /// Connections in all.
+    /// Maximum open connections.
     pub(crate) total: usize,
-    /// Connections of one source.
+    /// Maximum open connections per source.
     pub(crate) per_source: usize,
-    /// New connections of one source in a second.
+    /// Maximum new connections per source and second.
     pub(crate) rate: u32,
-    /// Connections whose peers have not yet done their part of the handshake.
+    /// Maximum connections whose peer has not finished the handshake.
     pub(crate) dallying: usize,
-    /// How long one may dally before it makes room for others; beyond four times as many it may not at all.
+    /// How long a pending handshake is safe from eviction, unless four times the limit are pending.
     pub(crate) spared: Duration,
-    /// Sources that may come at all; empty = every one.
+    /// The allowed source ranges; empty allows all.
     pub(crate) allow: Vec<Cidr>,
-    /// Load balancers, which say for whom they open a connection.
+    /// The ranges of load balancers that send a PROXY protocol header.
     pub(crate) balancers: Vec<Cidr>,
-    /// Whether each IPv6 address is a source of its own. Elsewhere a /64 is one, because one host may have all of it.
+    /// Whether each IPv6 address counts as its own source. Otherwise a /64 is one source, because one host may own all of
+    /// it.
     pub(crate) by_address: bool,
 }
 
@@ -65,36 +68,36 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Of a port at which the kubelet asks a few times in a second. Others must not be able to keep it waiting: they make room for
-    /// each other long before all places are taken.
+    /// Limits for a port that the kubelet probes a few times a second. Other clients must not be able to delay it, so they
+    /// evict each other long before the port is full.
     pub(crate) fn of_probes() -> Self {
         let spared = Duration::ZERO;
         Limits { total: 512, per_source: 64, rate: 100, dallying: 256, spared, ..Limits::default() }
     }
 
-    /// The same for the doors of a gateway. A few pods must not take all places there, and the pods of a whole cluster may be in one
-    /// /64. Who may come from outside says nothing of them.
+    /// Adapts the limits to a gateway's ports for pods without a proxy. A few pods must not use up all slots, and a whole
+    /// cluster's pods may share one /64. The source ranges for external callers do not apply.
     pub(crate) fn of_doors(self) -> Self {
         let per_source = self.per_source.min(self.total.div_ceil(PARTS));
         Limits { per_source, allow: Vec::new(), balancers: Vec::new(), by_address: true, ..self }
     }
 }
 
-/// Why a connection was not let in.
+/// Why the limiter rejected a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Closed {
-    /// Its source is in no allowed range.
+    /// The source address is not in an allowed range.
     NotAllowed,
-    /// Too many connections.
+    /// The total limit is reached.
     Full,
-    /// Too many of its source.
+    /// The per-source limit is reached.
     SourceFull,
-    /// Too fast.
+    /// The source exceeds its rate limit.
     TooFast,
 }
 
 impl Closed {
-    /// One word for metrics.
+    /// The metric label.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Closed::NotAllowed => "source_not_allowed",
@@ -119,35 +122,35 @@ struct Inside {
     sources: HashMap<IpAddr, Source>,
 }
 
-/// The door of a listener.
+/// Enforces the connection limits and rate limit of one listener.
 #[derive(Debug)]
 pub(crate) struct Gate {
     limits: Limits,
     inside: Mutex<Inside>,
-    /// Room for connections of load balancers that have not said yet for whom they are.
+    /// Slots for load balancer connections whose PROXY protocol header is outstanding.
     pub(crate) announcing: Semaphore,
 }
 
 impl Gate {
-    /// An open one.
+    /// Creates a limiter without connections.
     pub(crate) fn new(limits: Limits) -> Arc<Self> {
         Arc::new(Gate { limits, inside: Mutex::default(), announcing: Semaphore::new(ANNOUNCING) })
     }
 
-    /// Whether a source is a load balancer, which says for whom it opens a connection.
+    /// Whether a source is a load balancer that sends a PROXY protocol header.
     pub(crate) fn is_balancer(&self, source: IpAddr) -> bool {
         self.limits.balancers.iter().any(|range| range.contains(source))
     }
 
     fn inside(&self) -> MutexGuard<'_, Inside> {
-        // Counts stay right after a panic elsewhere: nothing panics between two changes under this lock.
+        // Ignore poisoning: nothing panics between two updates under this lock, so the counts stay consistent.
         self.inside.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a connection in; it leaves when the pass is dropped.
+    /// Admits a connection. It counts until the permit is dropped.
     ///
     /// # Errors
-    /// When a bound is reached.
+    /// Fails if a limit is reached or the source is not allowed.
     pub(crate) fn enter(self: &Arc<Self>, source: IpAddr) -> Result<Pass, Closed> {
         self.enter_at(source, Instant::now())
     }
@@ -193,7 +196,7 @@ impl Gate {
     }
 }
 
-/// Drops the oldest of the heaviest source, of those that are not to be spared.
+/// Evicts the oldest handshake of the busiest source, among those past the grace period.
 fn evict(inside: &mut Inside, now: Instant, spared: Duration) {
     let victim = inside.dallying.victim(|(since, _)| now.saturating_duration_since(*since) >= spared);
     if let Some((_, oldest)) = victim.and_then(|(source, number)| inside.dallying.remove(source, number)) {
@@ -201,7 +204,7 @@ fn evict(inside: &mut Inside, now: Instant, spared: Duration) {
     }
 }
 
-/// One connection's place inside.
+/// One connection's slot in a limiter.
 pub(crate) struct Pass {
     gate: Arc<Gate>,
     source: IpAddr,
@@ -210,17 +213,17 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    /// Waits until it must make room for others.
+    /// Waits until the connection is evicted.
     pub(crate) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }
 
-    /// The door that it came in by.
+    /// The limiter that issued this permit.
     pub(crate) fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate)
     }
 
-    /// It is served: it is not evicted any more.
+    /// Marks the handshake as finished, so that the connection can no longer be evicted.
     pub(crate) fn settle(&self) {
         self.gate.inside().dallying.remove(self.source, self.number);
     }
@@ -310,7 +313,7 @@ mod tests {
         let mut inside = Vec::new();
         for source in (0..60).flat_map(|_| 1..=10) {
             inside.extend(door.enter_at(ip(source), now));
-            // Whoever is evicted leaves.
+            // An evicted connection closes.
             inside.retain(|pass: &Pass| !pass.evicted.is_cancelled());
         }
         assert!(door.enter_at(ip(11), now).is_ok());

@@ -10,10 +10,11 @@ use socket2::SockRef;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
-/// Where the connection was going before the kernel redirected it; `None` when it was not redirected.
+/// The destination before the kernel's redirect; `None` if the connection was not redirected.
 pub(crate) fn original(stream: &TcpStream) -> Option<SocketAddr> {
     let local = stream.local_addr().ok()?;
-    // A listener on [::] has IPv4's connections too, under mapped addresses; the kernel keeps where they went as IPv4's.
+    // A listener on `[::]` also gets IPv4 connections, with mapped addresses. The kernel stores their original destination
+    // as IPv4.
     let local = SocketAddr::new(local.ip().to_canonical(), local.port());
     let socket = SockRef::from(stream);
     let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
@@ -21,7 +22,7 @@ pub(crate) fn original(stream: &TcpStream) -> Option<SocketAddr> {
     (original != local).then_some(original)
 }
 
-/// Connects to where a connection was going, and passes on what both sides say.
+/// Connects to the original destination, and forwards bytes in both directions.
 pub(crate) async fn pass_on(context: &Context, stream: TcpStream, to: SocketAddr, connection: Connection) {
     connection.note(|facts| {
         facts.upstream = Some(to.to_string());

@@ -1,7 +1,7 @@
-//! Connections that a load balancer passes on, with the address of the client in front (PROXY protocol, version 2).
+//! PROXY protocol version 2: the header in which a load balancer sends the client's address.
 //!
-//! Only sources that the operator names are believed, and from them every connection must begin so. A header from anybody else is
-//! no TLS, and is refused as such. The admin port only skips a header, and never uses its address.
+//! Only configured source ranges are trusted, and all their connections must start with a header. From any other source a
+//! header is rejected as invalid TLS. The admin port only skips a header, and never uses its address.
 
 use crate::context::Context;
 use crate::io::linger::reset_on_drop;
@@ -15,12 +15,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// What comes before the addresses.
+/// The length of the fixed part, before the addresses.
 const HEAD: usize = 16;
-/// The most that may follow the first part: addresses take 36 bytes, and load balancers add some hundred about themselves.
+/// The size limit after the fixed part. Addresses take 36 bytes, and load balancers add a few hundred in TLVs.
 const MAX_REST: usize = 2048;
 
-/// A connection that did not begin as its source has to.
+/// A missing or invalid PROXY protocol header.
 #[derive(Debug, thiserror::Error)]
 enum Unannounced {
     #[error(
@@ -35,17 +35,17 @@ enum Unannounced {
     Io(#[from] io::Error),
 }
 
-/// For whom a load balancer opened a connection.
+/// The origin of a connection, according to its PROXY protocol header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Whose {
-    /// For a client at this address.
+    /// A client at this address.
     Client(SocketAddr),
-    /// For itself.
+    /// The load balancer itself.
     Own,
 }
 
-/// The connection with the address of its client; `None` where it is over: a load balancer only asked whether somebody listens,
-/// or it was turned away.
+/// Reads the header, and returns the connection with its client's address. Returns `None` for a health check or a rejected
+/// connection.
 pub(crate) async fn client(
     context: &Context,
     gate: &Arc<Gate>,
@@ -70,7 +70,7 @@ pub(crate) async fn client(
     }
 }
 
-/// Reads the header and nothing beyond. `None` when the load balancer closes without more: it checks our health.
+/// Reads exactly the header. Returns `None` if the load balancer closes without data, as in a health check.
 async fn announced(stream: &mut TcpStream) -> Result<Option<Whose>, Unannounced> {
     let mut head = [0u8; HEAD];
     if stream.peek(&mut head[..1]).await? == 0 {
@@ -87,29 +87,29 @@ async fn announced(stream: &mut TcpStream) -> Result<Option<Whose>, Unannounced>
     Ok(Some(whose))
 }
 
-/// Discards the header if the connection begins with one, and says whether it did.
+/// Discards the header if the connection begins with one, and returns whether it did.
 ///
 /// # Errors
-/// When the header is damaged, or the socket fails.
+/// Fails if the header is damaged, or on a socket error.
 pub(crate) async fn skip_header(stream: &mut TcpStream) -> io::Result<bool> {
     let mut first = [0u8; 1];
-    // No HTTP method begins with this byte.
+    // No HTTP method begins with the first byte of the PROXY protocol signature.
     if stream.peek(&mut first).await? == 0 || first[0] != SIGNATURE[0] {
         return Ok(false);
     }
     announced(stream).await.map(|_| true).map_err(io::Error::other)
 }
 
-/// What the addresses after the first part are.
+/// The address family of the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     V4,
     V6,
-    /// None that say anything: the connection's own count.
+    /// No addresses: use those of the connection.
     Local,
 }
 
-/// The kind of addresses that follow, and how many bytes.
+/// Parses the fixed part into the address family and the payload length.
 fn kind(head: &[u8; HEAD]) -> Result<(Kind, usize), Unannounced> {
     let [.., command, family, high, low] = *head;
     if head[..SIGNATURE.len()] != SIGNATURE {
@@ -126,7 +126,7 @@ fn kind(head: &[u8; HEAD]) -> Result<(Kind, usize), Unannounced> {
 }
 
 fn whose(kind: Kind, rest: &[u8]) -> Result<Whose, Unannounced> {
-    // The client's address, ours, the client's port, ours.
+    // Layout: source address, destination address, source port, destination port.
     let (address, port): (IpAddr, _) = match kind {
         Kind::Local => return Ok(Whose::Own),
         Kind::V4 => (Ipv4Addr::from(part::<4>(rest, 0)?).into(), part::<2>(rest, 8)?),

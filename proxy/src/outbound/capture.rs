@@ -1,8 +1,9 @@
-//! Transparent capture: connections that the kernel redirected here, with where they were going (SO_ORIGINAL_DST).
+//! Transparent outbound capture: connections that the kernel redirected here, with their original destination
+//! (SO_ORIGINAL_DST).
 //!
-//! The redirect rule must leave out what the proxy itself sends, or connections go round for ever: either by its user
-//! (`meta skuid`), or by the mark that the proxy sets on its sockets where it may (`meta mark 0x5ea1 return`).
-//! A connection that was made to the listener itself has nowhere else to go and is refused.
+//! The redirect rule must exclude the proxy's own traffic, or connections loop forever: by its user (`meta skuid`), or by
+//! the socket mark that it sets if permitted (`meta mark 0x5ea1 return`). A connection made directly to the listener has no
+//! other destination and is refused.
 
 use crate::config::snapshot::ImportPort;
 use crate::context::Context;
@@ -14,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The mark on the proxy's own sockets.
+/// The socket mark (`SO_MARK`) on the proxy's own sockets.
 pub(crate) const MARK: u32 = 0x5ea1;
 
 /// Whether this process may mark its sockets (CAP_NET_ADMIN).
@@ -34,12 +35,12 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     .await;
 }
 
-/// Where a captured connection goes.
+/// The destination of a captured connection.
 #[derive(Debug, PartialEq, Eq)]
 enum Going {
     Import(ImportPort),
     Elsewhere(SocketAddr),
-    /// It was made to us.
+    /// The connection was made to one of the proxy's own listeners.
     Nowhere,
 }
 
@@ -62,7 +63,7 @@ fn going(context: &Context, original: Option<SocketAddr>) -> Going {
     }
 }
 
-/// No import: passed on untouched.
+/// Forwards a connection that is not to an import, unchanged.
 async fn elsewhere(context: Arc<Context>, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
     if context.is_full(Direction::Passthrough) {
         context.metrics.turned_away("too_many_connections");

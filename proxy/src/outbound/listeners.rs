@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A bind that failed is tried again after this.
+/// The delay before a failed bind is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Serves one import port on a listener, until the proxy ends.
@@ -30,8 +30,8 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, import: 
     .await;
 }
 
-/// Keeps one listener at each import's own address and port. An import that goes closes its listeners; open
-/// connections stay.
+/// Keeps one listener at each import's own address and port. Removing an import closes its listeners, but not its open
+/// connections.
 pub(crate) async fn follow(context: Arc<Context>) {
     let mut changes = context.current.changes();
     let mut open = BTreeMap::new();
@@ -59,7 +59,7 @@ struct Listening {
     task: JoinHandle<Option<()>>,
 }
 
-/// Closes and opens listeners; says whether all that are wanted are open.
+/// Closes and opens listeners to match `wanted`. Returns whether all are bound.
 async fn listen(
     context: &Arc<Context>,
     wanted: &OrdMap<SocketAddr, ServiceKey>,
@@ -70,7 +70,7 @@ async fn listen(
     for address in stale {
         if let Some(listening) = open.remove(&address) {
             listening.stop.cancel();
-            // The next import at this address can listen only when the port is free.
+            // Wait until the port is free, so that the next import at this address can listen.
             let _ = listening.task.await;
         }
     }

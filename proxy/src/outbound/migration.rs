@@ -1,7 +1,8 @@
-//! How a bulk transfer leaves its session: the caller opens a connection to the same endpoint, by which it goes on.
+//! The caller's side of stream migration. To move a bulk transfer out of its session, the caller opens a dedicated
+//! connection to the same endpoint.
 //!
-//! Until the called proxy is ready for that, nothing has changed. What fails until then leaves the transfer where it is, and is not
-//! tried again. It counts against nobody.
+//! Nothing changes until the called proxy is ready. An earlier failure leaves the transfer in its session, is not retried,
+//! and counts against no endpoint.
 
 use super::Call;
 use crate::config::snapshot::{Dial, tls_name};
@@ -22,8 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
-/// Waits for a connection's wish to leave its session, and fulfils it. It never ends, and so never gives a reason why the connection
-/// must.
+/// Waits for a stream's migration request, and performs it. Never returns.
 pub(super) async fn follow(
     context: &Context,
     call: &Call<'_>,
@@ -33,7 +33,7 @@ pub(super) async fn follow(
     if let Some(wish) = wish
         && let Ok(wish) = wish.await
     {
-        // Apart: most connections never need the room for it.
+        // Boxed: most connections never migrate.
         Box::pin(fulfil(context, call, dial, *wish)).await;
     }
     pending().await
@@ -49,14 +49,15 @@ async fn fulfil(context: &Context, call: &Call<'_>, dial: &Dial, wish: Wish<Clie
             return;
         }
     };
-    // From here on the far end may go on by this connection, so the transfer does, too. If the word did not get through, it breaks.
+    // From here on the peer may switch to this connection, so the transfer must switch too. If the confirmation is lost, the
+    // transfer breaks.
     let _ = timeout(HANDSHAKE, say(&mut stream, &[GO])).await;
     context.metrics.sessions.moved(Direction::Outbound);
-    // It may have ended meanwhile.
+    // The stream may have ended meanwhile.
     let _ = gives.send(Own::new(stream, None));
 }
 
-/// Connects to the proxy that has the stream, by the way that its session goes.
+/// Connects to the proxy that has the stream, over the same path as its session.
 async fn reach(
     context: &Context,
     call: &Call<'_>,
@@ -68,7 +69,7 @@ async fn reach(
     let name = tls_name(&ServerName::Service(target));
     let name =
         name.ok_or_else(|| io::Error::other("the endpoint's name is too long for a TLS server name"))?;
-    // Of several gateways behind a name, the same one.
+    // If a DNS name has several gateways, use the same one.
     let address =
         GatewayAddress { host: GatewayHost::Ip(reached.address.ip()), port: reached.address.port() };
     let tls = client::continuing(&call.tls(dial));

@@ -1,7 +1,7 @@
-//! A call that a person asks for, to see how far callers come: the steps of an application's call, told one by one.
+//! A test call for `sealane check`. It takes the steps of an application's call, and reports each one.
 //!
-//! It is [`Attempts`] that chooses and dials, as for any other. A proxy that is dialled dials its application before it finishes
-//! the handshake, so a call comes as far as the application though nothing is sent. It is recorded as a probe.
+//! It picks and dials with the same code as any other call. The called proxy connects to its application before it finishes
+//! the handshake, so the test reaches the application without sending data. It is recorded as a probe.
 
 use super::upstream::{Line, Opened};
 use super::{Attempts, Behalf, Call, Missed};
@@ -31,48 +31,49 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// For how long a peer may still refuse a caller whose side of the handshake is finished.
+/// How long a peer may still refuse a caller after the caller's side of the handshake has finished.
 const SETTLED: Duration = Duration::from_secs(1);
-/// How long an application may take to answer a request.
+/// The timeout for the application's response to a test request.
 const ANSWER: Duration = Duration::from_secs(5);
-/// All attempts together. A person waits for the result, so a check gives up on a busy endpoint sooner than a call does.
+/// Total timeout for all attempts. A person waits for the result, so a check gives up on a busy endpoint sooner than a call
+/// does.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the other side may take to close.
+/// How long a test call waits for the peer to close.
 const FAREWELL: Duration = Duration::from_millis(500);
 /// The longest status line that is read.
 const STATUS_LINE: usize = 512;
 
-/// What is called.
+/// The target of a test call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// The import.
+    /// The imported service to call.
     pub(crate) service: ServiceKey,
-    /// Its port; the only one where none is named.
+    /// The port; optional if the import has only one.
     pub(crate) port: Option<u16>,
-    /// The exporter; as callers choose where none is named.
+    /// The exporting cluster; `None` picks one as for a normal call.
     pub(crate) cluster: Option<ClusterName>,
-    /// What is asked for by HTTP; nothing is sent where there is none.
+    /// The path of an HTTP GET; `None` sends no data.
     pub(crate) http_path: Option<String>,
 }
 
-/// The steps so far. The first that failed is the last.
+/// The steps of a test call so far. A failed step is the last.
 #[derive(Debug)]
 pub(crate) struct Trail {
     hops: Vec<Hop>,
     since: Instant,
 }
 
-/// The call came no further.
+/// The test call failed at its last step.
 #[derive(Debug)]
 pub(crate) struct Ended;
 
 impl Trail {
-    /// No step yet.
+    /// Creates an empty trace.
     pub(crate) fn new() -> Self {
         Trail { hops: Vec::new(), since: Instant::now() }
     }
 
-    /// All of them.
+    /// Returns all steps.
     pub(crate) fn hops(self) -> Vec<Hop> {
         self.hops
     }
@@ -82,7 +83,7 @@ impl Trail {
         self.note(name, at, took);
     }
 
-    /// A step that failed.
+    /// Records a failed step.
     pub(crate) fn failed(&mut self, name: &str, at: impl ToString, why: impl Into<String>) -> Ended {
         let took = self.since.elapsed();
         self.add(name, at, took, why.into());
@@ -100,10 +101,10 @@ impl Trail {
     }
 }
 
-/// Calls, and notes each step. `behalves` is there in a gateway, which calls for workloads.
+/// Makes a test call, and records each step. `delegated_certs` is set in a gateway, which calls for workloads.
 ///
 /// # Errors
-/// When the call ended early; the last step says why.
+/// Fails if a step fails. The last step has the reason.
 pub(crate) async fn call(
     context: &Context,
     behalves: Option<&Arc<Behalves>>,
@@ -138,7 +139,7 @@ pub(crate) async fn call(
     reached
 }
 
-/// The port of the import, and where its connections may go.
+/// Resolves the import's port and its candidates.
 fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16, Vec<Arc<Choice>>), String> {
     let Wanted { service, port, cluster, .. } = wanted;
     let absent = || match by_gateway {
@@ -171,7 +172,7 @@ fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16,
     }
 }
 
-/// For whom a gateway calls: for a workload that has a pod here, as it does for pods without a proxy.
+/// In a gateway, picks a workload with a pod in this cluster and gets its delegated identity.
 async fn caller(
     context: &Context,
     behalves: Option<&Arc<Behalves>>,
@@ -185,7 +186,7 @@ async fn caller(
     Ok(Some(Behalf { identity, source: None, over: CancellationToken::new() }))
 }
 
-/// Goes from place to place as an application's call does.
+/// Tries the candidates as an application's call does.
 async fn reach(
     context: &Context,
     call: &Call<'_>,
@@ -196,7 +197,7 @@ async fn reach(
 ) -> Result<(), Ended> {
     let deadline = tokio::time::Instant::now() + CHECK_TIMEOUT;
     let mut attempts = Attempts { deadline, candidate_timeout: HANDSHAKE, ..Attempts::new(call) };
-    // The first that let us in and then sent us away.
+    // The first candidate that finished the handshake and then refused.
     let mut refused: Option<(String, String)> = None;
     loop {
         let began = Instant::now();
@@ -220,7 +221,7 @@ async fn reach(
         let answer = match answered {
             Ok(answer) => answer,
             Err(error) => {
-                // Before it was taken nothing was asked for.
+                // No request was sent before the stream was accepted.
                 let taken = match &wanted.http_path {
                     Some(_) if line.is_taken() => Taken::Kept,
                     _ => Taken::Nothing,
@@ -267,7 +268,7 @@ async fn reach(
     }
 }
 
-/// The last step, where something was asked for.
+/// Records the HTTP response as the last step.
 fn answered_by(trail: &mut Trail, line: &str, took: Duration) -> Result<(), Ended> {
     if is_bad(line) {
         trail.add("answer", "", took, format!("it answered: {line}"));
@@ -277,7 +278,7 @@ fn answered_by(trail: &mut Trail, line: &str, took: Duration) -> Result<(), Ende
     Ok(())
 }
 
-/// Says at which step nobody was reached. The other places that failed are in the reasons.
+/// Records the step at which the first candidate failed. `reasons` also lists the other failed candidates.
 fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
     let Missed { choice, dial, error, took } = first;
     trail.note("place", format!("{} by {}", choice.cluster, choice.via), Duration::ZERO);
@@ -287,7 +288,7 @@ fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
         DialError::Handshake { address, source } => {
             trail.note("connection", address, Duration::ZERO);
             match alert_of(source) {
-                // It was reached, and knows why it leads no further.
+                // The proxy was reached, and its alert says why it cannot forward.
                 Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
                     ("application", format!("{} in {}", dial.target, choice.cluster))
                 }
@@ -309,7 +310,7 @@ fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
     Ended
 }
 
-/// Waits until a peer that would refuse us has done so. An application that speaks first, or closes, was reached as well.
+/// Waits for a refusal after the handshake. An application that sends first, or closes, counts as reached.
 async fn settle(stream: &mut Line) -> io::Result<()> {
     let mut first = [0u8; 1];
     match timeout(SETTLED, stream.read(&mut first)).await {
@@ -318,7 +319,7 @@ async fn settle(stream: &mut Line) -> io::Result<()> {
     }
 }
 
-/// Asks for a path. Gives the status line, and how long it took to come.
+/// Sends an HTTP GET. Returns the status line and the response time.
 async fn get(
     stream: &mut Line,
     service: &ServiceKey,
@@ -350,13 +351,13 @@ fn request(service: &ServiceKey, port: u16, path: &str) -> String {
     )
 }
 
-/// Whether a status line is none, or says that the request failed.
+/// Whether a status line is invalid or reports a failure.
 fn is_bad(line: &str) -> bool {
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
     status.is_none_or(|status| !(200..400).contains(&status))
 }
 
-/// Closes in order, so that the other end records no broken connection.
+/// Closes gracefully, so that the peer records no broken connection.
 async fn part(mut stream: Line) {
     let closing = async {
         stream.shutdown().await?;
@@ -364,7 +365,7 @@ async fn part(mut stream: Line) {
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    // Whoever does not close in time is left.
+    // Stop waiting if the peer does not close.
     let _ = timeout(FAREWELL, closing).await;
 }
 
@@ -403,7 +404,7 @@ mod tests {
         assert_eq!(chain.client.connections("probe", 1).await[0]["result"], "closed");
     }
 
-    /// An application that answers one request with this line.
+    /// Starts an application that responds to one request with `line`.
     async fn answering(line: &'static str) -> SocketAddr {
         let (listener, address) = listener().await;
         tokio::spawn(async move {

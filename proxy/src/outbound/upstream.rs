@@ -1,7 +1,7 @@
-//! The way to a place for one connection: a stream of a session that is kept, or else a connection of its own.
+//! Gets the upstream for one connection: a stream of a pooled session, or a dedicated connection.
 //!
-//! Every handshake offers both, and the called proxy chooses. Through a gateway that leads to several endpoints, a session is
-//! shared only where the gateway knows slots: else all of a caller's connections would go to one endpoint.
+//! Every handshake offers both, and the called proxy chooses. Through a gateway with several endpoints, a session is shared
+//! only if the gateway supports slots. Otherwise all of a caller's connections would go to one endpoint.
 
 use super::Call;
 use crate::config::snapshot::{Choice, Dial, SHARE, Via, tls_name};
@@ -30,44 +30,45 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
-/// A connection to another proxy.
+/// The upstream connection to another proxy: a session stream or a dedicated connection.
 pub(super) enum Line {
-    /// By itself.
+    /// A dedicated TLS connection.
     Own(Box<ClientStream>),
-    /// Inside a session, or from there on by itself.
+    /// A stream of a session. It may later migrate to a dedicated connection.
     Shared(Box<Movable<ClientStream>>),
 }
 
-/// A line, and where it leads.
+/// An open upstream, and the peer that it reached.
 pub(super) struct Opened {
     pub(super) line: Line,
     pub(super) reached: Reached,
-    /// How long the TCP connection took; nothing where there was one.
+    /// The TCP connect time; zero for a pooled session.
     pub(super) connected: Duration,
-    /// Keep it for as long as the connection is open.
+    /// The slot lease, which must be held while the connection is open.
     pub(super) lease: Option<SlotLease>,
 }
 
 /// Whether a connection may use a pooled session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PoolPolicy {
-    /// It may.
+    /// Use a pooled session if there is one.
     Reuse,
-    /// It needs a new connection, in this slot if one is given.
+    /// Open a new connection, in this slot if one is given.
     Bypass(Option<Slot>),
 }
 
-/// The next step towards a line.
+/// The next step towards an upstream.
 pub(super) enum Prepared {
-    /// A stream that can send at once.
+    /// A pooled stream that can send data immediately.
     Ready(Opened),
-    /// A stream of an idle session, which must be answered before it sends. The session is stalled if that takes this long.
+    /// A stream of an idle session, which must get its response before it sends data. The session counts as stalled after
+    /// this duration.
     Unconfirmed(Opened, Duration),
     /// A new connection is needed.
     Connect(ConnectPlan),
 }
 
-/// What [`connect`] needs.
+/// The parameters for [`connect`].
 pub(super) struct ConnectPlan {
     sharing: Sharing,
     whose: Whose,
@@ -82,24 +83,24 @@ impl ConnectPlan {
     }
 }
 
-/// How the sessions with a place are shared.
+/// How the sessions with a candidate are shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sharing {
-    /// All streams may go by one.
+    /// Any stream may use any session.
     Whole,
-    /// Each has a slot of so many.
+    /// Each session has one of this many slots.
     Slots(u32),
-    /// Each has one stream.
+    /// Each session carries one stream.
     Never,
 }
 
 impl Sharing {
     fn of(choice: &Choice, dial: &Dial, all: &[Arc<Choice>]) -> Self {
         if choice.via != Via::Gateway {
-            // The endpoint is a certain one, or the gateway ends the session and chooses for each stream.
+            // The endpoint is fixed, or the gateway terminates the session and picks one for each stream.
             return Sharing::Whole;
         }
-        // A cluster's gateways share the weight of its endpoints, and each of them leads to all.
+        // A cluster's gateways share the weight of its endpoints, and each of them reaches all endpoints.
         let gateways =
             all.iter().filter(|other| other.via == Via::Gateway && other.cluster == choice.cluster);
         let shares = gateways.fold(0, |sum: u32, gateway| sum.saturating_add(gateway.share));
@@ -120,8 +121,8 @@ impl Sharing {
     }
 }
 
-/// Opens a stream in a pooled session, or plans a new connection. Whether the place takes the connection is known only once the
-/// line [is taken](Far::is_taken).
+/// Opens a stream in a pooled session, or plans a new connection. Success is known only once the peer has accepted the
+/// stream.
 pub(super) async fn prepare(
     context: &Context,
     call: &Call<'_>,
@@ -147,7 +148,7 @@ pub(super) async fn prepare(
         let session = seat.session();
         let (reached, holder) = (session.reached.clone(), holder(context, connection, session));
         let (allows_early_data, stall_timeout) = (session.allows_early_data(), session.stall_timeout());
-        // One that has just ended is taken off the shelf, and the next is tried.
+        // A session that has just closed leaves the pool, and the next one is tried.
         if let Ok(tunnel) = seat.open(holder) {
             let line = Line::Shared(Box::new(Movable::new(tunnel)));
             let opened = Opened { line, reached, connected: Duration::ZERO, lease };
@@ -159,7 +160,7 @@ pub(super) async fn prepare(
     }
 }
 
-/// The settings for dialling a place by its plain name.
+/// The settings for dialling a candidate with the plain SNI, without a slot.
 pub(super) fn dialer(context: &Context, call: &Call<'_>, dial: &Dial) -> Dialer {
     Dialer {
         name: dial.server_name.clone(),
@@ -170,15 +171,15 @@ pub(super) fn dialer(context: &Context, call: &Call<'_>, dial: &Dial) -> Dialer 
     }
 }
 
-/// Counts what a stream of ours holds, and ends its connection when that is too much.
+/// The memory account for an outbound stream, which terminates its connection if the budget is exceeded.
 fn holder(context: &Context, connection: &Connection, session: &Session) -> Holder {
     Holder { held: Arc::clone(&context.held), peer: session.peer(), is_ours: true, end: connection.revoked() }
 }
 
-/// Opens a new connection to a place. Where that becomes a session, it is kept if others may share it.
+/// Opens a new connection to a candidate. If it becomes a session that can be shared, adds it to the pool.
 ///
 /// # Errors
-/// When the place is not reached by the deadline.
+/// Fails if the candidate is not reached by the deadline.
 pub(super) async fn connect(
     context: &Context,
     call: &Call<'_>,
@@ -202,7 +203,7 @@ pub(super) async fn connect(
     let begun = timeout(HANDSHAKE, pool::begin(stream, reached.clone(), began)).await;
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
-    // Before the session is driven: its far end may say at once that it takes no others.
+    // Open the stream before driving the session: the peer may send GOAWAY at once.
     let tunnel = session.seat(Some(opening)).open(holder(context, connection, &session));
     let tunnel = tunnel.map_err(|error| broken(io::Error::other(error)))?;
     let driving = pool::drive(
@@ -221,7 +222,7 @@ pub(super) async fn connect(
     Ok(Opened { line: Line::Shared(Box::new(Movable::new(tunnel))), reached, connected, lease })
 }
 
-/// Waits for a handshake. If it is slow, its slot is avoided from before the caller hedges.
+/// Waits for a handshake. If it is slow, marks its slot as avoided before the caller hedges.
 async fn avoid_slot_while_slow<T>(
     lease: Option<&SlotLease>,
     handshake: impl Future<Output = Result<T, DialError>>,
@@ -238,7 +239,7 @@ async fn avoid_slot_while_slow<T>(
     result.inspect(|_| lease.restore())
 }
 
-/// Connects to a place, by a slot where it knows them.
+/// Dials a candidate with a slot SNI, and falls back to the plain SNI.
 async fn reach(
     context: &Context,
     call: &Call<'_>,
@@ -247,7 +248,7 @@ async fn reach(
     deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, Reached, Duration), DialError> {
     let mut dialer = dialer(context, call, dial);
-    // A session that is not kept would take much more memory than a connection by itself.
+    // An unpooled session would use much more memory than a dedicated connection.
     if context.held.is_much_of_ours() || !dial.shelf.has_room(&call.whose(context)) {
         dialer.tls = client::single(&dialer.tls);
     }
@@ -256,7 +257,7 @@ async fn reach(
     {
         let by_slot = Dialer { name, ..dialer.clone() };
         match by_slot.dial(&dial.address, &dial.shelf.addresses, deadline).await {
-            // It may serve this, and not know slots: that is no failure.
+            // The gateway may serve this service without supporting slots. That is not a failure.
             Err(error) if error.is_unrecognized() => dial.shelf.knows_no_slots(),
             Err(error) => return Err(error),
             Ok((stream, address, connected)) => {
@@ -276,19 +277,19 @@ fn numbered(target: &Target, slot: Slot) -> Target {
 }
 
 impl Line {
-    /// Waits until the other end took the connection.
+    /// Waits until the peer has accepted the connection.
     ///
     /// # Errors
-    /// When it did not.
+    /// Fails if the peer refuses the stream.
     pub(super) async fn taken(&mut self) -> io::Result<()> {
         match self {
-            // The handshake was finished after the application had taken it.
+            // The peer finishes the handshake only after its application has accepted.
             Line::Own(_) => Ok(()),
             Line::Shared(tunnel) => poll_fn(|cx| tunnel.poll_taken(cx)).await,
         }
     }
 
-    /// From now on it carries a connection, which may ask to leave its session.
+    /// Starts counting the stream, and returns the channel on which it can request migration out of its session.
     pub(super) fn asks(&mut self, context: &Context) -> Option<Receiver<Box<Wish<ClientStream>>>> {
         match self {
             Line::Own(_) => None,
@@ -408,9 +409,9 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// A line whose other end is a stream that this proxy was asked for, what came by it, and that other end.
+    /// An upstream whose other end is a stream accepted by this test, with that stream's flow control and send half.
     async fn asked() -> (Line, FlowControl, SendStream<Bytes>) {
-        // Small, so that the session's tasks do not take in everything before the test has its turn.
+        // A small buffer, so that the session's tasks do not consume everything before the test runs.
         let (near, far) = tokio::io::duplex(1024);
         let (mut requests, connection) = h2::client::handshake(far).await.unwrap();
         tokio::spawn(connection);
@@ -435,7 +436,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_messages_for_an_application_that_does_not_read_end_no_session() {
-        // So many that the HTTP/2 library would end a session in which they all wait, and they begin behind a large one.
+        // Enough small frames that h2 would close the session if all were queued. They follow a large one.
         const LARGE: usize = 5_000;
         const MESSAGES: usize = 40_000;
         const ALL: usize = LARGE + 8 * MESSAGES;

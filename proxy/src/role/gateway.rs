@@ -1,15 +1,15 @@
-//! The way into a cluster from other networks: by the server name, without decrypting.
+//! The gateway role: routes connections from other networks into the cluster by SNI, without decrypting.
 //!
-//! It can not know who is calling (TLS 1.3 hides the client's certificate), so it leads only to its own cluster's
-//! exports: to an endpoint's inbound proxy, which admits or refuses; for an endpoint without one the gateway itself
-//! terminates, under the gateway identity, unless the caller says that it accepts proxies alone. Never to another gateway,
-//! another cluster or an application's port unasked.
+//! TLS 1.3 hides the client's certificate, so the gateway cannot identify the caller. It therefore routes only to its own
+//! cluster's exports: to an endpoint's inbound proxy, which authorizes the caller. For an endpoint without a proxy the
+//! gateway terminates TLS under the gateway identity, unless the caller accepts only proxies. It never forwards to another
+//! gateway or cluster, or unauthenticated bytes to an application.
 //!
-//! A caller that keeps sessions asks for a numbered slot, so that its sessions go to different endpoints.
+//! A caller that pools sessions requests a numbered slot, so that its sessions go to different endpoints.
 //!
-//! An inbound proxy whose application does not answer, or whose own certificate has expired, says so by the alert
-//! `internal_error`. That counts against its endpoint, and the same ClientHello goes to the next one. The same holds for an
-//! inbound proxy that is silent.
+//! An inbound proxy whose application does not answer, or whose certificate has expired, sends the alert `internal_error`.
+//! That counts as a failure of its endpoint, and the same ClientHello is retried on the next one. So is one that gets no
+//! response.
 
 pub(crate) mod gateway_port;
 pub(crate) mod port_listeners;
@@ -49,7 +49,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// How long a peer that probed may take to close.
+/// How long a probing peer may take to close.
 const PROBE_CLOSE: Duration = Duration::from_secs(2);
 
 /// Serves the east-west port until the proxy drains.
@@ -64,21 +64,21 @@ pub(crate) async fn serve(context: Arc<Context>, gate: Arc<Gate>, listener: TcpL
     .await;
 }
 
-/// The life of a connection that a load balancer passes on: for whom it is, and then as any other.
+/// Reads a load balancer's PROXY protocol header, then handles the connection like any other.
 async fn announced(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
     if let Some((stream, from)) = proxy_protocol::client(&context, &gate, stream, from).await {
         connection(context, gate, stream, from).await;
     }
 }
 
-/// The life of a connection: door, ClientHello, route, endpoint, bytes.
+/// Handles a connection: limits, ClientHello, route, endpoint, relay.
 pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
     let Some((pass, stream, hello)) = inbound::named(&context, &gate, stream, from).await else { return };
     let snapshot = context.current.load();
     let name = hello.asks.server_name.as_deref();
     match route(&snapshot, name, Probes::Answered) {
         Ok(Routed::Service(service, places, slot)) => {
-            // Apart: a connection that says nothing must not have room for it.
+            // Boxed, so that a connection that sends nothing does not pay for this future's memory.
             let arrived = Arrived { stream, hello, from };
             Box::pin(lead(&context, &pass, arrived, &service, (places, slot))).await;
         }
@@ -89,8 +89,8 @@ pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: T
     }
 }
 
-/// To an inbound proxy where the chosen endpoint has one, else to the application through ourselves. Where no application answers
-/// the endpoints of the other sort are next.
+/// Forwards to the chosen endpoint's inbound proxy, or terminates TLS here if it has none. If no application answers, tries
+/// the endpoints of the other kind.
 async fn lead(
     context: &Arc<Context>,
     pass: &Pass,
@@ -131,7 +131,7 @@ async fn lead(
     }
 }
 
-/// Endpoints with and without a proxy share the load as if they were alike.
+/// Whether to use an endpoint without a proxy. Both kinds are balanced as one set.
 fn chooses_bare(proxied: &[Arc<Place>], bare: &[Arc<Place>]) -> bool {
     let now = now_ms();
     let seen: Vec<picker::Place> = (proxied.iter().chain(bare))
@@ -145,24 +145,24 @@ fn chooses_bare(proxied: &[Arc<Place>], bare: &[Arc<Place>]) -> bool {
     pick_place(&seen, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&seen[at]))
 }
 
-/// The endpoint that has a slot.
+/// The index of the endpoint that owns a slot.
 fn holder(slot: Slot, places: &[Arc<Place>]) -> Option<usize> {
     let marks: Vec<u64> =
         places.iter().map(|place| picker::mark(place.endpoint.as_str().as_bytes())).collect();
     slots::holder(slot, &marks)
 }
 
-/// An inbound proxy that took a ClientHello.
+/// A connection to an inbound proxy that accepted a ClientHello.
 struct Taken {
     far: TcpStream,
     to: SocketAddr,
-    /// The first that it said; nothing when the caller went on before.
+    /// Its first response bytes; `None` if the caller sent more before they arrived.
     answer: Option<(Lent, usize)>,
     _load: Load,
 }
 
-/// Between the caller and an inbound proxy. What they say is not read, but for the first words of each. Gives the connection back
-/// when no application answers.
+/// Splices between the caller and an inbound proxy, inspecting only the first bytes of each. Returns the connection if no
+/// application answers.
 async fn through(
     context: &Context,
     pass: &Pass,
@@ -180,7 +180,7 @@ async fn through(
     let tries =
         Tries::new(context, places, End::Proxy, fallback).first(slot.and_then(|slot| holder(slot, places)));
     let client_hello = hello.bytes.rest();
-    // Boxed: an open connection must not keep room for its attempts.
+    // Box the future, so that an open connection does not keep the memory for its connect attempts.
     let asking = Box::pin(tries.run(
         |place, to| ask(context.mark, place, to, &stream, client_hello),
         |place, to| reprobe_sidecar(context.mark, place, to, client_hello),
@@ -217,8 +217,8 @@ async fn through(
             splice::say(&near, &said[..n]).await?;
             connection.traffic().received(n);
         }
-        // A ClientHello can be said by anybody, for ever; only a handshake that goes on is worth a place. One that only
-        // seems to is ended by the inbound proxy, within 5 s at most.
+        // Anyone can replay a ClientHello, so the connection stays evictable until the handshake continues. The inbound
+        // proxy ends a fake handshake within 5 s.
         let goes_on = || pass.settle();
         splice::pass(&near, &far, connection.traffic(), &context.pipes, goes_on).await
     };
@@ -234,7 +234,7 @@ async fn through(
     None
 }
 
-/// Sends a ClientHello to one inbound proxy, and waits for its answer or for more from the caller.
+/// Sends a ClientHello to one inbound proxy, and waits for its response or for more data from the caller.
 async fn ask(
     mark: Option<u32>,
     place: &Place,
@@ -257,7 +257,7 @@ async fn ask(
     Ok(Taken { far, to, answer, _load: load })
 }
 
-/// Probes a silent inbound proxy in the background, with the ClientHello that it did not answer.
+/// Probes an unresponsive inbound proxy in the background, with the ClientHello that got no response.
 fn reprobe_sidecar(mark: Option<u32>, place: &Place, to: SocketAddr, hello: &[u8]) {
     let hello: Arc<[u8]> = hello.into();
     reprobe::spawn(&place.health, SIDECAR_HEDGE_DELAY, move || {
@@ -276,7 +276,7 @@ async fn send_hello(to: SocketAddr, mark: Option<u32>, hello: &[u8]) -> Result<T
     Ok(far)
 }
 
-/// Reads the first bytes of the answer to a ClientHello.
+/// Reads the first bytes of the response to a ClientHello.
 async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
     loop {
         far.readable().await?;
@@ -291,19 +291,20 @@ async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
     }
 }
 
-/// What the first words of an inbound proxy mean for its endpoint.
+/// What an inbound proxy's first bytes mean for its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
-    /// It goes on: the application answered, or the caller has to prove itself first.
+    /// The handshake continues: the application answered, or the caller must authenticate first.
     Handshake,
-    /// Its application does not answer, or its certificate has expired: it holds against the endpoint, and another may serve.
+    /// The application does not answer, or the proxy's certificate has expired. This is an endpoint failure, and another
+    /// endpoint may be tried.
     Unable,
-    /// Anything else, which is for the caller to hear: whoever calls can bring it about.
+    /// Any other response. It is passed to the caller and not counted against the endpoint, since any caller can provoke it.
     Other,
 }
 
 impl Answer {
-    /// An alert is one write of seven bytes on a new connection, so it comes whole.
+    /// Classifies the first response bytes. A TLS alert is one 7-byte write on a new connection, so it arrives whole.
     fn of(said: &[u8]) -> Self {
         match said {
             [22, ..] => Answer::Handshake,
@@ -313,7 +314,7 @@ impl Answer {
     }
 }
 
-/// A peer asks whether we live: the handshake is the answer.
+/// Answers a peer's probe by completing the handshake.
 async fn probed(context: &Context, pass: &Pass, arrived: Arrived, snapshot: &Snapshot) {
     let Arrived { stream, hello, from } = arrived;
     let connection = context.connections.begin(Direction::Probe, None, from);
@@ -329,7 +330,7 @@ async fn probed(context: &Context, pass: &Pass, arrived: Arrived, snapshot: &Sna
     match handshake {
         Ok(mut stream) => {
             inbound::identify(context, &stream, &connection);
-            // It asked nothing else; how it closes does not matter.
+            // The probe is complete; the result of the shutdown does not matter.
             let _ = timeout(PROBE_CLOSE, stream.shutdown()).await;
             connection.end(Verdict::Closed, "");
         }

@@ -1,4 +1,4 @@
-//! The proxy beside one application: out to imports, and in from those who import what it serves.
+//! The sidecar role: outbound connections to imports, and inbound connections from importers.
 
 use crate::context::Context;
 use crate::inbound;
@@ -22,7 +22,7 @@ pub(crate) async fn serve(context: Arc<Context>, gate: Arc<Gate>, listener: TcpL
     .await;
 }
 
-/// The life of an inbound connection: door, ClientHello, route, application, handshake, bytes.
+/// Handles an inbound connection: limits, ClientHello, route, application, handshake, relay.
 pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: TcpStream, from: SocketAddr) {
     let Some((pass, stream, hello)) = inbound::named(&context, &gate, stream, from).await else { return };
     let snapshot = context.current.load();
@@ -30,7 +30,7 @@ pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: T
     match route(&snapshot, name, Probes::Refused) {
         Ok(Routed::Service(service, places, _)) => {
             let arrived = inbound::Arrived { stream, hello, from };
-            // Apart: a connection that says nothing must not have room for it.
+            // Boxed, so that a connection that sends nothing does not pay for this future's memory.
             let left =
                 Box::pin(inbound::terminate(&context, &pass, arrived, &service, &places, Fallback::None))
                     .await;
@@ -43,7 +43,7 @@ pub(crate) async fn connection(context: Arc<Context>, gate: Arc<Gate>, stream: T
     }
 }
 
-/// A name that leads nowhere: recorded, and the peer is told.
+/// Records a connection whose SNI has no route, and sends the peer an alert.
 pub(crate) async fn turned_back(
     context: &Context,
     direction: Direction,

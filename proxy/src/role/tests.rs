@@ -1,5 +1,5 @@
-//! The whole path on loopback, with real certificates: an application of `east`, its sidecar, `west`'s gateway, a
-//! sidecar of `west` and its application.
+//! End-to-end tests on loopback with real certificates: an application in `east`, its sidecar, `west`'s gateway, a sidecar
+//! in `west` and its application.
 
 use super::*;
 use crate::config::builder::Builder;
@@ -63,7 +63,7 @@ fn with_identity(identity: Identity, own: Vec<SocketAddr>, drain: Drain) -> Arc<
     })
 }
 
-/// A context with an identity of its own.
+/// A proxy context with its own identity.
 pub(crate) fn context(own: Vec<SocketAddr>) -> Arc<Context> {
     with_identity(crate::tls::tests::identity("east.test", "ns/shop/sa/web"), own, Drain::default())
 }
@@ -87,12 +87,12 @@ pub(crate) async fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// An address where nobody listens.
+/// An address without a listener.
 pub(crate) async fn nobody() -> SocketAddr {
     listener().await.1
 }
 
-/// A cluster with its authority.
+/// A cluster with its CA.
 pub(crate) struct Cluster {
     pub(crate) name: &'static str,
     pub(crate) ca: Ca,
@@ -107,7 +107,7 @@ impl Cluster {
         SpiffeId::parse(&format!("spiffe://{}.test/{path}", self.name)).unwrap()
     }
 
-    /// As another cluster (or, with `own`, its own proxies) knows it.
+    /// This cluster as a peer item for another cluster, or with `own` for its own proxies.
     pub(crate) fn peer(&self, own: bool) -> PeerItem {
         let bundle = self.ca.bundle();
         PeerItem {
@@ -127,7 +127,7 @@ impl Cluster {
     }
 }
 
-/// A proxy of a test: its context and what the agent would tell it.
+/// A proxy under test: its context and its configuration.
 pub(crate) struct Proxy {
     pub(crate) context: Arc<Context>,
     builder: Builder,
@@ -146,7 +146,7 @@ impl Proxy {
         Proxy { context, builder, version: 0 }
     }
 
-    /// Applies items on top of what it has.
+    /// Adds items to its configuration.
     pub(crate) fn tell(&mut self, items: Vec<Item>) {
         self.change(items, Vec::new());
     }
@@ -168,7 +168,7 @@ impl Proxy {
         self.context.current.store(self.builder.apply(change));
     }
 
-    /// Has its agent say for how many seconds connections go on through its cluster's gateways when they stop.
+    /// Sets the gateway drain time in seconds, as its agent would.
     pub(crate) fn drains(&mut self, gateway_drain: Option<u32>) {
         self.version += 1;
         let revision = Revision { generation: 1, index: self.version };
@@ -176,7 +176,7 @@ impl Proxy {
         self.context.current.store(self.builder.apply(change));
     }
 
-    /// Gives it a certificate that ended five minutes ago.
+    /// Installs a certificate that expired five minutes ago.
     pub(crate) fn expire(&self, cluster: &Cluster, path: &str) {
         let now = sealane_trust::clock::now();
         let validity = sealane_trust::issue::Validity {
@@ -187,21 +187,21 @@ impl Proxy {
         self.context.identity.replace(certificates, &key).unwrap();
     }
 
-    /// Serves its mTLS port as a sidecar.
+    /// Starts this proxy's mTLS listener in the sidecar role.
     pub(crate) async fn sidecar(&self) -> SocketAddr {
         let (listener, address) = listener().await;
         tokio::spawn(sidecar::serve(Arc::clone(&self.context), Gate::new(Limits::default()), listener));
         address
     }
 
-    /// Serves its port as a gateway.
+    /// Starts this proxy's listener in the gateway role.
     pub(crate) async fn gateway(&self, limits: Limits) -> SocketAddr {
         let (listener, address) = listener().await;
         tokio::spawn(gateway::serve(Arc::clone(&self.context), Gate::new(limits), listener));
         address
     }
 
-    /// Listens for an application that calls the service.
+    /// Starts an outbound listener for the test service.
     pub(crate) async fn outbound(&self) -> SocketAddr {
         let (listener, address) = listener().await;
         let import = ImportPort { service: service(), port: 80 };
@@ -209,7 +209,7 @@ impl Proxy {
         address
     }
 
-    /// The finished and open connections as JSON, once there are enough that match.
+    /// The connection log as JSON, once `ended` connections of this direction have ended.
     pub(crate) async fn connections(&self, direction: &str, ended: usize) -> Vec<serde_json::Value> {
         let mut found = Vec::new();
         for _ in 0..500 {
@@ -236,14 +236,14 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
     }
 }
 
-/// A service that is served, each connection by itself.
+/// An inbound service with sessions disabled.
 pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> Item {
     let ports = BTreeMap::from([(80, targets)]);
     let carries = Carries::Single;
     Item::Inbound(InboundItem { service: service(), ports, importers: names(importers), carries })
 }
 
-/// The same, and callers may keep sessions.
+/// Enables sessions for an inbound service.
 pub(crate) fn with_sessions(item: Item) -> Item {
     match item {
         Item::Inbound(item) => Item::Inbound(InboundItem { carries: Carries::Sessions, ..item }),
@@ -259,7 +259,7 @@ pub(crate) fn port_name() -> PortName {
     PortName::parse("http").unwrap()
 }
 
-/// A candidate by way of a gateway.
+/// A candidate behind a gateway.
 pub(crate) fn by_gateway(
     cluster: &str,
     tier: Tier,
@@ -320,20 +320,20 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> Item {
     Item::Outbound(OutboundItem { import, addresses: Vec::new(), traffic: Traffic::Local, doors })
 }
 
-/// Both clusters and three proxies, ready to carry.
+/// Two clusters and three configured proxies.
 pub(crate) struct Chain {
     pub(crate) east: Cluster,
     pub(crate) west: Cluster,
     pub(crate) client: Proxy,
     pub(crate) gateway: Proxy,
     pub(crate) server: Proxy,
-    /// Where an application of east connects.
+    /// The outbound listener address that an application in east connects to.
     pub(crate) entry: SocketAddr,
     pub(crate) gateway_address: SocketAddr,
 }
 
 impl Chain {
-    /// A chain to an application that listens there.
+    /// Builds a chain to the application at `app`.
     pub(crate) async fn to(app: SocketAddr) -> Chain {
         let (east, west) = (Cluster::new("east"), Cluster::new("west"));
         let mut server = Proxy::new(&west, "ns/shop/sa/cart");
@@ -357,7 +357,7 @@ impl Chain {
     }
 }
 
-/// An application that sends back what it got, once it has got all.
+/// An application that echoes all input after EOF.
 pub(crate) async fn echo_at_end() -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -367,7 +367,7 @@ pub(crate) async fn echo_at_end() -> SocketAddr {
                 let mut all = Vec::new();
                 if stream.read_to_end(&mut all).await.is_ok() {
                     all.extend_from_slice(b" and back");
-                    // The caller may be gone in tests of refusals.
+                    // Ignore write errors: in rejection tests the caller may have disconnected.
                     let _ = stream.write_all(&all).await;
                 }
             });
@@ -386,7 +386,7 @@ pub(crate) async fn there_and_back(entry: SocketAddr) {
     assert_eq!(answer, "there and back");
 }
 
-/// An application that says its name and closes.
+/// An application that sends a greeting and closes.
 pub(crate) async fn says(word: &'static str) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -400,7 +400,7 @@ pub(crate) async fn says(word: &'static str) -> SocketAddr {
     address
 }
 
-/// Connects and reads to the end; the error's kind when it broke.
+/// Connects and reads to EOF. Returns the error kind on failure.
 pub(crate) async fn hear(entry: SocketAddr) -> Result<String, std::io::ErrorKind> {
     let mut stream = TcpStream::connect(entry).await.unwrap();
     let mut heard = String::new();

@@ -1,6 +1,6 @@
-//! How much each stream of a session may send before it was read: less while the session's peer holds much.
+//! Adjusts the flow control window of a session's streams. It shrinks while the peer's streams buffer much unread data.
 //!
-//! The far end applies a new size to open streams, too. Those with more on their way send nothing until that was read.
+//! The peer applies a new size to open streams too. Those with more in flight send nothing until that is read.
 
 use super::memory_budget::{Heavy, Held};
 use super::{NARROW, WINDOW};
@@ -9,22 +9,22 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// How long a far end has time that did not confirm the last size yet.
+/// The retry delay while the peer has not acknowledged the last size.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// The windows of one session's streams.
+/// Decides the stream window size of one session.
 #[derive(Debug)]
 pub(crate) struct Windows {
     heavy: watch::Receiver<Heavy>,
     peer: Arc<str>,
-    /// What the far end was told last.
+    /// The size last announced to the peer.
     told: u32,
-    /// When it may be told another size.
+    /// The earliest time to announce another size.
     from: Instant,
 }
 
 impl Windows {
-    /// Of a session with this peer, which begins with the usual size.
+    /// Starts with the default size for a session with this peer.
     pub(crate) fn of(held: &Held, peer: Arc<str>) -> Self {
         Windows { heavy: held.heavy(), peer, told: WINDOW, from: Instant::now() }
     }
@@ -34,7 +34,7 @@ impl Windows {
         if is_heavy { NARROW } else { WINDOW }
     }
 
-    /// Waits until the far end should be told another size, and says which.
+    /// Waits until another size should be announced, and returns it.
     pub(crate) async fn due(mut self) -> (Self, u32) {
         sleep_until(self.from).await;
         loop {
@@ -43,13 +43,13 @@ impl Windows {
                 return (self, wanted);
             }
             if self.heavy.changed().await.is_err() {
-                // The proxy ends.
+                // The proxy is shutting down.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Notes whether the HTTP/2 library took the size. It takes none before the far end confirmed the last one.
+    /// Records whether h2 accepted the size. It accepts none until the peer has acknowledged the last one.
     pub(crate) fn tried(mut self, size: u32, result: Result<(), h2::Error>) -> Self {
         match result {
             Ok(()) => self.told = size,

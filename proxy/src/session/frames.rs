@@ -1,34 +1,35 @@
-//! Where the frames of HTTP/2 begin in the bytes of a session. Pure.
+//! Finds the HTTP/2 frame boundaries in the bytes of a session. Pure.
 //!
-//! The HTTP/2 library needs about 256 bytes for each frame that waits in it, however small the frame is, and keeps that memory
-//! until the session ends. So it gets a limited number of frames at a time, and only their lengths are read here.
+//! The HTTP/2 library uses about 256 bytes for each queued frame, however small, and keeps that memory until the session
+//! ends. So it is given a limited number of frames at a time. This module reads only the frame lengths.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod check;
 
-/// What a caller says before its first frame (RFC 9113, 3.4).
+/// The length of the client connection preface (RFC 9113, 3.4).
 const PREFACE: usize = 24;
-/// The bytes of a frame's length, with which it begins.
+/// The size of the length field at the start of a frame.
 const LENGTH: u8 = 3;
-/// What its head has after them.
+/// The size of the frame header after the length field.
 const REST_OF_HEAD: usize = 6;
 
-/// A place in the bytes of a session.
+/// Tracks the position within the frames of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Frames {
-    /// So many bytes come before the next frame.
+    /// The bytes left before the next frame.
     before: usize,
-    /// What has come of this frame's length, and in how many bytes.
+    /// The partly read length field, and how many of its bytes were read.
     length: (usize, u8),
 }
 
 impl Frames {
-    /// The beginning of what a caller says. The called side begins with a frame.
+    /// A scanner for a caller's bytes, which start with the preface. The called side starts with a frame.
     pub(crate) fn of_caller() -> Self {
         Frames { before: PREFACE, ..Frames::default() }
     }
 
-    /// Goes over the next bytes until a frame begins that `allowed` has no room for, and counts that down. Says how far it came.
+    /// Advances over `bytes`, decrementing `allowed` for each frame, and stops before a frame that would exceed it. Returns
+    /// the bytes consumed.
     pub(super) fn pass(&mut self, bytes: &[u8], allowed: &mut usize) -> usize {
         let mut at = 0;
         loop {

@@ -1,25 +1,25 @@
-//! How long a session through a gateway takes new streams.
+//! The maximum age of a session through a gateway.
 //!
-//! A gateway does not decrypt, so it cannot say in a session that it was told to stop. It lets open connections go on for a while
-//! and cuts them then. The proxies of its cluster know how long that is, and say it when they take a session's first stream.
+//! A gateway does not decrypt, so it cannot send GOAWAY when it stops. It drains open connections for a while and then cuts
+//! them. The proxies of its cluster know that drain time, and send it in the response to a session's first stream.
 
 use super::LIFE;
 use http::{HeaderMap, Response};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// For how many seconds connections go on through any gateway of the called cluster after it was told to stop.
+/// The header with the drain time, in seconds, that every gateway of the called cluster guarantees.
 const DRAIN: &str = "sealane-drain";
-/// The same where nobody says it: released gateways do so by default.
+/// The drain time if the header is missing: the default of released gateways.
 const UNSAID: u32 = 30;
-/// How many seconds the last stream has at least.
+/// The minimum time that the last stream of a session gets, in seconds.
 const LAST: u32 = 15;
 
 fn life(drain: Option<u32>) -> u64 {
     u64::from(drain.unwrap_or(UNSAID).saturating_sub(LAST)).min(LIFE.as_secs())
 }
 
-/// The answer that an application took a stream.
+/// The response for a stream that an application accepted.
 pub(crate) fn taken(drain: Option<u32>) -> Response<()> {
     let mut answer = Response::new(());
     if let Some(drain) = drain {
@@ -28,7 +28,7 @@ pub(crate) fn taken(drain: Option<u32>) -> Response<()> {
     answer
 }
 
-/// The life of the sessions with one place behind a gateway, in seconds. With 0 none is kept.
+/// The maximum age of sessions with one candidate behind a gateway, in seconds. With 0, none is pooled.
 #[derive(Debug)]
 pub(crate) struct Life(AtomicU64);
 
@@ -39,12 +39,12 @@ impl Default for Life {
 }
 
 impl Life {
-    /// As the last new session heard it.
+    /// The value from the most recent new session.
     pub(crate) fn get(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed))
     }
 
-    /// Takes in what the answer to a session's first stream says.
+    /// Updates the value from the response to a session's first stream.
     pub(super) fn hear(&self, headers: &HeaderMap) {
         let drain = headers.get(DRAIN).and_then(|said| said.to_str().ok()?.parse::<u32>().ok());
         self.0.store(life(drain), Ordering::Relaxed);

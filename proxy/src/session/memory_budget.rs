@@ -1,8 +1,9 @@
-//! What the streams of sessions hold in memory for applications that do not read it yet, and how many sessions others keep here.
+//! The memory budget for data that session streams buffer until their applications read it, and the limits on inbound
+//! sessions.
 //!
-//! Each stream holds one window at most, and each session as many as it has streams. That bounds a peer that plays with us, and
-//! is still far too much for all of them together. So all are looked at: whoever holds much gets smaller windows, and those who
-//! hold most are ended where that does not help.
+//! A stream buffers at most one window, and a session one for each stream. That bounds one abusive peer, but is far too much
+//! for all peers together. So all streams are checked periodically: heavy peers get smaller windows, and if that does not
+//! help, the largest streams are terminated.
 
 use crate::telemetry::connections::{Over, Revoked};
 use h2::FlowControl;
@@ -15,63 +16,64 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-/// The most that all streams may hold, in bytes.
+/// The limit for the bytes buffered by all streams.
 const IN_ALL: usize = 64 * 1024 * 1024;
-/// The most that those of one peer may hold.
+/// The limit for the bytes buffered by the streams of one peer.
 const OF_PEER: usize = IN_ALL / 2;
-/// Beyond this no stream is added: a connection by itself holds nothing here that its application does not read. One peer alone
-/// does not come so far, as it must not take the sessions of others.
+/// Above this total no stream is added: a dedicated connection buffers no unread data here. One peer alone cannot exceed it,
+/// so it cannot take sessions away from others.
 const MUCH: usize = IN_ALL / 2;
-/// The same for the streams of our own applications, which depend on nobody else.
+/// The same threshold for outbound streams, which is independent of other peers.
 const MUCH_OF_OURS: usize = OF_PEER / 2;
-/// From here on the streams of one peer have small windows. While all hold much, a quarter of it is enough.
+/// Above this, a peer's streams get small windows. Under memory pressure the threshold is a quarter of it.
 const HEAVY: usize = OF_PEER / 4;
-/// For how long a peer with small windows may hold more than its part: its applications read what came before.
+/// How long a peer with small windows may exceed its limit, while its applications read the backlog.
 const RELIEF: Duration = Duration::from_secs(30);
-/// The time between two looks.
+/// The interval between budget checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// The same while a peer holds much, or many streams have just begun.
+/// The check interval while a peer is heavy, or after a burst of new streams.
 const SOON: Duration = Duration::from_millis(100);
-/// So many new streams are looked at without delay.
+/// This many new streams trigger an immediate check.
 const CROWD: usize = 16;
 
-/// The most sessions that one peer may keep with this proxy, all peers of one cluster, and all of them.
+/// The limits on inbound sessions: per peer, per cluster, and in total.
 const SESSIONS_OF_PEER: usize = 1_000;
 const SESSIONS_OF_CLUSTER: usize = 3_000;
 const SESSIONS: usize = 4_000;
 
-/// The most streams of one peer that share sessions. Each further one needs a connection, which the gate of a gateway counts for the
-/// peer's own address. The gate here sees only the gateway's, and all callers behind it share that limit.
+/// The limit for one peer's streams in shared sessions. Each further one needs its own connection, which a gateway's limiter
+/// counts against the peer's address. The limiter here sees only the gateway's address, so all callers behind it share that
+/// limit.
 const STREAMS_OF_PEER: usize = 2_500;
 
-/// Why a stream ended that held too much.
+/// The reason for a stream that was terminated to free memory.
 pub(crate) const TOO_MUCH: Over = Over {
     why: "the proxy has too much memory in use for applications that do not read",
     reason: Reason::OwnLimit,
 };
 
-/// Whose a stream is, and how it is ended.
+/// The owner of a stream's buffered data, and the signal that terminates the stream.
 #[derive(Debug, Clone)]
 pub(crate) struct Holder {
-    /// Where it is counted.
+    /// The budget that counts the stream.
     pub(crate) held: Arc<Held>,
-    /// Who is at its other end.
+    /// The peer's SPIFFE ID.
     pub(crate) peer: Arc<str>,
-    /// Whether our side opened it.
+    /// Whether our side opened the stream.
     pub(crate) is_ours: bool,
-    /// Ends it.
+    /// Terminates the stream's connection.
     pub(crate) end: Arc<Revoked>,
 }
 
 impl Holder {
-    /// Counts what a stream holds from now on.
+    /// Starts counting a stream's buffered bytes.
     pub(crate) fn count(&self, flow: FlowControl) -> Counted {
         let number = self.held.next.fetch_add(1, Ordering::Relaxed);
         let Holder { peer, is_ours, end, .. } = self.clone();
         let stream = Stream { peer, is_ours, flow, end };
         let mut streams = self.held.streams();
         streams.insert(number, stream);
-        // In proportion to all, so that a look at all of them costs each new one little.
+        // Scale with the number of streams, so that the amortized cost of a check stays small.
         let crowd = CROWD.max(streams.len() / 8);
         drop(streams);
         if self.held.fresh.fetch_add(1, Ordering::Relaxed) + 1 >= crowd {
@@ -81,7 +83,7 @@ impl Holder {
     }
 }
 
-/// A stream that is counted until this is dropped. It keeps the stream in the HTTP/2 library, too, so it must go first.
+/// Counts a stream until dropped. It also keeps the stream alive in h2, so it must be dropped first.
 #[derive(Debug)]
 pub(crate) struct Counted {
     held: Arc<Held>,
@@ -103,10 +105,10 @@ struct Stream {
     end: Arc<Revoked>,
 }
 
-/// The peers that hold much, and since when.
+/// The peers that buffer much data, and since when.
 pub(super) type Heavy = BTreeMap<Arc<str>, Instant>;
 
-/// The streams of all sessions.
+/// Tracks the buffered bytes of all session streams, and the inbound sessions of each peer.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     streams: Mutex<BTreeMap<u64, Stream>>,
@@ -114,22 +116,22 @@ pub(crate) struct Held {
     is_much: AtomicBool,
     is_much_of_ours: AtomicBool,
     heavy: watch::Sender<Heavy>,
-    /// How many streams began since the last look.
+    /// The number of streams opened since the last check.
     fresh: AtomicUsize,
-    /// They are many.
+    /// Notified on a burst of new streams.
     crowd: Notify,
-    /// Those who keep sessions with this proxy.
+    /// The peers with inbound sessions.
     guests: Mutex<BTreeMap<Arc<str>, Share>>,
 }
 
-/// What one peer has here.
+/// One peer's session count and stream permits.
 #[derive(Debug)]
 struct Share {
     sessions: usize,
     streams: Arc<Semaphore>,
 }
 
-/// A session that a peer keeps with this proxy, until it is dropped.
+/// Counts one inbound session of a peer until dropped.
 #[derive(Debug)]
 pub(crate) struct Guest {
     held: Arc<Held>,
@@ -138,7 +140,7 @@ pub(crate) struct Guest {
 }
 
 impl Guest {
-    /// Counts one more stream of its peer until the result is dropped; `None` when there are as many as there may be.
+    /// Takes a stream permit of this peer; `None` at its limit.
     pub(crate) fn stream(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.streams).try_acquire_owned().ok()
     }
@@ -158,11 +160,11 @@ impl Drop for Guest {
 
 impl Held {
     fn guests(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Share>> {
-        // After a panic at most one count is off.
+        // Ignore lock poisoning: after a panic at most one count is wrong.
         self.guests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts one more session of a peer; `None` when there are as many as there may be.
+    /// Admits one more session of a peer; `None` if a session limit is reached.
     pub(crate) fn enter(self: &Arc<Self>, peer: &Arc<str>) -> Option<Guest> {
         let mut guests = self.guests();
         let sessions = |is_meant: &dyn Fn(&str) -> bool| -> usize {
@@ -181,53 +183,53 @@ impl Held {
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<u64, Stream>> {
-        // Nothing is half-changed under this lock.
+        // Ignore poisoning: no update under this lock can be left half done.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether so much is held that each further caller should have connections by themselves.
+    /// Whether so much is buffered that new callers should get dedicated connections.
     pub(crate) fn is_much(&self) -> bool {
         self.is_much.load(Ordering::Relaxed)
     }
 
-    /// Whether our own applications leave so much unread that each of their further connections should be by itself.
+    /// Whether local applications leave so much unread that their new connections should be dedicated.
     pub(crate) fn is_much_of_ours(&self) -> bool {
         self.is_much_of_ours.load(Ordering::Relaxed)
     }
 
-    /// Who holds much, now and from now on.
+    /// Subscribes to the set of heavy peers.
     pub(super) fn heavy(&self) -> watch::Receiver<Heavy> {
         self.heavy.subscribe()
     }
 
-    /// Makes a test's proxy believe that these peers hold much, and no others.
+    /// For tests: marks exactly these peers as heavy.
     #[cfg(test)]
     pub(crate) fn believe_heavy(&self, peers: &[&str]) {
         self.heavy.send_replace(peers.iter().map(|peer| (Arc::from(*peer), Instant::now())).collect());
     }
 
-    /// What all streams hold now.
+    /// The bytes that all streams buffer now.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         self.streams().values().map(|stream| stream.flow.used_capacity()).sum()
     }
 
-    /// Makes a test's proxy believe that it holds much.
+    /// For tests: simulates memory pressure.
     #[cfg(test)]
     pub(crate) fn believe_much(&self) {
         self.is_much.store(true, Ordering::Relaxed);
         self.is_much_of_ours.store(true, Ordering::Relaxed);
     }
 
-    /// Looks at all streams. Says how long the next look has time.
+    /// Checks all streams against the budget. Returns the delay until the next check.
     fn look(&self, now: Instant) -> Duration {
         let was_crowded = self.fresh.swap(0, Ordering::Relaxed) >= CROWD;
         let (mut streams, mut ours) = (Vec::new(), 0);
         let is_any_heavy = !self.heavy.borrow().is_empty();
         for stream in self.streams().values_mut() {
             if is_any_heavy {
-                // A smaller window may leave nothing to a stream that was read to its end. The HTTP/2 library opens it again only
-                // when something is released. It fails for a stream that is gone.
+                // A smaller window may leave a fully read stream without credit, and h2 reopens it only on a release. The
+                // call fails for a closed stream.
                 let _ = stream.flow.release_capacity(0);
             }
             let bytes = stream.flow.used_capacity();
@@ -235,7 +237,7 @@ impl Held {
             streams.push((Arc::clone(&stream.peer), bytes, Arc::clone(&stream.end)));
         }
         let holding: Vec<(&str, usize)> = streams.iter().map(|(peer, bytes, _)| (&**peer, *bytes)).collect();
-        // For as long as one peer may hold more than its part, the others need not suffer.
+        // Count a peer only up to its limit, so that its grace period does not affect others.
         let counted: usize = of_peers(&holding).values().map(|bytes| bytes.min(&OF_PEER)).sum();
         self.is_much.store(counted > MUCH, Ordering::Relaxed);
         self.is_much_of_ours.store(ours > MUCH_OF_OURS, Ordering::Relaxed);
@@ -254,7 +256,7 @@ impl Held {
     }
 }
 
-/// Looks after them, for ever.
+/// Enforces the budget, forever.
 pub(crate) async fn follow(held: Arc<Held>) {
     let mut pause = LOOK;
     loop {
@@ -266,13 +268,13 @@ pub(crate) async fn follow(held: Arc<Held>) {
     }
 }
 
-/// The trust domain of a peer's SPIFFE ID. A cluster can make as many identities as it likes, but only in its own domain.
+/// The trust domain of a peer's SPIFFE ID. A cluster can create any number of identities, but only in its own domain.
 fn cluster(peer: &str) -> &str {
     let id = peer.strip_prefix("spiffe://").unwrap_or(peer);
     id.split_once('/').map_or(id, |(domain, _)| domain)
 }
 
-/// What each peer holds.
+/// The buffered bytes of each peer.
 fn of_peers<'a>(holding: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> {
     let mut by: BTreeMap<&str, usize> = BTreeMap::new();
     for (peer, bytes) in holding {
@@ -281,7 +283,7 @@ fn of_peers<'a>(holding: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> {
     by
 }
 
-/// Who holds much now. Who did so before is let off at half of it: windows that change all the time help nobody.
+/// The peers that are heavy now. A peer stays heavy until it falls to half the threshold, so that windows do not flap.
 fn heavy(holding: &[(&str, usize)], known: &Heavy, now: Instant) -> Heavy {
     let all: usize = holding.iter().map(|(_, bytes)| bytes).sum();
     let much = if all > MUCH { HEAVY / 4 } else { HEAVY };
@@ -293,8 +295,8 @@ fn heavy(holding: &[(&str, usize)], known: &Heavy, now: Instant) -> Heavy {
     heavy.collect()
 }
 
-/// The streams that must end, of these with their peers and bytes: the largest of the peer that holds most in the cluster that
-/// holds most, until it is enough. One peer's part binds only those whose windows have been small for a while.
+/// Selects streams to terminate until the budget holds: the largest stream of the heaviest peer in the heaviest cluster
+/// first. The per-peer limit applies only after that peer's grace period.
 fn excess(holding: &[(&str, usize)], is_relieved: impl Fn(&str) -> bool) -> Vec<usize> {
     let mut all: usize = holding.iter().map(|(_, bytes)| bytes).sum();
     if all <= OF_PEER {

@@ -1,10 +1,10 @@
-//! A client connection that begins as a stream of a session, and goes on by a connection of its own when it is a bulk transfer: else a
-//! packet that it loses would delay all other streams.
+//! Stream migration. A client connection starts as a stream of a session, and migrates to a dedicated connection once it is
+//! a bulk transfer. Otherwise each packet that it loses would delay all other streams.
 //!
-//! The answer that took the stream has a [`Ticket`]. By it the caller opens a connection to the same endpoint, under the protocol
-//! [`ALPN_CONTINUE`](crate::tls::ALPN_CONTINUE), and says the token. The called proxy answers [`READY`], and until then nothing has
-//! changed. The caller says [`GO`]. From then on each end goes its [`way`]: it ends its direction of the stream with a trailer that
-//! says so, and goes on by the connection. If that breaks, the client's connection is broken.
+//! The response that accepts the stream carries a ticket. With it the caller opens a connection to the same endpoint, using
+//! the ALPN protocol `ALPN_CONTINUE`, and sends the token. The called proxy answers [`MIGRATION_READY`]; until then nothing
+//! has changed. The caller confirms with [`MIGRATION_GO`]. Each end then closes its direction of the stream with a trailer
+//! that announces the migration, and continues on the connection. If that connection breaks, so does the client's.
 
 pub(crate) mod pending;
 mod state;
@@ -28,63 +28,63 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 
-/// The called proxy knows the token, and waits for the word.
+/// The called proxy knows the token, and waits for the confirmation.
 pub(crate) const READY: u8 = b'+';
-/// It does not know it.
+/// The called proxy does not know the token.
 pub(crate) const UNKNOWN: u8 = b'-';
-/// The caller's word. What follows is the stream's.
+/// The caller's confirmation. The stream's data follows.
 pub(crate) const GO: u8 = b'!';
 
-/// The trailer that ends a direction of a stream that goes on elsewhere.
+/// The trailer that ends a direction of a stream that migrates.
 pub(super) const CONTINUED: &str = "sealane-continued";
 
-/// A connection of a stream's own.
+/// The dedicated connection of a migrated stream.
 #[derive(Debug)]
 pub(crate) struct Own<S> {
     stream: Box<S>,
-    /// Dropped with it: somebody may wait for that.
+    /// Dropped with the connection, which signals its end.
     _until: Option<DropGuard>,
 }
 
 impl<S> Own<S> {
-    /// One that both ends know.
+    /// Wraps a connection that both ends have confirmed.
     pub(crate) fn new(stream: S, until: Option<DropGuard>) -> Self {
         Own { stream: Box::new(stream), _until: until }
     }
 }
 
-/// The connection that a stream may get.
+/// The dedicated connection that a stream may still receive.
 pub(crate) struct Awaited<S> {
     own: oneshot::Receiver<Own<S>>,
     _token: Option<Token>,
 }
 
-/// A bulk transfer asks for a connection of its own.
+/// A bulk transfer's request for a dedicated connection.
 #[derive(Debug)]
 pub(crate) struct Wish<S> {
-    /// What its called proxy knows it by.
+    /// Identifies the stream to the called proxy.
     pub(crate) ticket: Ticket,
-    /// Where its session leads.
+    /// The peer of the stream's session.
     pub(crate) reached: Reached,
-    /// Where the connection goes when both ends know it. The stream stays where it is when this is dropped.
+    /// Receives the confirmed connection. Dropping it leaves the stream in its session.
     pub(crate) gives: oneshot::Sender<Own<S>>,
 }
 
-/// What may yet become of a stream.
+/// Whether a stream may still migrate.
 enum Next<S> {
-    /// It stays where it is.
+    /// The stream will not migrate.
     Stays,
-    /// It will ask for a connection of its own if it is a bulk transfer.
+    /// The stream will request a dedicated connection if it becomes a bulk transfer.
     Asks(oneshot::Sender<Box<Wish<S>>>),
-    /// It may get one.
+    /// A dedicated connection may arrive.
     Awaits(Awaited<S>),
 }
 
-/// A client connection that is a stream of a session, or was one.
+/// A client connection that is a session stream, or has migrated from one.
 pub(crate) struct Movable<S> {
-    /// Until both of its directions have left it.
+    /// The session stream, until both directions have left it.
     stream: Option<Tunnel>,
-    /// So long it counts as one.
+    /// Counts the stream in the metrics while it is in the session.
     open: Option<Open>,
     own: Option<Own<S>>,
     says: Way,
@@ -92,7 +92,7 @@ pub(crate) struct Movable<S> {
     next: Next<S>,
 }
 
-/// Adds to the answer that takes a caller's stream how it can move, and gives what the stream may get then.
+/// Adds a migration ticket to the response that accepts a stream, and returns the pending migration.
 pub(crate) fn offer(
     mut answer: Response<()>,
     expected: &Arc<Expected>,
@@ -111,34 +111,34 @@ fn lost() -> io::Error {
 }
 
 impl<S: Far> Movable<S> {
-    /// One that stays a stream.
+    /// Creates a stream that does not migrate.
     pub(crate) fn new(stream: Tunnel) -> Self {
         let (says, hears) = (Way::Stream, Way::Stream);
         Movable { stream: Some(stream), open: None, own: None, says, hears, next: Next::Stays }
     }
 
-    /// One that a caller opened, and may continue.
+    /// Creates an inbound stream, which its caller may migrate.
     pub(crate) fn called(stream: Tunnel, open: Open, awaited: Option<Awaited<S>>) -> Self {
         let next = awaited.map_or(Next::Stays, Next::Awaits);
         Movable { open: Some(open), next, ..Movable::new(stream) }
     }
 
-    /// From now on it may ask for a connection of its own.
+    /// Lets the stream request a dedicated connection from now on.
     pub(crate) fn asks(&mut self, open: Open) -> oneshot::Receiver<Box<Wish<S>>> {
         let (asks, wish) = oneshot::channel();
         (self.open, self.next) = (Some(open), Next::Asks(asks));
         wish
     }
 
-    /// Waits until the far end took it.
+    /// Waits until the peer has accepted the stream.
     ///
     /// # Errors
-    /// When it did not.
+    /// Fails if the peer refuses the stream.
     pub(crate) fn poll_taken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_taken(cx))
     }
 
-    /// It moved something. A bulk transfer asks for a connection of its own, once.
+    /// Called after I/O. A bulk transfer requests a dedicated connection, once.
     fn moved(&mut self) {
         if !matches!(self.next, Next::Asks(_)) {
             return;
@@ -152,10 +152,10 @@ impl<S: Far> Movable<S> {
         }
     }
 
-    /// Goes on by the connection of its own, where it has come.
+    /// Switches to the dedicated connection, if it has arrived.
     fn meet(&mut self, cx: &mut Context<'_>) {
         let Next::Awaits(awaited) = &mut self.next else { return };
-        // Most streams are never continued, and need not look each time.
+        // Most streams never migrate, so skip the poll for them.
         if self.hears != Way::Own && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
             return;
         }
@@ -171,14 +171,14 @@ impl<S: Far> Movable<S> {
         self.part();
     }
 
-    /// Leaves the session when nothing goes by it any more.
+    /// Releases the session stream once neither direction uses it.
     fn part(&mut self) {
         if self.own.is_some() && self.says != Way::Stream && self.hears != Way::Stream {
             (self.stream, self.open) = (None, None);
         }
     }
 
-    /// Whoever takes what is said now.
+    /// The current target of writes.
     fn listener(&mut self) -> io::Result<&mut dyn Far> {
         let listener = match self.says {
             Way::Stream => self.stream.as_mut().map(|stream| stream as &mut dyn Far),
@@ -188,7 +188,7 @@ impl<S: Far> Movable<S> {
         listener.ok_or_else(lost)
     }
 
-    /// Reads the stream, and notes its end.
+    /// Reads from the session stream, and records when it ends.
     fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(stream) = &mut self.stream else { return Poll::Ready(Err(lost())) };
         if ready!(Pin::new(&mut *stream).poll_fill_buf(cx))?.is_empty() {
@@ -202,7 +202,7 @@ impl<S: Far> Movable<S> {
 
 impl<S: Far> Far for Movable<S> {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        // The session looks after its own.
+        // The session does its own dead peer detection.
         self.own.as_ref().and_then(|own| own.stream.descriptor())
     }
 
@@ -229,7 +229,7 @@ impl<S: Far> Far for Movable<S> {
 
     fn poll_said(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream {
-            // A reset now would discard what waits in the stream. Reading goes on until both directions have left it.
+            // A reset now would discard data queued in the stream. Keep reading until both directions have migrated.
             Some(_) if self.own.is_some() => Poll::Pending,
             Some(stream) => stream.poll_said(cx),
             None => Poll::Ready(()),
@@ -264,10 +264,10 @@ impl<S: Far> AsyncBufRead for Movable<S> {
             ready!(this.poll_stream(cx))?;
         }
         match (this.hears, &mut this.stream, &mut this.own) {
-            // What was found there is still there.
+            // The bytes that were just found are still buffered.
             (Way::Stream, Some(stream), _) => Pin::new(stream).poll_fill_buf(cx),
             (Way::Own, _, Some(own)) => Pin::new(&mut *own.stream).poll_fill_buf(cx),
-            // The other end was faster than the word of the connection.
+            // The peer switched before the dedicated connection was handed over here.
             (Way::Own, _, None) if matches!(this.next, Next::Awaits(_)) => Poll::Pending,
             (Way::Over, ..) => Poll::Ready(Ok(&[])),
             _ => Poll::Ready(Err(lost())),

@@ -1,8 +1,8 @@
-//! On a slow link, a stream that has much to send sends it in rounds, so that little of it waits in front of other streams.
+//! Pacing. On a slow link a stream with much data sends it in rounds, so that little of it queues ahead of other streams.
 //!
-//! Windows cannot do that: they are large, and a gateway takes all that they allow into its own socket. So a stream sends its
-//! share, the session sends a ping behind it, and the stream goes on when the answer has come. A stream that sends less than a share
-//! in a round trip never waits. [`rounds`] decides how large a share is.
+//! Flow control windows cannot do that: they are large, and a gateway buffers all that they allow in its socket. So a stream
+//! sends its share, the session sends a ping after it, and the stream continues when the reply arrives. A stream that sends
+//! less than a share per round trip never waits. The share adapts to the measured delay.
 //!
 //! A session has one ping outstanding at most, so its keepalive pings are sent here too.
 
@@ -23,33 +23,34 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the far end may take to answer the ping of a round.
+/// Timeout for the ping of a round.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a keepalive ping may stay unanswered: as long as TCP keepalive waits, which an unacknowledged ping suspends.
+/// The timeout for a keepalive ping. It matches TCP keepalive, which an unacknowledged ping suspends.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The rounds of one session.
+/// Paces the streams of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// Apart from what is known, so that streams on a quick link take no lock.
+    /// Kept outside the lock, so that streams on a fast link take none.
     is_quick: AtomicBool,
-    /// What is known, and when the link was last used; nothing before the first ping was answered.
+    /// The link estimate, and when the link was last used; `None` until the first ping is answered.
     known: Mutex<Option<(Rounds, Instant)>>,
-    /// A stream waits for a round.
+    /// Notified when a stream waits for a round.
     wanted: Notify,
-    /// A round has ended.
+    /// Notified when a round ends.
     ended: Arc<Notify>,
 }
 
 impl Pace {
-    /// Measures the link, and makes the rounds that streams ask for. It returns when a round does not end: then the session must.
+    /// Measures the link, and runs the rounds that streams request. Returns when a ping times out; the session must then
+    /// close.
     pub(crate) async fn keep(&self, pings: Option<PingPong>) {
         self.run(pings, None).await;
     }
 
-    /// The same, with keepalive pings between the rounds. Only the caller sends them: a gateway would end the session if a ping from
-    /// behind it met a short outage of the link to the caller.
+    /// Like `run_rounds`, with keepalive pings between rounds. Only the caller sends them: a gateway would end the session
+    /// if a ping from behind it met a short outage of the link to the caller.
     pub(crate) async fn keep_with_keepalive(&self, pings: Option<PingPong>) {
         self.run(pings, Some(PING_INTERVAL)).await;
     }
@@ -66,7 +67,7 @@ impl Pace {
         };
         self.end(first);
         if first.is_slow() {
-            // The far end may only have been busy with the handshake.
+            // Measure again: the peer may only have been busy with the handshake.
             self.wanted.notify_one();
         }
         loop {
@@ -75,24 +76,24 @@ impl Pace {
                 continue;
             }
             let Some(before) = self.used(Instant::now()) else { return };
-            // The HTTP/2 library would send the ping before the bytes that it has not written yet.
+            // Yield first, or the HTTP/2 library would send the ping ahead of data that it has not written yet.
             yield_now().await;
             let Ok(took) = timeout(PATIENCE, ping(&mut pings)).await else { return give_up() };
             self.end(before.after(took));
         }
     }
 
-    /// Whether the link is known to be so quick that streams send as they like.
+    /// Whether the link is known to be fast enough to need no pacing.
     pub(super) fn is_quick(&self) -> bool {
         self.is_quick.load(Ordering::Relaxed)
     }
 
     fn known(&self) -> MutexGuard<'_, Option<(Rounds, Instant)>> {
-        // Nothing is half-changed under this lock.
+        // Ignore poisoning: no update under this lock can be left half done.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends a round, also for the streams that began to wait during it.
+    /// Ends a pacing round, including for streams that started waiting during it.
     fn end(&self, rounds: Rounds) {
         *self.known() = Some((rounds, Instant::now()));
         self.is_quick.store(!rounds.is_slow(), Ordering::Relaxed);
@@ -100,7 +101,7 @@ impl Pace {
         self.ended.notify_waiters();
     }
 
-    /// What holds for a stream that sends now.
+    /// The estimate for a stream that sends now. Marks the link as used.
     fn used(&self, now: Instant) -> Option<Rounds> {
         let mut known = self.known();
         let (rounds, since) = known.as_mut()?;
@@ -113,22 +114,22 @@ fn give_up() {
     tracing::info!("ending a session with another proxy, which does not answer pings");
 }
 
-/// How long the far end takes to answer.
+/// Sends a ping, and returns the round-trip time.
 async fn ping(pings: &mut PingPong) -> Duration {
     let began = Instant::now();
     match pings.ping(Ping::opaque()).await {
         Ok(_) => began.elapsed(),
-        // The session has ended, and its task hears that itself.
+        // The session has ended, and its task will notice that itself.
         Err(_) => pending().await,
     }
 }
 
-/// What one stream has sent in its round.
+/// The pacing state of one stream.
 #[derive(Debug)]
 pub(super) struct Spent {
     bytes: usize,
     since: Option<Instant>,
-    /// The most that it may send in a round. Each stream begins slowly: many may begin at once.
+    /// The stream's limit per round. Each stream has its own slow start, since many may start at once.
     most: usize,
     waits: Option<Pin<Box<OwnedNotified>>>,
 }
@@ -140,7 +141,7 @@ impl Default for Spent {
 }
 
 impl Spent {
-    /// Waits until the stream may send, and says how many bytes. The end of the session does not wake it.
+    /// Waits until the stream may send, and returns how many bytes. The end of the session does not wake it.
     pub(super) fn poll_room(&mut self, pace: &Pace, cx: &mut Context<'_>) -> Poll<usize> {
         loop {
             if let Some(round) = &mut self.waits {
@@ -165,7 +166,7 @@ impl Spent {
         }
     }
 
-    /// Counts what it sent.
+    /// Counts bytes that the stream sent.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
     }

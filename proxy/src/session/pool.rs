@@ -1,7 +1,7 @@
-//! The sessions that a caller keeps with one place: one endpoint's proxy, or one gateway and what it leads to.
+//! The connection pool: a caller's sessions with one candidate, which is an endpoint's proxy or a gateway.
 //!
-//! Law: a session carries the streams of one origin under one certificate. A place that is no more takes its shelf along: its
-//! sessions end with their last streams.
+//! Invariant: a session carries the streams of one origin under one certificate. Removing a candidate drops its pool, and
+//! its sessions close with their last streams.
 
 use super::flow_control::Windows;
 use super::frames::Frames;
@@ -40,37 +40,38 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The most sessions that one caller keeps on a shelf. Streams beyond them have connections of their own.
+/// The maximum number of pooled sessions per pool key. Streams beyond them get dedicated connections.
 pub(crate) const MOST: usize = if cfg!(test) { 6 } else { 64 };
-/// The same of all callers, which are many only where a gateway calls for pods.
+/// The maximum pool size over all keys. There are many keys only in a gateway that calls for pods.
 const OF_ALL: usize = 512;
-/// How long a place is asked by its plain name that did not know slots, in milliseconds.
+/// After a gateway rejects a slot SNI, use the plain SNI for this long.
 const PLAIN_MS: u64 = 60_000;
 
-/// How long a stream waits for a session that another one opens. Streams that come at once would else make a handshake each, and
-/// share nothing for as long as they last. A place that is further away takes longer, and then they do.
+/// How long a stream waits for a session that another stream is opening. Without the wait, concurrent streams would each
+/// make a handshake and share nothing. They still do if the peer is further away than this.
 const BESIDE: Duration = Duration::from_millis(20);
 
-/// How long a session is kept that has no stream while the proxy drains: its application may call again at once.
+/// The idle timeout of a session while the proxy drains. Its application may call again at once.
 const PARTING: Duration = Duration::from_millis(100);
 
-/// On a fast link, a stream sends early data only if the session answered another stream within this many answer times. Early data
-/// that a frozen peer holds cannot be retried. Waiting for the answer instead costs at most a twentieth of the idle time.
+/// On a fast link, a stream sends early data only if the session responded to another stream within this many response
+/// times. Early data held by a frozen peer cannot be retried. Waiting for the response instead costs at most a twentieth of
+/// the idle time.
 const EARLY_DATA_WINDOW: u32 = 20;
-/// The lower bound of that window, well above the resolution of the clock.
+/// The minimum early data window, well above the clock's resolution.
 const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
-/// How long a slot is avoided after a slow handshake, in milliseconds. Released gateways keep a frozen endpoint in its slot.
+/// How long a slot is avoided after a slow handshake. Released gateways keep a frozen endpoint in its slot.
 const SLOT_AVOIDANCE_MS: u64 = 30_000;
-/// The connections that an avoided slot counts as having in addition, so that every other slot comes first.
+/// The penalty added to an avoided slot's connection count, so that every other slot is preferred.
 const SLOT_AVOIDANCE_PENALTY: u32 = 1 << 24;
 
-/// For whom a session is: nobody else's streams go by it.
+/// Identifies the caller of a session. Only streams with the same key share it.
 #[derive(Clone)]
 pub(crate) struct Whose {
-    /// The pod behind a gateway; nobody but the application beside it is behind a sidecar.
+    /// The source pod in a gateway; `None` in a sidecar.
     pub(crate) origin: Option<IpAddr>,
-    /// What is presented. Another certificate makes another session.
+    /// The client certificate. A new certificate needs a new session.
     pub(crate) shown: Arc<CertifiedKey>,
 }
 
@@ -86,64 +87,64 @@ impl fmt::Debug for Whose {
     }
 }
 
-/// What is known of a session's far end.
+/// The peer of a connection or session.
 #[derive(Debug, Clone)]
 pub(crate) struct Reached {
-    /// Where it was dialled.
+    /// The dialled address.
     pub(crate) address: SocketAddr,
-    /// The server name that was asked for.
+    /// The requested server name.
     pub(crate) name: String,
-    /// The slot in it.
+    /// The slot in the server name.
     pub(crate) slot: Option<Slot>,
-    /// Who answered.
+    /// The peer's verified identity.
     pub(crate) peer: Option<SpiffeId>,
 }
 
-/// A session of ours.
+/// The client side of a session.
 #[derive(Debug)]
 pub(crate) struct Session {
     requests: SendRequest<Bytes>,
-    /// Its far end.
+    /// The session's peer.
     pub(crate) reached: Reached,
     peer: Arc<str>,
-    /// Until when the certificate holds that the far end presented. After that it must prove itself anew.
+    /// When the peer's certificate expires. After that a new handshake is needed.
     holds_until: Millis,
     told: Arc<Told>,
     began: Instant,
     streams: AtomicU32,
-    /// Those of them that are bulk transfers.
+    /// The number of streams that are bulk transfers.
     bulk: AtomicU32,
-    /// How many its far end takes at a time, as of its last answer.
+    /// The peer's limit of concurrent streams, as of its last response.
     most: AtomicU32,
     answers: AtomicU32,
     is_proven: AtomicBool,
     is_lost: AtomicBool,
-    /// When its last stream ended, or it began.
+    /// When the last stream ended, or the session began.
     rests_since: AtomicU64,
-    /// Its streams that wait for their answer.
+    /// The number of streams that wait for their response.
     unanswered: AtomicU32,
-    /// When it last answered a stream.
+    /// The time when the session last responded to a stream.
     answered_at: AtomicU64,
-    /// Since when it has had unanswered streams.
+    /// The time since which the session has had streams that await a response.
     waiting_since: AtomicU64,
 }
 
-/// One session as people see it.
+/// One pooled session in the config dump.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct Shown {
     streams: u32,
     age_ms: u64,
     slot: Option<String>,
     answers_us: u32,
-    /// It takes no new streams for now.
+    /// Whether a bulk transfer keeps new streams out for now.
     has_bulk: bool,
 }
 
-/// Speaks HTTP/2 on a connection whose handshake is done, and which was dialled at that time: a gateway that it leads through may
-/// have been told to stop since.
+/// Starts HTTP/2 on a TLS connection. The session's age counts from `began`, the dial time, because a gateway on the path
+/// may have begun to drain since.
 ///
 /// # Errors
-/// When that breaks at once.
+/// Fails if the HTTP/2 handshake fails.
 pub(crate) async fn begin(
     stream: ClientStream,
     reached: Reached,
@@ -176,7 +177,7 @@ pub(crate) async fn begin(
 }
 
 impl Session {
-    /// A place for one more stream; for the first one with the word that others need not open a session meanwhile.
+    /// Reserves one more stream. The first stream holds `opening`, so that others do not open a session meanwhile.
     pub(crate) fn seat(self: &Arc<Self>, opening: Option<Opening>) -> Seat {
         self.streams.fetch_add(1, Ordering::Relaxed);
         if self.unanswered.load(Ordering::Relaxed) == 0 {
@@ -190,7 +191,7 @@ impl Session {
         Duration::from_micros(self.answers.load(Ordering::Relaxed).into())
     }
 
-    /// How long it may leave new streams unanswered before it counts as stalled.
+    /// How long the session may leave new streams without a response before it counts as stalled.
     pub(crate) fn stall_timeout(&self) -> Duration {
         (4 * self.answer_time()).clamp(MIN_STALL_TIMEOUT, FALLBACK_TIMEOUT)
     }
@@ -201,13 +202,13 @@ impl Session {
         self.unanswered.load(Ordering::Relaxed) > 0 && elapsed_since(progress()) >= self.stall_timeout()
     }
 
-    /// Whether a new stream may send the application's first bytes before it is answered.
+    /// Whether a new stream may send the application's first bytes before the stream's response arrives.
     pub(crate) fn allows_early_data(&self) -> bool {
         let window = (EARLY_DATA_WINDOW * self.answer_time()).max(MIN_EARLY_DATA_WINDOW);
         !self.told.pace.is_quick() || elapsed_since(self.answered_at.load(Ordering::Relaxed)) <= window
     }
 
-    /// Who is at its other end.
+    /// The peer's SPIFFE ID.
     pub(crate) fn peer(&self) -> Arc<str> {
         Arc::clone(&self.peer)
     }
@@ -219,7 +220,8 @@ impl Session {
             age: self.began.elapsed(),
             answers: self.answers.load(Ordering::Relaxed),
             is_proven: self.is_proven.load(Ordering::Relaxed),
-            // On a slow link it keeps a pace until it has left, and another session would cost a new stream more round trips.
+            // On a slow link a bulk transfer is paced until it migrates, and a new session would cost a stream more round
+            // trips.
             has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.told.pace.is_quick(),
             is_stalled: self.is_stalled(),
         }
@@ -235,26 +237,26 @@ fn elapsed_since(ms: u64) -> Duration {
     Duration::from_millis(now_ms().saturating_sub(ms))
 }
 
-/// One stream's place in a session, until it is dropped.
+/// Counts one stream in a session until dropped.
 #[derive(Debug)]
 pub(crate) struct Seat {
     session: Arc<Session>,
-    /// Until the first stream was taken.
+    /// Held by the first stream until it is accepted.
     opening: Option<Opening>,
     is_bulk: bool,
     is_answered: bool,
 }
 
 impl Seat {
-    /// The session.
+    /// The session that the permit belongs to.
     pub(crate) fn session(&self) -> &Arc<Session> {
         &self.session
     }
 
-    /// Opens the stream. Its bytes may follow at once: the far end need not have answered.
+    /// Opens the stream. Data may follow at once, before the peer's response.
     ///
     /// # Errors
-    /// When the session has ended, or takes no more.
+    /// Fails if the session has closed or accepts no more streams.
     pub(crate) fn open(self, holder: Holder) -> Result<Tunnel, h2::Error> {
         let asked = self.session.requests.clone().send_request(tunnel(), false);
         let asked = asked.inspect_err(|_| self.session.is_lost.store(true, Ordering::Relaxed))?;
@@ -262,12 +264,12 @@ impl Seat {
         Ok(Tunnel::asked(asked, self, told, holder))
     }
 
-    /// How long to wait for the stream's answer. The first stream of a session is not refused while its application is busy.
+    /// The timeout for the stream's response. The first stream of a session is not refused while its application is busy.
     pub(crate) fn answer_timeout(&self) -> Duration {
         if self.session.is_proven.load(Ordering::Relaxed) { STREAM_TIMEOUT } else { CANDIDATE_TIMEOUT }
     }
 
-    /// The far end took the stream after so long, with this answer.
+    /// Records that the peer accepted the stream, with the response time and headers.
     pub(crate) fn answered(&mut self, took: Duration, answer: &HeaderMap) {
         let (session, took) = (&self.session, u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
         let believed = session.answers.load(Ordering::Relaxed);
@@ -284,21 +286,21 @@ impl Seat {
         }
     }
 
-    /// Its stream is a bulk transfer: on a quick link, the session takes no new ones as long as it carries this one.
+    /// Marks the stream as a bulk transfer. On a fast link the session takes no new streams while it carries one.
     pub(crate) fn becomes_bulk(&mut self) {
         if !std::mem::replace(&mut self.is_bulk, true) {
             self.session.bulk.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Nothing of its stream is on its way for now: others have nothing to wait for.
+    /// Clears the bulk mark while the stream has no data in flight to delay others.
     pub(crate) fn rests(&mut self) {
         if std::mem::replace(&mut self.is_bulk, false) {
             self.session.bulk.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// The session takes no other streams. Says whether it ever carried one.
+    /// Stops the session from taking new streams. Returns whether it ever carried one.
     pub(crate) fn lose(&self) -> bool {
         self.session.is_lost.store(true, Ordering::Relaxed);
         self.session.is_proven.load(Ordering::Relaxed)
@@ -321,7 +323,7 @@ impl Drop for Seat {
     }
 }
 
-/// Asks for a connection to the application that the session's server name means: an extended CONNECT (RFC 8441).
+/// The request for a tunnel to the application named by the session's SNI: an extended CONNECT (RFC 8441).
 fn tunnel() -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
@@ -337,22 +339,22 @@ struct Kept {
     session: Arc<Session>,
 }
 
-/// The sessions with one place.
+/// The pool of sessions with one candidate.
 #[derive(Debug, Default)]
 pub(crate) struct Shelf {
     kept: Mutex<Vec<Kept>>,
     is_opening: AtomicBool,
-    /// Told when that has ended.
+    /// Notified when an attempt to open a session ends.
     opened: Notify,
-    /// The place chose a connection by itself the last time, so nobody waits for a session.
+    /// The peer last negotiated a dedicated connection, so streams do not wait for a session.
     is_single: AtomicBool,
-    /// Until when the place is asked by its plain name.
+    /// Until when the plain SNI is used instead of slots.
     plain_until: AtomicU64,
-    /// How long its sessions take new streams where a gateway is between.
+    /// How long sessions through a gateway accept new streams.
     pub(crate) life: Life,
-    /// The use of each slot, by origin and slot number. Lock it after `kept`.
+    /// The use of each slot, by origin and slot number. Lock it after `entries`.
     slots: Mutex<SlotTable>,
-    /// The health of the addresses, if the place is a DNS name.
+    /// The health of the addresses, if the candidate is a DNS name.
     pub(crate) addresses: Arc<AddressHealth>,
 }
 
@@ -362,25 +364,25 @@ type SlotTable = BTreeMap<(Option<IpAddr>, u16), Arc<SlotUsage>>;
 struct SlotUsage {
     connections: AtomicU32,
     openings: AtomicU32,
-    /// 0 if it is not avoided.
+    /// The time until which the slot is avoided; 0 if it is not avoided.
     avoided_until: AtomicU64,
 }
 
 /// Counts one connection against its slot until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SlotLease {
-    /// The slot.
+    /// The leased slot.
     pub(crate) slot: Slot,
     usage: Arc<SlotUsage>,
 }
 
 impl SlotLease {
-    /// A handshake in this slot is slow: new connections prefer all other slots for a while.
+    /// Marks the slot as slow after a slow handshake: new connections prefer all other slots for a while.
     pub(crate) fn avoid(&self) {
         self.usage.avoided_until.store(now_ms() + SLOT_AVOIDANCE_MS, Ordering::Relaxed);
     }
 
-    /// A handshake in this slot succeeded.
+    /// Stops avoiding the slot, after a handshake in it succeeded.
     pub(crate) fn restore(&self) {
         self.usage.avoided_until.store(0, Ordering::Relaxed);
     }
@@ -392,27 +394,27 @@ impl Drop for SlotLease {
     }
 }
 
-/// What a new connection gets from the pool.
+/// The result of a pool checkout for a new connection.
 #[derive(Debug)]
 pub(crate) struct Checkout {
-    /// A place in a session, or the task of opening one.
+    /// A permit in a pooled session, or the guard for opening a new one.
     pub(crate) seat: Result<Seat, Opening>,
-    /// Its slot, if sessions have slots.
+    /// The lease on the connection's slot, if sessions have slots.
     pub(crate) lease: Option<SlotLease>,
 }
 
 /// Whether a connection may use the pool's sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reuse {
-    /// Also one that is being opened.
+    /// Use a ready session, or wait for one that is being opened.
     OrWait,
-    /// Only one that is ready.
+    /// Use only a ready session.
     IfReady,
-    /// It needs a new connection.
+    /// Open a new connection.
     Never,
 }
 
-/// Opening a session. While this lives, others need not.
+/// Marks that a session is being opened, so that other streams need not open one.
 #[derive(Debug)]
 pub(crate) struct Opening {
     shelf: Arc<Shelf>,
@@ -431,16 +433,16 @@ impl Drop for Opening {
 
 impl Shelf {
     fn kept(&self) -> MutexGuard<'_, Vec<Kept>> {
-        // Nothing is half-changed under this lock.
+        // Ignore poisoning: no update under this lock can be left half done.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn slot_table(&self) -> MutexGuard<'_, SlotTable> {
-        // No update under this lock can be left half done.
+        // Ignore lock poisoning: no update under this lock can be left half done.
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place in a session that is there or will be in a moment, or else the task of opening one.
+    /// Gets a permit in a session that is ready or about to be, or else the guard for opening one.
     pub(crate) async fn take(self: &Arc<Self>, whose: &Whose, rules: Rules) -> Checkout {
         if let Some(taken) = self.look(whose, rules, Reuse::OrWait) {
             return taken;
@@ -454,12 +456,12 @@ impl Shelf {
                 }
             }
         };
-        // Apart: most streams never need the room for it.
+        // Boxed: most streams never wait.
         let taken = Box::pin(timeout(BESIDE, waiting)).await.ok();
         taken.or_else(|| self.look(whose, rules, Reuse::IfReady)).unwrap_or_else(|| self.open(None))
     }
 
-    /// The task of opening a new connection, whatever sessions there are: in this slot, or else in the least loaded one.
+    /// Bypasses the pooled sessions to open a new connection: in this slot, or else in the least loaded one.
     pub(crate) fn take_new(self: &Arc<Self>, whose: &Whose, rules: Rules, slot: Option<Slot>) -> Checkout {
         match slot.filter(|_| rules.endpoints.is_some()) {
             Some(slot) => self.open(Some(lease(&mut self.slot_table(), whose, slot))),
@@ -476,7 +478,7 @@ impl Shelf {
         Checkout { seat: Err(Opening { shelf: Arc::clone(self), slot }), lease }
     }
 
-    /// Decides at once; `None` while another stream opens what may be the session for this one.
+    /// Checks out without waiting; `None` while another stream opens a session that this one could use.
     fn look(self: &Arc<Self>, whose: &Whose, rules: Rules, reuse: Reuse) -> Option<Checkout> {
         let now = clock::now();
         let mut kept = self.kept();
@@ -511,12 +513,12 @@ impl Shelf {
         }
     }
 
-    /// Notes what a handshake with the place has led to.
+    /// Records whether the last handshake negotiated a session.
     pub(crate) fn carries(&self, carries: Carries) {
         self.is_single.store(carries == Carries::Single, Ordering::Relaxed);
     }
 
-    /// Keeps a session for others, where there is room.
+    /// Adds a session to the pool, if there is room.
     pub(crate) fn keep(&self, whose: Whose, session: &Arc<Session>) {
         let mut kept = self.kept();
         if has_room(&kept, &whose) {
@@ -524,7 +526,7 @@ impl Shelf {
         }
     }
 
-    /// Whether one more session of a caller would be kept.
+    /// Whether the pool has room for another session with this key.
     pub(crate) fn has_room(&self, whose: &Whose) -> bool {
         has_room(&self.kept(), whose)
     }
@@ -533,17 +535,17 @@ impl Shelf {
         self.kept().retain(|kept| !Arc::ptr_eq(&kept.session, session));
     }
 
-    /// Whether the place is to be asked by its plain name.
+    /// Whether to use the plain SNI instead of a slot.
     pub(crate) fn is_plain(&self) -> bool {
         now_ms() < self.plain_until.load(Ordering::Relaxed)
     }
 
-    /// The place does not know slots.
+    /// Records that the gateway does not support slots.
     pub(crate) fn knows_no_slots(&self) {
         self.plain_until.store(now_ms() + PLAIN_MS, Ordering::Relaxed);
     }
 
-    /// What it keeps.
+    /// The pooled sessions, for the config dump.
     pub(crate) fn shown(&self) -> Vec<Shown> {
         let shown = |kept: &Kept| {
             let Seen { streams, age, answers, has_bulk, .. } = kept.session.seen();
@@ -598,8 +600,8 @@ fn has_room(kept: &[Kept], whose: &Whose) -> bool {
     kept.len() < OF_ALL && kept.iter().filter(|kept| kept.whose == *whose).count() < MOST
 }
 
-/// Moves the bytes of a session until it ends. The shelf lets it go when it was of no use for a while, and soon when the proxy
-/// drains: that waits for what the session has yet to send.
+/// Drives a session until it ends. The pool evicts it after the idle timeout, or sooner during a drain. The drain waits for
+/// the session's unsent data.
 pub(crate) async fn drive(
     mut connection: Connection<Carrier<ClientStream>, Bytes>,
     session: Weak<Session>,
@@ -640,7 +642,7 @@ pub(crate) async fn drive(
     }
 }
 
-/// Waits until nobody needs a session any more, and takes it off the shelf.
+/// Waits until a session is idle, and removes it from the pool.
 async fn rests(session: &Weak<Session>, shelf: &Weak<Shelf>, drain: &Drain) {
     loop {
         let idle = tokio::select! {

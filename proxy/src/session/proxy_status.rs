@@ -1,7 +1,7 @@
-//! Why a stream did not reach an application, and whether its connection may go elsewhere.
+//! Why a stream did not reach an application, and whether its connection can be retried.
 //!
-//! The called proxy says it by the header Proxy-Status (RFC 9209), in words of that standard. Each of these words means that no
-//! byte of the client was written to an application. An answer that is not understood counts as begun.
+//! The called proxy sends the reason in the Proxy-Status header (RFC 9209). Each error type used here means that no byte of
+//! the client was written to an application. An unknown response counts as possibly processed.
 
 use crate::balance::retry::{Broke, Taken};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -10,18 +10,18 @@ use std::io;
 
 const PROXY_STATUS: &str = "proxy-status";
 
-/// Why the called proxy does not lead a stream on.
+/// Why the called proxy refuses a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Its application does not answer.
+    /// The called application is not responding.
     Application,
-    /// The caller may not come in.
+    /// The caller is not authorized.
     Denied,
-    /// What is asked for is not served there.
+    /// The requested service is not served there.
     Unknown,
-    /// It has as many connections as it may have.
+    /// Its connection limit is reached.
     Full,
-    /// The request is of a kind that this proxy does not know.
+    /// The proxy does not support this kind of request.
     Request,
 }
 
@@ -29,7 +29,7 @@ impl Refusal {
     const ALL: [Refusal; 5] =
         [Refusal::Application, Refusal::Denied, Refusal::Unknown, Refusal::Full, Refusal::Request];
 
-    /// The status code and the header's value.
+    /// The HTTP status code and header value that encode this refusal.
     fn words(self) -> (StatusCode, &'static str) {
         match self {
             Refusal::Application => {
@@ -42,7 +42,7 @@ impl Refusal {
         }
     }
 
-    /// The answer that says it.
+    /// The HTTP response for this refusal.
     pub(crate) fn answer(self) -> http::Response<()> {
         let (status, said) = self.words();
         let mut answer = http::Response::new(());
@@ -51,7 +51,7 @@ impl Refusal {
         answer
     }
 
-    /// What an answer says; `None` when it says nothing that is known here.
+    /// Parses a refusal from response headers; `None` if there is no known one.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let said = headers.get(PROXY_STATUS)?.to_str().ok()?;
         Refusal::ALL.into_iter().find(|refusal| refusal.words().1 == said)
@@ -70,40 +70,40 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// How a stream ended that no application had taken, as far as this side knows.
+/// How a stream ended before an application accepted it, as far as this side knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ending {
-    /// The called proxy said why.
+    /// The called proxy refused it.
     #[error("the proxy at the other end refuses the connection: {why}")]
     Refused {
-        /// Why.
+        /// The reason.
         why: Refusal,
-        /// Whether the session had carried others.
+        /// Whether the session had carried other streams.
         was_proven: bool,
     },
-    /// The session ended, and the called proxy had not looked at the stream.
+    /// The session ended before the called proxy processed the stream.
     #[error("the session ended before the proxy at the other end took the connection")]
     Unbegun {
-        /// Whether the session had carried others.
+        /// Whether the session had carried other streams.
         was_proven: bool,
     },
-    /// Nobody knows how far it came.
+    /// There was no response, so the stream may have been processed.
     #[error("the proxy at the other end did not answer")]
     Unanswered {
-        /// Whether the session had carried others.
+        /// Whether the session had carried other streams.
         was_proven: bool,
     },
 }
 
 impl Ending {
-    /// How a relay's error says it.
+    /// Extracts this from a relay's error.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref::<Ending>().copied()
     }
 
-    /// Who is to blame. A session that had carried others may have ended just now, or lead to one endpoint of several that has
-    /// failed since: a new one is led to another, or refused within its handshake. One that never carried any is as a handshake
-    /// that failed.
+    /// Classifies the failure for the retry decision. A session that carried other streams may just have closed, or its one
+    /// endpoint of several may have failed since. A new session then reaches another endpoint, or is refused in its
+    /// handshake. A session that never carried a stream counts as a failed handshake.
     pub(crate) fn broke(self, taken: Taken) -> Broke {
         match self {
             Ending::Refused { was_proven: true, .. } | Ending::Unbegun { was_proven: true } => Broke::Session,

@@ -1,28 +1,28 @@
-//! Whether a peer plays with its session: it opens streams and takes them back before anybody could answer, or goes on after refusals, so that it has work
-//! done for it without end and is never at its limit of streams. Pure.
+//! Rapid reset detection. A peer that cancels streams before they are answered, or continues after refusals, causes
+//! unbounded work without ever reaching its stream limit. Pure.
 //!
-//! Of headers without end, of small frames without end and of broken windows the HTTP/2 library ends the session.
+//! h2 itself ends a session on header floods, small frame floods and flow control violations.
 
 use sealane_runtime::rate_limit::WindowCounter;
 use std::time::Duration;
 
-/// The time in which such streams are counted, in milliseconds.
+/// The window in which cancelled and refused streams are counted.
 const WINDOW_MS: u64 = 10_000;
-/// The most of them in that time. A caller whose applications go away at once has some, too.
+/// The limit per window. A caller whose applications disconnect at once causes some too.
 const MOST: u32 = 128;
-// Before a caller that means well hears that it must leave, it may take back all open streams, and be refused as many new ones.
+// Before a well-behaved caller receives GOAWAY, it may cancel all its open streams and have as many new ones refused.
 const _: () = assert!(2 * super::STREAMS <= MOST);
 
-/// What follows for a session in which too many were taken back.
+/// The action for a session with too many resets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consequence {
-    /// It takes no new streams. Applications that gave up at once lose nothing else, and a caller that means well goes away.
+    /// Accept no new streams. Open streams are unaffected, and a well-behaved caller leaves.
     Leaves,
-    /// It ends, with all that is open: its peer opens more after it was told that there are none.
+    /// Close the session with all its streams: the peer kept opening streams after GOAWAY.
     Ends,
 }
 
-/// What is remembered of a peer's streams.
+/// Counts a session's cancelled and refused streams.
 #[derive(Debug)]
 pub(crate) struct Conduct {
     taken_back: WindowCounter<u64>,
@@ -35,7 +35,7 @@ impl Default for Conduct {
 }
 
 impl Conduct {
-    /// The peer took a stream back that was not answered yet, or was refused one. Says what follows, once each time.
+    /// Counts a stream that was cancelled before its response, or refused. Returns an action when a threshold is crossed.
     pub(crate) fn takes_back(&mut self, now: u64) -> Option<Consequence> {
         match self.taken_back.increment(now) {
             count if count == MOST + 1 => Some(Consequence::Leaves),

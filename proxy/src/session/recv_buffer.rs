@@ -1,30 +1,30 @@
-//! What came for an application that cannot take it now, in few pieces.
+//! The receive buffer for stream data that the application cannot read yet.
 //!
-//! The HTTP/2 library keeps each frame by itself, which takes much more memory than a message of a few bytes, and ends a session in
-//! which too many such frames wait. So whoever waits takes them out, and joins them.
+//! h2 stores each frame separately, which costs far more than a message of a few bytes, and closes a session in which too
+//! many such frames wait. So a waiting stream drains its frames and coalesces the small ones.
 
 use bytes::{Buf, Bytes, BytesMut};
 use h2::RecvStream;
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
-/// Pieces from here on are kept by themselves.
+/// Chunks of at least this size are not coalesced.
 const LARGE: usize = 4 * 1024;
 
-/// Pieces in their order.
+/// The received chunks of a stream, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Stock {
     pieces: VecDeque<Bytes>,
-    /// The small ones after them.
+    /// The small chunks after `chunks`, joined into one.
     joined: BytesMut,
 }
 
 impl Stock {
-    /// Takes all that has come out of the library, also what is behind a large piece: nobody would call for that while the
-    /// application reads nothing. How the stream ended is looked at when all before that was taken.
+    /// Drains all received data from h2, including data behind a large chunk, which would otherwise stay there while the
+    /// application reads nothing. The end of the stream is handled after all earlier data is read.
     ///
     /// # Errors
-    /// When the stream broke after that.
+    /// Fails if the stream broke after that data.
     pub(crate) fn fill(&mut self, receive: &mut RecvStream, cx: &mut Context<'_>) -> Result<(), h2::Error> {
         while let Poll::Ready(Some(piece)) = receive.poll_data(cx) {
             self.push(piece?);
@@ -38,23 +38,23 @@ impl Stock {
         } else {
             let rest = self.rest();
             self.pieces.extend(rest);
-            // A copy: the piece would keep the whole buffer that the session read it into, and only its own bytes are counted.
+            // Copy it: the chunk would pin the session's whole read buffer, while only its own bytes are counted.
             self.pieces.push_back(Bytes::copy_from_slice(&piece));
         }
     }
 
-    /// The next one.
+    /// Takes the next chunk.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
         self.pieces.pop_front().or_else(|| self.rest())
     }
 
     fn rest(&mut self) -> Option<Bytes> {
-        // With its buffer, which would else stay for as long as the stream.
+        // Take the allocation too, or it would live as long as the stream.
         (!self.joined.is_empty()).then(|| std::mem::take(&mut self.joined).freeze())
     }
 }
 
-/// Takes bytes from the front of a piece. An empty piece is replaced: it would keep the whole buffer that the session read it into.
+/// Consumes bytes from the front of a chunk. An empty chunk is replaced, since it would pin the session's whole read buffer.
 pub(super) fn consume(piece: &mut Bytes, n: usize) {
     piece.advance(n);
     if piece.is_empty() {

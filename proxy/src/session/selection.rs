@@ -1,67 +1,67 @@
-//! Which session takes a new stream, and when another one is opened. Pure. [`slots`](super::slots) decides for sessions that
-//! lead to different endpoints.
+//! Selects the pooled session for a new stream, or decides to open one. Pure. Sessions that lead to different endpoints are
+//! selected by slot instead.
 //!
-//! A stream that is there opens what is missing: a session that nobody needs yet would cost its application a connection on
-//! which nothing is said. While one opens a session, the others go on by those that there are.
+//! Sessions are opened only on demand, because an unused one would cost its application an empty connection. While one
+//! stream opens a session, the others use the existing ones.
 
 use super::STREAMS;
 use std::time::Duration;
 
-/// What a stream may move in one direction before it is a bulk transfer, in bytes. A lost packet delays all streams of a session, and
-/// most packets are those of bulk transfers.
+/// A stream that moves more bytes than this in one direction is a bulk transfer. A lost packet delays all streams of a
+/// session, and most packets belong to bulk transfers.
 const BULK: u64 = 1024 * 1024;
 
-/// A session as the choice sees it.
+/// The selection input for one session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// Its open streams.
+    /// The number of open streams in the session.
     pub(crate) streams: u32,
-    /// How many its far end takes at a time. One more would wait until another ends.
+    /// The peer's limit of concurrent streams. One more would wait until another ends.
     pub(crate) most: u32,
-    /// How long ago it began.
+    /// The time since the session was opened.
     pub(crate) age: Duration,
-    /// How long its far end takes to answer a new stream, in microseconds.
+    /// How long the peer takes to answer a new stream, in microseconds.
     pub(crate) answers: u32,
-    /// Whether a stream was ever taken: until then the far end may yet refuse us.
+    /// Whether the peer has accepted a stream. Until then it may still refuse us.
     pub(crate) is_proven: bool,
-    /// Whether one of its streams is a bulk transfer, behind which others would wait.
+    /// Whether the session carries a bulk transfer, which would delay other streams.
     pub(crate) has_bulk: bool,
-    /// Whether it has stopped answering new streams.
+    /// Whether the session has stopped responding to new streams.
     pub(crate) is_stalled: bool,
 }
 
 impl Seen {
-    /// Whether it takes a new stream.
+    /// Whether the session can take a new stream.
     pub(crate) fn is_usable(&self, life: Duration) -> bool {
         let has_room = self.streams < self.most.min(STREAMS);
         self.is_proven && !self.has_bulk && !self.is_stalled && has_room && !is_over(self.age, life)
     }
 
-    /// Whether it is in the last fifth of its life, and needs a successor.
+    /// Whether the session is in the last fifth of its maximum age, and needs a successor.
     pub(crate) fn is_expiring(&self, life: Duration) -> bool {
         self.age >= life / 5 * 4
     }
 }
 
-/// What holds for the sessions to one place.
+/// The pooling rules for the sessions to one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// How long a session takes new streams.
+    /// How long a session accepts new streams.
     pub(crate) life: Duration,
     /// How many endpoints the gateway assigns slots to; `None` if sessions have no slots.
     pub(crate) endpoints: Option<u32>,
 }
 
-/// What a new stream does.
+/// The session for a new stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// It goes by this session.
+    /// Use the session at this index.
     Take(usize),
-    /// It opens one.
+    /// Open a new session.
     Open,
 }
 
-/// Chooses the fullest session that has room: its streams share their packets, and sessions that are not needed end.
+/// Chooses the fullest session that has room, so that streams share packets and spare sessions time out.
 pub(crate) fn choose(seen: &[Seen], life: Duration, is_opening: bool) -> Choice {
     let usable = seen.iter().enumerate().filter(|(_, s)| s.is_usable(life));
     match usable.min_by_key(|(_, s)| (s.is_expiring(life), STREAMS - s.streams)) {
@@ -70,17 +70,17 @@ pub(crate) fn choose(seen: &[Seen], life: Duration, is_opening: bool) -> Choice 
     }
 }
 
-/// Whether a session of this age takes no new streams.
+/// Whether a session of this age accepts no new streams.
 pub(crate) fn is_over(age: Duration, life: Duration) -> bool {
     age >= life
 }
 
-/// Whether a stream that moved so many bytes in its two directions is a bulk transfer: one of them goes on and on.
+/// Whether a stream with these byte counts is a bulk transfer in either direction.
 pub(crate) fn is_bulk(sent: u64, received: u64) -> bool {
     sent.max(received) > BULK
 }
 
-/// What is believed of a far end after one more answer: the worse at once, the better by and by.
+/// Updates a peak EWMA of latency: it rises at once, and decays gradually.
 pub(crate) fn learn(believed: u32, took: u32) -> u32 {
     if took >= believed { took } else { believed - (believed - took) / 4 }
 }

@@ -1,39 +1,40 @@
 //! Numbered slots: how a caller balances over pods that it does not know, through a gateway that does not decrypt.
 //!
-//! A caller knows how many endpoints there are, and asks for slot i of n. The gateway assigns slots to its ready endpoints: each
-//! has one before any has two, and an endpoint that comes or goes moves few slots but its own. The caller's n only says what
-//! it believed; a slot keeps its endpoint when that number changes.
+//! A caller knows how many endpoints there are, and asks for slot i of n. The gateway assigns slots to its ready endpoints:
+//! each has one before any has two, and adding or removing an endpoint moves few slots besides its own. The caller's n is
+//! only informative; a slot keeps its endpoint when n changes.
 
 use super::SLOTS;
 use crate::balance::picker::stir;
 use sealane_core::net::sni::Slot;
 
-/// The most slots with a session at a time. With their successors, they fill a caller's pool.
+/// The maximum number of slots that have a session at once. Together with their replacement sessions, they fill a caller's
+/// pool.
 const MAX_ACTIVE_SLOTS: usize = 32;
 
 /// One slot as a caller sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct SlotState {
-    /// The caller's connections through it, also those in expired sessions or outside sessions.
+    /// The number of the caller's connections through this slot, including those in expired sessions or outside sessions.
     pub(crate) connections: u32,
-    /// Whether a session is being opened for it.
+    /// Whether a session is being opened for this slot.
     pub(crate) is_opening: bool,
-    /// Its best session that takes new streams.
+    /// The slot's best session that accepts new streams.
     pub(crate) session: Option<SlotSession>,
 }
 
-/// A session of a slot. The smaller one is preferred.
+/// A slot's session. The one that sorts first is preferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SlotSession {
-    /// Whether it needs a successor.
+    /// Whether the session is about to expire and needs a replacement.
     pub(crate) is_expiring: bool,
-    /// How long it takes to answer a new stream, in microseconds.
+    /// The session's response time for a new stream, in microseconds.
     pub(crate) latency_us: u32,
-    /// Its index in the pool.
+    /// The session's index in the pool.
     pub(crate) index: usize,
 }
 
-/// What a new connection does, and in which slot.
+/// The slot for a new connection, and whether to reuse, open or await a session there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotDecision {
     /// Use the slot's session.
@@ -44,9 +45,10 @@ pub(crate) enum SlotDecision {
     Wait(usize),
 }
 
-/// Which of these endpoints has a slot, by their marks; their order does not matter.
+/// The index of the endpoint that owns a slot, given the endpoints' hashes in any order.
 ///
-/// The slots of a round choose in turn, each the endpoint that it likes best of those that are left.
+/// Rendezvous hashing without replacement: in each round, the slots in turn take the remaining endpoint with their highest
+/// score.
 pub(crate) fn holder(slot: Slot, marks: &[u64]) -> Option<usize> {
     let number = usize::from(slot.number());
     let first = number - number.checked_rem(marks.len())?;
@@ -82,7 +84,7 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
     let fresh = slots.iter().filter(|slot| slot.session.is_some_and(|session| !session.is_expiring)).count();
     let needs_session = fresh < SLOTS && !slots.iter().any(|slot| slot.is_opening);
     Some(match vacant {
-        // An imbalance of one is not worth a wait.
+        // An imbalance of one connection does not justify waiting for a new session.
         Some(vacant) if vacant.1.connections + u32::from(vacant.1.is_opening) < best.connections => {
             open(vacant)
         }

@@ -1,7 +1,7 @@
-//! The TLS stream of a session, as the HTTP/2 library reads and writes it.
+//! The transport of a session: the TLS stream that h2 reads and writes.
 //!
-//! It keeps what that library forgets: by which alert the far end refused us, and whether anybody is still there. Its end is
-//! orderly: who closes first waits a moment for the other, so that nothing between them sees a broken connection.
+//! It records what h2 discards: the TLS alert with which the peer refused us, and whether the peer is alive. It closes
+//! gracefully: the side that closes first waits for the other, so that no middlebox sees a broken connection.
 //!
 //! A blocked write never stops reading. The library reads nothing while a control frame waits behind a data frame, so two ends with
 //! full sockets would deadlock. Such a write goes to a bounded overflow buffer instead.
@@ -29,46 +29,48 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-/// Below so much that waits in the kernel to be sent, in bytes, it takes more: one segment, which holds a frame of ours.
-/// More would only stand before the next stream's. It costs a bulk transfer one wake-up for each such segment.
+/// `TCP_NOTSENT_LOWAT`: the kernel accepts more only below this many unsent bytes. That is one segment, which holds one of
+/// our frames. More would only queue ahead of the next stream's data. It costs a bulk transfer one wakeup per segment.
 const UNSENT: u32 = 16 * 1024;
-/// The least receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
+/// The minimum receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
 const UNREAD: i32 = 512 * 1024;
-/// The most bytes in the overflow buffer. Each control frame adds one data frame at most, and a peer that keeps to the protocol has few
-/// outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Any other peer is not read until it reads.
+/// The maximum size of the overflow buffer, in bytes. Each control frame adds at most one data frame, and a conforming peer
+/// has few outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Reading from any other peer
+/// pauses until that peer reads.
 const MAX_OVERFLOW: usize = 8 * PLAIN;
 /// The length of a PING frame, and its type (RFC 9113, 6.7).
 const PING_LENGTH: usize = 17;
 const PING_TYPE: u8 = 6;
-/// So much is read at a time, and then the streams' tasks have their turn.
+/// After reading this many bytes, yield to the stream tasks.
 const TURN: usize = PLAIN;
-/// The same in frames: until the tasks take them, the HTTP/2 library keeps each by itself. After a lost packet, many come at once.
+/// After reading this many frames, yield to the stream tasks. h2 stores each frame separately until they read it, and many
+/// arrive at once after a lost packet.
 pub(super) const FRAMES: usize = 128;
-/// How long the far end may take to close. It does so when it has heard everything, which a slow network may delay. If the socket
-/// were gone by then, the far end's next word would break the connection, with all that is still on its way.
+/// How long the peer may take to close. It closes once it has received everything, which a slow network may delay. If our
+/// socket were gone by then, the peer's next packet would reset the connection and lose the data in flight.
 const FAREWELL: Duration = Duration::from_secs(10);
-/// After so long without a word of it the far end may be gone.
+/// After receiving nothing for this long, the peer may be gone.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 
-/// What became known of a session's connection.
+/// The state of a session's transport that its streams share.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     alert: OnceLock<AlertDescription>,
-    /// When something came last, in milliseconds.
+    /// When data was last received, in milliseconds.
     heard: AtomicU64,
     aborted_streams: AtomicUsize,
-    /// How quickly it carries.
+    /// Paces the streams to the speed of the link.
     pub(crate) pace: Pace,
 }
 
 impl Told {
-    /// Whether nothing has come for a while.
+    /// Whether nothing was received for `SILENCE_TIMEOUT`.
     pub(crate) fn is_silent(&self) -> bool {
         let since = now_ms().saturating_sub(self.heard.load(Ordering::Relaxed));
         Duration::from_millis(since) >= SILENCE
     }
 
-    /// Counts a stream that ended by a reset, and says how many did.
+    /// Counts a stream that ended by a reset, and returns the total.
     pub(super) fn count_aborted_stream(&self) -> usize {
         self.aborted_streams.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -77,7 +79,7 @@ impl Told {
         self.heard.store(now_ms(), Ordering::Relaxed);
     }
 
-    /// The alert by which the far end ended it, as the TLS library says it.
+    /// The alert with which the peer ended the session, as a rustls error.
     pub(crate) fn refusal(&self) -> Option<io::Error> {
         let alert = rustls::Error::AlertReceived(*self.alert.get()?);
         Some(io::Error::new(io::ErrorKind::InvalidData, alert))
@@ -85,42 +87,42 @@ impl Told {
 
     fn hear(&self, error: &io::Error) {
         if let Some(alert) = alert_of(error) {
-            // The first says why.
+            // Keep the first alert, which has the cause.
             let _ = self.alert.set(alert);
         }
     }
 }
 
-/// A TLS stream under HTTP/2.
+/// The TLS stream that carries an HTTP/2 session.
 pub(crate) struct Carrier<S> {
     stream: S,
     batch: Batch,
-    /// Written after the batch, while the stream was blocked. An empty one holds no buffer.
+    /// Data written while the stream was blocked, which is sent after the batch. It holds no buffer while empty.
     overflow: BytesMut,
-    /// Whether the library's last call that could not complete was a read, with no data since. Only then does it go on reading behind
-    /// a blocked write.
+    /// Whether the HTTP/2 library's last pending call was a read, with no data since. Only then does it keep reading while a
+    /// write is blocked.
     is_reading: bool,
     told: Arc<Told>,
     watch: Pin<Box<Watch>>,
-    /// Bytes written so far, without pings: a short outage must not end a session at rest.
+    /// Bytes written so far, without pings: a short outage must not end an idle session.
     written: u64,
-    /// Read since others had their turn.
+    /// Bytes read since the last yield.
     in_turn: usize,
     frames: Frames,
-    /// How many more may begin in this turn.
+    /// How many more frames may start before the next yield.
     allowed: usize,
-    /// Others have their turn now.
+    /// Set while yielding to other tasks.
     pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     parting: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Far> Carrier<S> {
-    /// Of a connection whose handshake is done, and whose far end begins with these frames.
+    /// Wraps a connection after its handshake. `frames` is the initial scanner state for the peer's bytes.
     pub(crate) fn new(stream: S, frames: Frames, told: Arc<Told>) -> Self {
         if let Some(socket) = stream.descriptor() {
-            // Without it streams wait longer for each other, and that is all.
+            // A failure only increases head-of-line delay between streams.
             let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT);
-            // Without it the kernel grows the buffer by itself.
+            // On failure the kernel's autotuning still grows the buffer.
             let _ = make_room(&socket, UNREAD);
         }
         told.came();
@@ -141,20 +143,20 @@ impl<S: Far> Carrier<S> {
         }
     }
 
-    /// Ends a turn, and waits until the tasks that it woke had theirs. The library may ask again before this task has paused.
+    /// Yields until the tasks woken in this turn have run. h2 may poll again before this task has yielded.
     fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.pause.get_or_insert_with(|| Box::pin(on_call(yield_now()))).as_mut().poll(cx));
         (self.pause, self.in_turn, self.allowed) = (None, 0, FRAMES);
         Poll::Ready(())
     }
 
-    /// Nothing moves just now: is anybody there?
+    /// Checks for a dead peer while I/O is pending.
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let sockets: [Option<BorrowedFd<'_>>; 2] = [self.stream.descriptor(), None];
         self.watch.as_mut().poll_fault((self.written, 0), sockets, cx).map(|(_, fault)| fault.into())
     }
 
-    /// Passes the overflow buffer on.
+    /// Writes out the overflow buffer.
     fn poll_overflow(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.overflow.is_empty() {
             match ready!(self.batch.poll_write(&mut self.stream, &[IoSlice::new(&self.overflow)], cx))? {
@@ -166,12 +168,13 @@ impl<S: Far> Carrier<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// The stream is blocked. Says whether the library would stop reading if it had to wait, and the overflow buffer has room.
+    /// Called when the stream is blocked. Returns whether waiting would stop h2 from reading, and the overflow buffer has
+    /// room.
     fn must_overflow(&mut self) -> bool {
         !std::mem::take(&mut self.is_reading) && self.overflow.len() < MAX_OVERFLOW
     }
 
-    /// Takes bytes into the overflow buffer, and says how many.
+    /// Appends bytes to the overflow buffer, and returns how many.
     fn overflow(&mut self, parts: &[IoSlice<'_>]) -> usize {
         let before = self.overflow.len();
         for part in parts {
@@ -180,7 +183,7 @@ impl<S: Far> Carrier<S> {
         self.overflow.len() - before
     }
 
-    /// What became of a write. Where it failed, the far end may have said why.
+    /// Handles the result of a write. After a failure, reads the peer's alert, if it sent one.
     fn wrote<T>(&mut self, wrote: Poll<io::Result<T>>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         match wrote {
             Poll::Pending => self.poll_gone(cx).map(Err),
@@ -200,7 +203,7 @@ impl<S: Far> Carrier<S> {
 impl<S: Far> AsyncRead for Carrier<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // If this fails, what has come is read first. The next flush fails again.
+        // Ignore errors here, so that received data is read first. The next flush fails again.
         let _ = this.poll_overflow(cx);
         let _ = this.batch.poll_pass(&mut this.stream, cx);
         this.is_reading = true;
@@ -265,7 +268,8 @@ impl<S: Far> AsyncWrite for Carrier<S> {
             blocked => blocked,
         };
         if flushed.is_pending() && this.must_overflow() {
-            // The stream wakes the task when it has room, and the library flushes after each read that finds nothing.
+            // The stream wakes the task when it is writable, and the HTTP/2 library flushes after each read that finds no
+            // data.
             return Poll::Ready(Ok(()));
         }
         this.wrote(flushed, cx)
@@ -286,9 +290,9 @@ impl<S: Far> AsyncWrite for Carrier<S> {
             let mut space = ReadBuf::new(&mut rest);
             match Pin::new(&mut this.stream).poll_read(cx, &mut space) {
                 Poll::Ready(Ok(())) if !space.filled().is_empty() => {}
-                // Whoever does not close in time is left.
+                // Stop waiting if the peer does not close.
                 Poll::Pending => return parting.as_mut().poll(cx).map(Ok),
-                // However it ended: all was said.
+                // EOF or error: all our data has been sent either way.
                 Poll::Ready(_) => return Poll::Ready(Ok(())),
             }
         }
@@ -335,7 +339,7 @@ mod tests {
             .unwrap();
     }
 
-    /// Sends a stream's data and receives as much.
+    /// Sends data on a stream and receives the same amount.
     async fn exchange(mut send: h2::SendStream<Bytes>, mut receive: h2::RecvStream) {
         const SIZE: usize = 2 * 1024 * 1024;
         send.send_data(vec![7; SIZE].into(), true).unwrap();
@@ -420,7 +424,7 @@ mod tests {
                 }
             });
             assert_eq!(turn.await, TURN);
-            // Its pause ends when other tasks had their turn.
+            // The yield ends when other tasks have run.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let rest = async {

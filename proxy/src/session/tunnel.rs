@@ -1,7 +1,7 @@
-//! One client connection inside a session: a stream of HTTP/2 that reads and writes as a connection of its own would.
+//! A tunnel: one client connection as an HTTP/2 stream of a session, with the read and write semantics of a TCP connection.
 //!
-//! The end of a direction is the end of the stream's direction. A stream that breaks is reset, so that nobody takes half an
-//! answer for a whole one.
+//! A half-close maps to END_STREAM. A broken stream is reset, so that a truncated response is never mistaken for a complete
+//! one.
 
 use super::memory_budget::{Counted, Holder};
 use super::migration::CONTINUED;
@@ -29,35 +29,35 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// A client connection that is a stream of a session.
 pub(crate) struct Tunnel {
-    /// Before the stream itself, which it would keep.
+    /// Declared first, so that it is dropped before the stream that it would keep alive.
     counted: Option<Counted>,
     answer: Answer,
     send: SendStream<Bytes>,
-    /// Received, and not taken yet.
+    /// The received chunk that is being read.
     chunk: Bytes,
-    /// What came after it, and the error after that.
+    /// The data after `chunk`, and then the error that followed it.
     stock: Stock,
     broken: Option<h2::Error>,
     has_heard_all: bool,
     has_said_all: bool,
     /// Closed when the frame that ends our direction has left the stream's send queue.
     end_sent: Option<oneshot::Receiver<()>>,
-    /// The far end was there when the stream was opened.
+    /// Whether the peer had sent data shortly before the stream was opened.
     is_heard: bool,
     told: Arc<Told>,
     holder: Holder,
-    /// Its place in a session of ours.
+    /// The stream's permit, in an outbound session.
     seat: Option<Seat>,
-    /// Sent and received so far.
+    /// The bytes sent and received so far.
     moved: (u64, u64),
     spent: Spent,
-    /// By which it can go on elsewhere.
+    /// The ticket with which the stream can migrate.
     ticket: Option<Box<Ticket>>,
-    /// The far end goes on elsewhere with what it says.
+    /// Whether the peer continues its direction on the dedicated connection.
     is_continued: bool,
 }
 
-/// Whether the far end took the connection.
+/// Whether the peer has accepted the stream.
 enum Answer {
     Awaited {
         response: ResponseFuture,
@@ -65,12 +65,12 @@ enum Answer {
         patience: Pin<Box<Sleep>>,
     },
     Taken(RecvStream),
-    /// It did not, and said why.
+    /// The peer refused the stream.
     Refused(Ending),
 }
 
-/// The empty payload of the frame that ends a direction. The HTTP/2 library drops it when it has written the frame, and has no other
-/// way to tell that.
+/// The empty payload of an END_STREAM frame. The HTTP/2 library drops it after writing the frame, which is the only signal
+/// that the frame was written.
 struct EndOfStream {
     _sent: oneshot::Sender<()>,
 }
@@ -82,7 +82,7 @@ impl AsRef<[u8]> for EndOfStream {
 }
 
 impl Tunnel {
-    /// One that was asked for just now.
+    /// Creates the tunnel for a request that was just sent.
     pub(crate) fn asked(
         (response, send): (ResponseFuture, SendStream<Bytes>),
         seat: Seat,
@@ -94,7 +94,8 @@ impl Tunnel {
         Tunnel::new(answer, send, told, holder, Some(seat))
     }
 
-    /// One that a caller opened, and that an application here took. The stock has what came meanwhile.
+    /// Creates the tunnel for a caller's stream that a local application accepted. The buffer has the data received
+    /// meanwhile.
     pub(crate) fn taken(
         (mut receive, stock): (RecvStream, Stock),
         send: SendStream<Bytes>,
@@ -135,47 +136,48 @@ impl Tunnel {
         }
     }
 
-    /// Whether it is a bulk transfer by now.
+    /// Whether the stream has become a bulk transfer.
     pub(super) fn is_bulk(&self) -> bool {
         is_bulk(self.moved.0, self.moved.1)
     }
 
-    /// What the far end knows it by that could continue it, and where that is; once.
+    /// Takes the migration ticket, and the peer to present it to.
     pub(super) fn ticket(&mut self) -> Option<(Ticket, Reached)> {
         let reached = self.seat.as_ref()?.session().reached.clone();
         self.ticket.take().map(|ticket| (*ticket, reached))
     }
 
-    /// Ends what is said here with the word that it goes on elsewhere.
+    /// Ends our direction with the migration trailer.
     pub(super) fn goes_on_elsewhere(&mut self) {
         if !self.has_said_all {
             let mut trailers = HeaderMap::new();
             trailers.insert(CONTINUED, HeaderValue::from_static("1"));
-            // It fails for a stream that was reset, and whoever reads that one hears of it.
+            // This fails for a stream that was reset, and its reader will see the reset.
             self.has_said_all = self.send.send_trailers(trailers).is_ok();
         }
     }
 
-    /// It has little left to hear, which its application does not take: that keeps no other stream out of the session.
+    /// Lets other streams use the session again. Little data is left to receive, and the application is not reading it.
     pub(super) fn rests(&mut self) {
         if let Some(seat) = &mut self.seat {
             seat.rests();
         }
     }
 
-    /// It is a bulk transfer that cannot leave. So new streams go by another session, where its lost packets do not delay them.
+    /// Called for a bulk transfer that cannot migrate. New streams then use another session, where its lost packets do not
+    /// delay them.
     pub(super) fn stays(&self) {
         if let Some(seat) = &self.seat {
             seat.lose();
         }
     }
 
-    /// Whether the far end ended what it says here with that word.
+    /// Whether the peer ended its direction with the migration trailer.
     pub(super) fn is_continued(&self) -> bool {
         self.is_continued
     }
 
-    /// Counts what it moved. No other stream should wait behind a bulk transfer.
+    /// Counts transferred bytes, and marks a bulk transfer so that no other stream waits behind it.
     fn moves(&mut self, sent: usize, received: usize) {
         self.moved.0 += sent as u64;
         self.moved.1 += received as u64;
@@ -186,10 +188,10 @@ impl Tunnel {
         }
     }
 
-    /// Waits until the far end took the connection.
+    /// Waits until the peer has accepted the stream.
     ///
     /// # Errors
-    /// When it did not.
+    /// Fails if the peer refuses the stream or does not respond in time.
     pub(crate) fn poll_taken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (response, since, patience) = match &mut self.answer {
             Answer::Awaited { response, since, patience } => (response, since, patience),
@@ -227,13 +229,14 @@ impl Tunnel {
         Poll::Ready(Ok(()))
     }
 
-    /// Nobody knows whether an application took it. The session takes no others, as it may be dead.
+    /// The error for a stream without a response, which an application may still have accepted. Retires the session, as it
+    /// may be dead.
     fn unanswered(&self) -> io::Error {
         let was_proven = self.seat.as_ref().is_some_and(Seat::lose);
         Ending::Unanswered { was_proven }.into()
     }
 
-    /// Why the stream ended before there was an answer.
+    /// The error for a stream that ended before its response.
     fn untaken(&self, error: &h2::Error) -> io::Error {
         let was_proven = self.seat.as_ref().is_some_and(Seat::lose);
         let is_unseen = error.is_remote()
@@ -245,7 +248,7 @@ impl Tunnel {
         }
     }
 
-    /// Takes what has come out of the HTTP/2 library.
+    /// Moves received data from h2 into the receive buffer.
     fn store(&mut self, cx: &mut Context<'_>) {
         if let Answer::Taken(receive) = &mut self.answer
             && !self.has_heard_all
@@ -262,7 +265,7 @@ impl Tunnel {
         Poll::Ready(self.broke(reset))
     }
 
-    /// What is said of a stream that broke.
+    /// Converts an h2 error of this stream.
     fn broke(&self, error: h2::Error) -> io::Error {
         match (&self.answer, error.is_io()) {
             (Answer::Awaited { .. }, _) => self.untaken(&error),
@@ -291,7 +294,7 @@ impl Drop for Tunnel {
 
 impl Far for Tunnel {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        // It is the session's, which looks after it itself.
+        // The socket belongs to the session, which does its own dead peer detection.
         None
     }
 
@@ -324,7 +327,7 @@ impl Far for Tunnel {
             let _closed = ready!(Pin::new(end_sent).poll(cx));
             self.end_sent = None;
         }
-        // The library has no other word for it: all of its room is free when nothing waits there.
+        // h2 has no flush notification. Full send capacity means that nothing is queued.
         self.send.reserve_capacity(UNSENT);
         while self.send.capacity() < UNSENT {
             let Some(Ok(_)) = ready!(self.send.poll_capacity(cx)) else { break };
@@ -362,7 +365,7 @@ impl AsyncBufRead for Tunnel {
                 break;
             }
             match ready!(receive.poll_data(cx)) {
-                // The frame that ends a direction.
+                // An empty chunk is the frame that ends a direction.
                 Some(Ok(chunk)) if chunk.is_empty() => {}
                 Some(Ok(chunk)) => this.chunk = chunk,
                 Some(Err(error)) => return Poll::Ready(Err(this.broke(error))),
@@ -383,7 +386,7 @@ impl AsyncBufRead for Tunnel {
         this.moves(0, n);
         recv_buffer::consume(&mut this.chunk, n);
         if let Answer::Taken(receive) = &mut this.answer {
-            // It fails for a stream that is gone, and then there is no window to open.
+            // This fails only for a closed stream, which has no window to open.
             let _ = receive.flow_control().release_capacity(n);
         }
     }
@@ -420,7 +423,7 @@ impl AsyncWrite for Tunnel {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The session writes it.
+        // The session's task does the writing.
         Poll::Ready(Ok(()))
     }
 

@@ -1,4 +1,4 @@
-//! Small frames of a session that are written together: one TLS record and one system call for many streams.
+//! Write batching for a session's small frames: one TLS record and one system call for many streams.
 //!
 //! The HTTP/2 library writes and flushes each frame of 256 bytes or more by itself. So a flush here only wakes the session's task
 //! once more, and the bytes go out when that task reads again. They wait for no timer and for no further frame.
@@ -9,21 +9,21 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 
-/// The most that is collected: what one TLS record carries. Larger writes are not copied.
+/// The batch size limit: the payload of one TLS record. Larger writes are not copied.
 const MOST: usize = 16 * 1024;
 
-/// What was written, and not yet passed on. An empty one holds no buffer.
+/// Bytes that were written but not yet passed to the stream. An empty batch holds no buffer.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     buffer: Option<Lent>,
     at: usize,
     end: usize,
-    /// The stream did not take it all, and wakes the task when it has room.
+    /// The stream did not accept all bytes, and will wake the task when it has room.
     is_blocked: bool,
 }
 
 impl Batch {
-    /// Takes bytes for a stream, and says how many.
+    /// Buffers or writes bytes, and returns how many it accepted.
     pub(super) fn poll_write(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -45,7 +45,7 @@ impl Batch {
         Poll::Ready(Ok(length))
     }
 
-    /// Makes sure that everything goes out: now, or by [`Batch::poll_pass`] when the task runs next.
+    /// Ensures that all bytes are sent: now, or by [`WriteBatch::poll_drain`] when the task runs next.
     pub(super) fn poll_flush(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -59,7 +59,7 @@ impl Batch {
         Pin::new(stream).poll_flush(cx)
     }
 
-    /// Passes on what was collected.
+    /// Writes the batch to the stream.
     pub(super) fn poll_pass(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -86,7 +86,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
 
-    /// A stream that takes so many more bytes, and keeps each write by itself.
+    /// A stream that accepts `room` more bytes, and records each write.
     #[derive(Default)]
     struct Narrow {
         room: usize,

@@ -1,7 +1,8 @@
-//! The proof that the kernel leads the pod's connections to this proxy.
+//! The capture self-test: checks that the kernel redirects the pod's connections to this proxy.
 //!
-//! Some networks give a connection another target before the kernel's rules see it, and nobody would notice. So the proxy connects to a
-//! Service as the application does. The rules leave out what the proxy sends, but for what comes from the one port that the proof uses.
+//! Some networks rewrite a connection's destination before the redirect rules see it, and the bypass would go unnoticed. So
+//! the proxy connects to a Service as the application does. The rules exclude the proxy's own traffic, except from the
+//! test's source port.
 
 use crate::io::linger::reset_on_drop;
 use crate::telemetry::metrics::Metrics;
@@ -15,25 +16,25 @@ use tokio::net::TcpSocket;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-/// How long the connection may be on its way: it does not leave the pod.
+/// Timeout for the test connection, which does not leave the pod.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is made: a cluster's network changes seldom.
+/// Interval between tests. A cluster's network rarely changes.
 const HOURLY: Duration = Duration::from_secs(3600);
-/// When it is made again where nothing is proved yet.
+/// The delay before an inconclusive test is repeated.
 const AGAIN: Duration = Duration::from_secs(10);
-/// So many failures in a row count: one may be that of a busy node.
+/// Consecutive failures before a bypass is reported. A single one may be due to a busy node.
 const FAILURES: u32 = 3;
 
-/// What is wrong where it never comes back.
+/// The message when test connections never arrive.
 const GAP: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network leads them elsewhere \
                    first: with Cilium, set socketLB.hostNamespaceOnly=true; else set the annotation sealane.dev/capture: explicit, \
                    and call imports by sealane.dev/outbound";
 
-/// From which port it is made, and to which Service.
+/// The source port and the Service address of the capture test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trial {
     from: NonZeroU16,
-    /// `None` where the pod's environment did not have one: that must not keep the proxy from starting.
+    /// `None` if the pod's environment had no valid address. The proxy must start anyway.
     to: Option<SocketAddr>,
 }
 
@@ -52,20 +53,20 @@ impl FromStr for Trial {
     }
 }
 
-/// What is known of it.
+/// The state of the capture test.
 #[derive(Debug, Default)]
 pub(crate) struct Proof {
-    /// The port of the connection that is on its way, or 0.
+    /// The source port of the test connection in flight, or 0.
     under_way: AtomicU16,
     back: Notify,
     gap: watch::Sender<&'static str>,
 }
 
 impl Proof {
-    /// Whether a captured connection is the one that was on its way. It has done its work then.
+    /// Whether a captured connection is the test connection. If so, the test has succeeded.
     pub(crate) fn is_back(&self, from: SocketAddr) -> bool {
         let (port, order) = (from.port(), Ordering::Relaxed);
-        // All captured connections come by here, and nearly all are the application's.
+        // This runs for every captured connection, and nearly all are the application's.
         let is_back = self.under_way.load(order) == port
             && self.under_way.compare_exchange(port, 0, order, order).is_ok();
         if is_back {
@@ -74,12 +75,12 @@ impl Proof {
         is_back
     }
 
-    /// Why the pod's connections do not come here; empty while they do, and while that is not known.
+    /// Why the pod's connections bypass the proxy; empty if they do not, or if that is unknown.
     pub(crate) fn gap(&self) -> &'static str {
         *self.gap.borrow()
     }
 
-    /// Is told when that changes.
+    /// Subscribes to changes of the result.
     pub(crate) fn news(&self) -> watch::Receiver<&'static str> {
         self.gap.subscribe()
     }
@@ -91,7 +92,8 @@ impl Proof {
         }
     }
 
-    /// Whether one connection came back; `None` where none could be made, as while the application has the port.
+    /// Runs one test, and returns whether the connection arrived; `None` if it could not start, as while the application
+    /// uses the port.
     async fn attempt(&self, from: NonZeroU16, to: SocketAddr) -> Option<bool> {
         let (socket, any) = match to {
             SocketAddr::V4(_) => (TcpSocket::new_v4(), IpAddr::from(Ipv4Addr::UNSPECIFIED)),
@@ -102,19 +104,19 @@ impl Proof {
         self.under_way.store(from.get(), Ordering::Relaxed);
         let trip = async {
             let Ok(stream) = socket.connect(to).await else { return };
-            // The port is free again at once, and whoever else was reached hears no more.
+            // A reset frees the port at once, and ends the connection if it reached a real Service.
             reset_on_drop(&stream);
             while self.under_way.load(Ordering::Relaxed) != 0 {
                 self.back.notified().await;
             }
         };
-        // Late or not, what counts is whether it came.
+        // Ignore the timeout: only the arrival counts.
         let _ = timeout(PATIENCE, trip).await;
         Some(self.under_way.swap(0, Ordering::Relaxed) == 0)
     }
 }
 
-/// Looks for it once the proxy serves, and every hour.
+/// Runs the test at startup, and then every hour.
 pub(crate) async fn keep(metrics: Arc<Metrics>, trial: Trial) {
     let Some(to) = trial.to else { return };
     let (proof, mut failures) = (&metrics.proof, 0);

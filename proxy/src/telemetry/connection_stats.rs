@@ -1,8 +1,7 @@
-//! What connections to services experience, counted for the agent: how many were made and how long callers waited for them, what
-//! they moved, and what failed, where and why.
+//! Connection stats for the agent: connection counts, connect latency, bytes, and failures with their location and reason.
 //!
-//! Law: a connection is counted by the proxies at its two ends. A gateway that leads it on counts only what fails there, because
-//! nobody else knows that. Probes, and connections that name no service of the configuration, do not count.
+//! Invariant: a connection is counted by the proxies at its two ends. A forwarding gateway counts only its own failures,
+//! which no other proxy sees. Probes and connections to unknown services are not counted.
 
 mod failure;
 mod hang_detection;
@@ -18,19 +17,19 @@ use sealane_core::name::{ClusterName, ServiceKey};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Who is connected with whom.
+/// The labels under which a connection is counted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pair<'a> {
-    /// What the connection is to this proxy.
+    /// The direction, relative to this proxy.
     pub(crate) direction: Direction,
-    /// The service.
+    /// The called service.
     pub(crate) service: &'a ServiceKey,
-    /// The cluster at the other end, where that is known.
+    /// The cluster at the other end, if known.
     pub(crate) cluster: Option<&'a ClusterName>,
 }
 
 impl Pair<'_> {
-    /// At which end this proxy is; `None` where it is at none that counts.
+    /// The end at which this proxy is; `None` if it does not count the connection.
     fn end(self) -> Option<Side> {
         match self.direction {
             Direction::Outbound => Some(Side::Calling),
@@ -39,13 +38,13 @@ impl Pair<'_> {
         }
     }
 
-    /// Who tells of a failure.
+    /// The side for which this proxy reports a failure.
     fn witness(self) -> Option<Side> {
-        // A gateway is of the called cluster.
+        // A gateway belongs to the called cluster.
         self.end().or((self.direction == Direction::Gateway).then_some(Side::Called))
     }
 
-    /// Nothing of it yet.
+    /// An empty traffic entry for this key.
     fn traffic(self) -> Option<Traffic> {
         Some(Traffic::none(Some(self.service.clone()), self.end()?, self.cluster.cloned()))
     }
@@ -57,20 +56,20 @@ struct Counts {
     failures: Failures,
 }
 
-/// The counts since the agent was told last, and those since the proxy began, which are metrics.
+/// The counts since the last report to the agent, and the totals since startup for the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Experience {
     counts: Mutex<Counts>,
     totals: Arc<Mutex<Totals>>,
 }
 
-/// After a panic at most one count is missing.
+/// Locks the counters and ignores poisoning: after a panic at most one count is missing.
 fn lock<T>(counts: &Mutex<T>) -> MutexGuard<'_, T> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Experience {
-    /// None yet; the totals go where they are read, too.
+    /// Creates empty stats that also add to the shared `totals`.
     pub(crate) fn new(totals: Arc<Mutex<Totals>>) -> Self {
         Experience { counts: Mutex::default(), totals }
     }
@@ -80,7 +79,7 @@ impl Experience {
         lock(&self.totals).add(traffic);
     }
 
-    /// A connection was made. Whoever called has waited for so long.
+    /// Counts an established connection and its connect latency.
     pub(crate) fn made(&self, pair: Pair<'_>, waited: Duration) {
         let Some(mut traffic) = pair.traffic() else { return };
         traffic.connections = 1;
@@ -90,22 +89,22 @@ impl Experience {
         self.count(&traffic);
     }
 
-    /// A connection moved bytes: so many into TLS, and so many out of it.
+    /// Counts the bytes sent into TLS and received from it.
     pub(crate) fn moved(&self, pair: Pair<'_>, (sent, received): (u64, u64)) {
-        // This is asked of every open connection, and most are idle.
+        // This runs for every open connection, and most are idle.
         if (sent, received) == (0, 0) {
             return;
         }
         let Some(traffic) = pair.traffic() else { return };
         let (sent, received) = match traffic.side {
             Side::Calling => (sent, received),
-            // What comes out of TLS goes to the application.
+            // Bytes from TLS go to the application.
             Side::Called => (received, sent),
         };
         self.count(&Traffic { sent, received, ..traffic });
     }
 
-    /// A connection failed, at each of these places. Time is any number of milliseconds that only grows.
+    /// Counts a failed connection, with one failure for each endpoint tried. `now` is monotonic milliseconds.
     pub(crate) fn failed(&self, pair: Pair<'_>, failures: &[Failure], now: u64) {
         let Some(side) = pair.witness().filter(|_| !failures.is_empty()) else { return };
         if let Some(traffic) = pair.traffic() {
@@ -128,7 +127,7 @@ impl Experience {
         }
     }
 
-    /// What was counted since this was asked last.
+    /// Takes the counts since the last call.
     pub(crate) fn take(&self, now: u64) -> (Vec<summary::Failure>, Vec<Traffic>) {
         let Counts { traffic, mut failures } = std::mem::take(&mut *lock(&self.counts));
         (failures.told(now), traffic.iter().cloned().collect())

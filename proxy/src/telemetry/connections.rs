@@ -1,7 +1,7 @@
-//! The record of connections: who talked to whom, by what path, and how it ended. Bounded: the last 256, and apart from them the
-//! last 16 probes, which come all the time.
+//! The connection log: the peers, path and result of each connection. It keeps the last 256 connections, and separately the
+//! last 16 probes, which are frequent.
 //!
-//! The identities in an entry are those of that connection's certificates, never of the configuration.
+//! The identities in a record come from that connection's certificates, never from the configuration.
 
 mod dump;
 
@@ -23,38 +23,38 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The most entries kept.
+/// Capacity of the ring of connection records.
 pub(crate) const KEPT: usize = 256;
 
-/// The most probes kept.
+/// Capacity of the ring of probe records.
 const PROBES: usize = 16;
 
-/// Why a connection must end that could go on.
+/// Why a working connection is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Over {
-    /// In words.
+    /// The reason as text.
     pub(crate) why: &'static str,
-    /// What it counts as where the connection was let in.
+    /// The failure reason in the stats of the proxy that accepted the connection.
     pub(crate) reason: summary::Reason,
 }
 
 impl Over {
-    /// The caller's right ended.
+    /// The caller is no longer authorized.
     const fn right(why: &'static str) -> Self {
         Over { why, reason: summary::Reason::NotAllowed }
     }
 }
 
-/// Why a connection ended that was let in once.
+/// The export that authorized the connection is gone.
 pub(crate) const REVOKED: Over = Over::right("the service is no longer exported to the caller's cluster");
 
-/// Why a connection ended that access policies let in once.
+/// Access policies no longer allow the caller.
 pub(crate) const BARRED: Over = Over::right("the pod's access policies do not let the caller in any more");
 
-/// Why a connection ended whose other end belonged to a member.
+/// The peer's cluster has left the federation.
 const REMOVED: Over = Over::right("the peer's cluster was removed");
 
-/// The word that a connection must end, with the reason.
+/// Signals that a connection must be terminated, and why.
 #[derive(Debug, Default)]
 pub(crate) struct Revoked {
     why: OnceLock<Over>,
@@ -62,7 +62,7 @@ pub(crate) struct Revoked {
 }
 
 impl Revoked {
-    /// Ends the connection; says whether nothing had ended it before. The first reason counts.
+    /// Terminates the connection. Returns whether this is the first revocation; the first reason is kept.
     pub(crate) fn tell(&self, why: Over) -> bool {
         let is_first = self.why.set(why).is_ok();
         self.told.cancel();
@@ -75,30 +75,30 @@ impl Revoked {
     }
 }
 
-/// What is known of a connection besides its bytes.
+/// The metadata of a connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
-    /// The service, where it named one of ours.
+    /// The service, if the connection named a configured one.
     pub(crate) service: Option<ServiceKey>,
-    /// The server name that was asked for.
+    /// The requested TLS server name.
     pub(crate) sni: Option<String>,
     /// The identity that we presented.
     pub(crate) local: Option<SpiffeId>,
-    /// The identity that the peer proved.
+    /// The peer's verified identity.
     pub(crate) peer: Option<SpiffeId>,
     /// The peer's cluster.
     pub(crate) cluster: Option<ClusterName>,
-    /// How it travels.
+    /// The kind of path that the connection takes.
     pub(crate) route: Option<Route>,
-    /// Where it went on to.
+    /// The upstream address.
     pub(crate) upstream: Option<String>,
-    /// The application that it reached here.
+    /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
-    /// How it ended, and why.
+    /// The result, its reason, and the end time.
     pub(crate) end: Option<(Verdict, String, Millis)>,
 }
 
-/// One connection.
+/// The record of one connection.
 #[derive(Debug)]
 struct Entry {
     number: u64,
@@ -108,33 +108,33 @@ struct Entry {
     began: Instant,
     made: AtomicBool,
     traffic: Traffic,
-    /// The bytes that were counted for the agent already: sent and received.
+    /// The sent and received bytes that are already included in the stats for the agent.
     counted: [AtomicU64; 2],
-    /// It was counted as one that the application does not answer.
+    /// Whether the connection was already counted as unanswered by the application.
     unanswered: AtomicBool,
     facts: Mutex<Facts>,
     revoked: Arc<Revoked>,
 }
 
 impl Entry {
-    /// Counts for the agent, where the connection is one to a service.
+    /// Calls `count` to update the agent's stats, if the connection is to a service.
     fn count(&self, facts: &Facts, count: impl FnOnce(Pair<'_>)) {
         if let Some(service) = &facts.service {
             count(Pair { direction: self.direction, service, cluster: facts.cluster.as_ref() });
         }
     }
 
-    /// The bytes that it moved since this was asked last.
+    /// The bytes sent and received since the last call.
     fn moved(&self) -> (u64, u64) {
         let (sent, received) = self.traffic.so_far();
-        // Whoever asks at the same time gets the rest: nothing is counted twice.
+        // `fetch_max` ensures that concurrent calls count no byte twice.
         let since = |counted: &AtomicU64, now: u64| now - counted.fetch_max(now, Ordering::Relaxed).min(now);
         let [before_sent, before_received] = &self.counted;
         (since(before_sent, sent), since(before_received, received))
     }
 
-    /// The application here that never answered on this connection, and has not noticed for long that the caller ended its side.
-    /// While the caller waits, it may have asked for what has not happened yet.
+    /// The local application, if it never responded on this connection and has long ignored the caller's EOF. Without an
+    /// EOF, the caller may just be long-polling.
     fn waits_for(&self, now: u64) -> Option<SocketAddr> {
         let (answered, asked) = self.traffic.so_far();
         let since = self.traffic.eof_at().filter(|_| answered == 0 && asked > 0)?;
@@ -142,14 +142,14 @@ impl Entry {
     }
 }
 
-/// The last connections of a kind.
+/// A bounded ring of recent connection records.
 #[derive(Debug, Default)]
 struct Ring(VecDeque<Arc<Entry>>);
 
 impl Ring {
     fn push(&mut self, entry: Arc<Entry>, kept: usize) {
         if self.0.len() >= kept {
-            // A finished one goes first: an open connection is worth more than the memory of a closed one.
+            // Evict a finished connection first: records of open ones are more useful.
             let oldest = self.0.iter().take(32).position(|e| lock(&e.facts).end.is_some()).unwrap_or(0);
             self.0.remove(oldest);
         }
@@ -157,26 +157,26 @@ impl Ring {
     }
 }
 
-/// An open connection, as it is seen by whoever decides how long it may go on.
+/// An open connection, as the revocation check sees it.
 #[derive(Debug)]
 pub(crate) struct Open {
-    /// Its number.
+    /// The connection's sequence number.
     pub(crate) number: u64,
-    /// What it is to this proxy.
+    /// The direction, relative to this proxy.
     pub(crate) direction: Direction,
-    /// Where it comes from.
+    /// The source address.
     pub(crate) from: SocketAddr,
-    /// The service, where it named one of ours.
+    /// The service, if the connection named a configured one.
     pub(crate) service: Option<ServiceKey>,
-    /// The identity that the peer proved, once it did.
+    /// The peer's identity, once verified.
     pub(crate) peer: Option<SpiffeId>,
-    /// The application that it reached here, once it did.
+    /// The local application, once connected.
     pub(crate) application: Option<SocketAddr>,
-    /// Told when it must end.
+    /// The signal that terminates the connection.
     pub(crate) revoked: Arc<Revoked>,
 }
 
-/// The last connections, and the counters that outlive them.
+/// The recent connections, and the counters that outlive them.
 #[derive(Debug)]
 pub(crate) struct Connections {
     metrics: Arc<Metrics>,
@@ -185,17 +185,17 @@ pub(crate) struct Connections {
     next: AtomicU64,
     ring: Mutex<Ring>,
     probes: Mutex<Ring>,
-    /// Those that have not ended, however many.
+    /// All open connections, without a limit.
     open: Mutex<BTreeMap<u64, Arc<Entry>>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A poisoned record is still a record: nothing is half-changed under these locks.
+    // Ignore poisoning: no update under these locks can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Connections {
-    /// None yet.
+    /// Creates an empty log.
     pub(crate) fn new(metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Connections {
             experience: Experience::new(Arc::clone(&metrics.services)),
@@ -208,7 +208,7 @@ impl Connections {
         })
     }
 
-    /// A connection began.
+    /// Records a new connection.
     pub(crate) fn begin(
         self: &Arc<Self>,
         direction: Direction,
@@ -239,7 +239,7 @@ impl Connections {
         Connection { entry, connections: Arc::clone(self), active }
     }
 
-    /// Those that have not ended.
+    /// Lists the open connections.
     pub(crate) fn open(&self) -> Vec<Open> {
         let entries: Vec<Arc<Entry>> = lock(&self.open).values().cloned().collect();
         let open = |entry: Arc<Entry>| {
@@ -257,7 +257,7 @@ impl Connections {
         entries.into_iter().map(open).collect()
     }
 
-    /// The entries, oldest first.
+    /// The logged connections, oldest first.
     pub(crate) fn dump(&self) -> Vec<Shown> {
         let mut entries: Vec<Arc<Entry>> = lock(&self.ring).0.iter().cloned().collect();
         entries.extend(lock(&self.probes).0.iter().cloned());
@@ -265,13 +265,12 @@ impl Connections {
         entries.iter().map(|e| Shown::of(e)).collect()
     }
 
-    /// Counts what failed for the agent, where there is no connection on record that could fail.
+    /// Counts a failure in the agent's stats that has no connection record.
     pub(crate) fn failed(&self, direction: Direction, service: &ServiceKey, failure: Failure) {
         self.experience.failed(Pair { direction, service, cluster: None }, &[failure], now_ms());
     }
 
-    /// What connections experienced since this was asked last: what failed, and what was made and moved. Open ones are counted as
-    /// far as they are.
+    /// Takes the failures and traffic counted since the last call, including the bytes of open connections.
     pub(crate) fn experienced(&self) -> (Vec<summary::Failure>, Vec<summary::Traffic>) {
         self.experienced_until(now_ms())
     }
@@ -285,7 +284,7 @@ impl Connections {
         self.experience.take(now)
     }
 
-    /// Counts what a connection moved since this was asked last.
+    /// Adds a connection's new bytes to the stats.
     fn moved(&self, entry: &Entry, facts: &Facts) {
         let moved = entry.moved();
         if let Some(application) = facts.application.filter(|_| moved.0 > 0) {
@@ -294,7 +293,7 @@ impl Connections {
         entry.count(facts, |pair| self.experience.moved(pair, moved));
     }
 
-    /// Counts the connections that wait for an application that hangs, each once.
+    /// Counts each connection that waits for a hung application, once.
     fn unanswered(&self, entries: &[Arc<Entry>], now: u64) {
         let waiting = entries.iter().filter_map(|entry| Some((entry.waits_for(now)?, entry)));
         let waiting: Vec<(SocketAddr, &Arc<Entry>)> = waiting.collect();
@@ -308,7 +307,7 @@ impl Connections {
     }
 }
 
-/// A connection in progress; its end is recorded when this is finished or dropped.
+/// A handle to an open connection. Finishing or dropping it records the end.
 #[derive(Debug)]
 pub(crate) struct Connection {
     entry: Arc<Entry>,
@@ -317,22 +316,22 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Its bytes.
+    /// The connection's byte counters.
     pub(crate) fn traffic(&self) -> &Traffic {
         &self.entry.traffic
     }
 
-    /// What ends it when its right is over.
+    /// The signal that fires when the connection's authorization is revoked.
     pub(crate) fn revoked(&self) -> Arc<Revoked> {
         Arc::clone(&self.entry.revoked)
     }
 
-    /// Notes what became known.
+    /// Updates the connection's metadata.
     pub(crate) fn note(&self, note: impl FnOnce(&mut Facts)) {
         note(&mut lock(&self.entry.facts));
     }
 
-    /// Both ends are connected. Only the first time counts.
+    /// Records that both ends are connected. Only the first call counts.
     pub(crate) fn made(&self) {
         let Connection { entry, connections, .. } = self;
         if !entry.made.swap(true, Ordering::Relaxed) {
@@ -341,7 +340,7 @@ impl Connection {
         }
     }
 
-    /// Waits until it must end: its peer's cluster was removed, or something else ended it. Says which.
+    /// Waits until the peer's cluster is removed or the connection is revoked, and returns the reason.
     pub(crate) async fn over(&self, gone: &CancellationToken) -> Over {
         tokio::select! {
             () = gone.cancelled() => REMOVED,
@@ -349,7 +348,7 @@ impl Connection {
         }
     }
 
-    /// Waits until its right is over, or for what else ends it.
+    /// Waits until the connection is revoked, or `other` returns an error.
     pub(crate) async fn or_revoked(&self, other: impl Future<Output = io::Error>) -> io::Error {
         tokio::select! {
             error = other => error,
@@ -357,12 +356,12 @@ impl Connection {
         }
     }
 
-    /// It ended, and nothing failed.
+    /// Records an end without a failure.
     pub(crate) fn end(self, verdict: Verdict, reason: impl Into<String>) {
         self.record(verdict, reason.into(), &[]);
     }
 
-    /// It failed, at each of these places.
+    /// Records a failed connection, with one failure for each endpoint tried.
     pub(crate) fn fail(self, verdict: Verdict, reason: impl Into<String>, failures: &[Failure]) {
         self.record(verdict, reason.into(), failures);
     }

@@ -1,4 +1,4 @@
-//! What the proxy counts. Labels come from enums and from services of the configuration, never from a stranger.
+//! The proxy's metrics. Labels come from enums and configured services, never from unauthenticated input.
 
 use crate::authz::audit::Judged;
 use crate::telemetry::capture_check::Proof;
@@ -14,25 +14,25 @@ use sealane_core::name::ServiceKey;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What a connection is to this proxy.
+/// The direction of a connection, relative to this proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Direction {
-    /// An application of ours dials an import.
+    /// A local application calls an import.
     Outbound,
-    /// A peer dials an application of ours.
+    /// A peer calls a local application.
     Inbound,
     /// A peer's connection passes through, encrypted.
     Gateway,
-    /// A captured connection that is no import.
+    /// A captured connection that is not to an import.
     Passthrough,
-    /// A caller without a proxy reaches an application of ours.
+    /// A plaintext caller reaches a local application.
     Plain,
-    /// A peer asks whether we live.
+    /// A liveness probe, or a test call.
     Probe,
 }
 
 impl Direction {
-    /// The word in dumps.
+    /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Direction::Outbound => "outbound",
@@ -45,18 +45,18 @@ impl Direction {
     }
 }
 
-/// How the bytes of a connection travel.
+/// The path that a connection takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Route {
-    /// Straight to the endpoint.
+    /// The connection goes directly to the endpoint.
     Direct,
-    /// By way of a gateway.
+    /// Through a gateway.
     Gateway,
-    /// To an endpoint's inbound proxy, spliced.
+    /// The connection is spliced to an endpoint's inbound proxy.
     Spliced,
-    /// Ended here.
+    /// TLS is terminated here.
     Terminated,
-    /// Nowhere: it was refused.
+    /// No path: the connection was refused.
     None,
 }
 
@@ -65,14 +65,14 @@ pub(crate) enum Route {
 pub(crate) enum Verdict {
     /// Both sides closed.
     Closed,
-    /// It broke.
+    /// The connection failed.
     Failed,
-    /// It was not admitted, or nothing could serve it.
+    /// It was not authorized, or no endpoint could serve it.
     Refused,
 }
 
 impl Route {
-    /// The word in dumps.
+    /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Route::Direct => "direct",
@@ -85,7 +85,7 @@ impl Route {
 }
 
 impl Verdict {
-    /// The word in dumps.
+    /// The label in dumps and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Verdict::Closed => "closed",
@@ -165,14 +165,14 @@ pub(crate) struct Metrics {
     pub(crate) ejections: Counter,
     /// The version of the configuration in use.
     pub(crate) config_version: Gauge,
-    /// When our certificate ends, in seconds since 1970.
+    /// When our certificate expires, in seconds since 1970.
     pub(crate) certificate_expiry: Gauge,
     certificate_expired: Gauge,
-    /// 1 while the agent's stream is up.
+    /// 1 while the config stream from the agent is connected.
     pub(crate) agent_connected: Gauge,
-    /// Whom access policies do not name.
+    /// The calls that violate access policies.
     pub(crate) judged: Judged,
-    /// Whether the pod's connections come to the proxy.
+    /// Whether the pod's connections are captured.
     pub(crate) proof: Proof,
     /// Sessions with other proxies, and their streams.
     pub(crate) sessions: Counts,
@@ -181,7 +181,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// All of them, at zero.
+    /// Creates and registers all metrics.
     pub(crate) fn new() -> Self {
         let mut metrics = Metrics {
             registry: Registry::with_prefix("sealane_proxy"),
@@ -248,13 +248,13 @@ impl Metrics {
         metrics
     }
 
-    /// The exposition text.
+    /// Encodes the metrics in the OpenMetrics text format.
     pub(crate) fn text(&self) -> String {
         let now = i64::try_from(sealane_trust::clock::now().0 / 1000).unwrap_or(i64::MAX);
         let end = self.certificate_expiry.get();
         self.certificate_expired.set(i64::from(end != 0 && end < now));
         let mut text = String::new();
-        // Connections wait for this lock, so nothing is written under it.
+        // Connections wait for this lock, so copy the totals and format them outside it.
         let services = self.services.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let written = encode_registry(&mut text, &self.registry).and_then(|()| {
             text.push_str(&services.text("sealane_proxy"));
@@ -275,12 +275,12 @@ impl Metrics {
         (of(FlowWay::Sent), of(FlowWay::Received))
     }
 
-    /// A connection began; the gauge to lower when it ends.
+    /// The gauge of open connections in a direction.
     pub(crate) fn active(&self, direction: Direction) -> Gauge {
         self.active.get_or_create(&Of { direction }).clone()
     }
 
-    /// A connection ended.
+    /// Counts a connection that ended.
     pub(crate) fn ended(
         &self,
         direction: Direction,
@@ -291,18 +291,18 @@ impl Metrics {
         self.ended.get_or_create(&Ended { direction, service: label(service), route, verdict }).inc();
     }
 
-    /// A connection was dropped before it named a service.
+    /// Counts a connection that was rejected before it named a service.
     pub(crate) fn turned_away(&self, reason: &'static str) {
         self.turned_away.get_or_create(&RefusedBy { reason }).inc();
     }
 
-    /// A probe answered, or did not.
+    /// Records the result of a probe.
     pub(crate) fn probed(&self, cluster: &str, address: &str, up: bool) {
         let of = ProbeOf { cluster: cluster.to_owned(), address: address.to_owned() };
         self.probes_up.get_or_create(&of).set(i64::from(up));
     }
 
-    /// A cluster's probe address is no more.
+    /// Removes the series of a probe address that is gone.
     pub(crate) fn forget_probe(&self, cluster: &str, address: &str) {
         self.probes_up.remove(&ProbeOf { cluster: cluster.to_owned(), address: address.to_owned() });
     }

@@ -1,4 +1,4 @@
-//! How many sessions and streams there are. The streams count among the connections as well, where their bytes are.
+//! Metrics for sessions and streams. Streams also count in the connection metrics, which have their bytes.
 
 use crate::telemetry::metrics::Direction;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -12,7 +12,7 @@ struct Of {
     direction: Direction,
 }
 
-/// The counters.
+/// The session and stream metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     sessions: Family<Of, Gauge>,
@@ -21,7 +21,7 @@ pub(crate) struct Counts {
     moved: Family<Of, Counter>,
 }
 
-/// One that is open until this is dropped.
+/// Increments a gauge until dropped.
 #[derive(Debug)]
 pub(crate) struct Open(Gauge);
 
@@ -40,7 +40,7 @@ impl Drop for Open {
 }
 
 impl Counts {
-    /// Shows them among the proxy's metrics.
+    /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("sessions_active", "Sessions with other proxies open now", self.sessions.clone());
         registry.register(
@@ -56,29 +56,29 @@ impl Counts {
         );
     }
 
-    /// A session began.
+    /// Counts a new session.
     pub(crate) fn session(&self, direction: Direction) -> Open {
         self.opened.get_or_create(&Of { direction }).inc();
         Open::new(&self.sessions, direction)
     }
 
-    /// A stream began.
+    /// Counts a new stream.
     pub(crate) fn stream(&self, direction: Direction) -> Open {
         Open::new(&self.streams, direction)
     }
 
-    /// A stream goes on by a connection of its own.
+    /// Counts a stream that migrated to a dedicated connection.
     pub(crate) fn moved(&self, direction: Direction) {
         self.moved.get_or_create(&Of { direction }).inc();
     }
 
-    /// How many streams did so.
+    /// The number of migrated streams.
     #[cfg(test)]
     pub(crate) fn all_moved(&self, direction: Direction) -> u64 {
         self.moved.get_or_create(&Of { direction }).get()
     }
 
-    /// The sessions of a direction that are open, and their streams.
+    /// The numbers of open sessions and streams in a direction.
     pub(crate) fn open(&self, direction: Direction) -> (i64, i64) {
         let of = |family: &Family<Of, Gauge>| family.get_or_create(&Of { direction }).get();
         (of(&self.sessions), of(&self.streams))

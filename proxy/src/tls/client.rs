@@ -1,4 +1,4 @@
-//! The side that dials: connected means that the handshake finished with one of exactly the identities expected.
+//! The TLS client. A dial succeeds only when the handshake has finished with one of the expected identities.
 
 use crate::balance::address_health::AddressHealth;
 use crate::balance::{Health, reprobe, retry};
@@ -28,12 +28,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Why nobody is dialled where each local port has a connection to that address already.
+/// The message for ephemeral port exhaustion.
 const NO_PORT: &str = "all local ports for connections to it are in use: widen net.ipv4.ip_local_port_range";
-/// The most addresses of a gateway's DNS name that are tried.
+/// The maximum number of addresses tried for a gateway's DNS name.
 const MAX_RESOLVED: usize = 32;
 
-/// A configuration that accepts one of these identities, by the roots of their trust domain, and nobody else.
+/// A client configuration that accepts only these identities, verified by the roots of their trust domain.
 pub(crate) fn config(
     identity: &Identity,
     bundle: Bundle,
@@ -44,22 +44,23 @@ pub(crate) fn config(
     sealane_trust::tls::client_config(Some(identity), Arc::new(policy), answerer.protocols())
 }
 
-/// The same configuration under another identity. That costs less than to find one that was kept: all that is large is shared.
+/// The same configuration with another client identity. Cloning is cheaper than a cache lookup, since all large parts are
+/// shared.
 pub(crate) fn as_whom(config: &rustls::ClientConfig, identity: &Identity) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.client_auth_cert_resolver = Arc::new(identity.clone());
     Arc::new(config)
 }
 
-/// The same configuration for a connection that is to be by itself.
+/// The same configuration for a dedicated connection.
 pub(crate) fn single(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
     Arc::new(config)
 }
 
-/// The same configuration for a connection that is to continue a stream. It offers a single connection, too: released gateways
-/// lead on nobody who does not.
+/// The same configuration for a stream migration. It also offers the plain protocol, because released gateways forward only
+/// callers that do.
 pub(crate) fn continuing(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
@@ -67,37 +68,37 @@ pub(crate) fn continuing(config: &rustls::ClientConfig) -> Arc<rustls::ClientCon
     Arc::new(config)
 }
 
-/// A dial that failed.
+/// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The name did not resolve.
     #[error("cannot find the address of {address}: {}", why(.source))]
     Resolve {
-        /// What was looked up.
+        /// The name that was looked up.
         address: String,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// No TCP connection.
+    /// The TCP connect failed.
     #[error("cannot connect to {address}: {}", why(.source))]
     Connect {
-        /// Where to.
+        /// The dialled address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// No handshake, or with the wrong peer.
+    /// The TLS handshake failed, or the peer has the wrong identity.
     #[error("the TLS handshake with {address} failed: {}", why(.source))]
     Handshake {
-        /// With whom.
+        /// The dialled address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
 }
 
 impl DialError {
-    /// Whether this side lacked what it takes to dial: the place is not to blame.
+    /// Whether the cause is local resource exhaustion, which does not count against the endpoint.
     pub(crate) fn is_ours(&self) -> bool {
         let (DialError::Resolve { source, .. }
         | DialError::Connect { source, .. }
@@ -105,7 +106,7 @@ impl DialError {
         retry::is_ours(source)
     }
 
-    /// Whether the far side says that the name is not served there: the place itself is not to blame.
+    /// Whether the peer does not serve the requested name, which does not count against its address.
     pub(crate) fn is_unrecognized(&self) -> bool {
         matches!(self, DialError::Handshake { source, .. }
             if alert_of(source) == Some(rustls::AlertDescription::UnrecognisedName))
@@ -115,7 +116,7 @@ impl DialError {
 /// Opens a TCP connection, marked as the proxy's own. Only the kernel's timeout applies, as it does without the mesh.
 ///
 /// # Errors
-/// When the connection is refused, or the kernel gives up.
+/// Fails if the connection is refused, or the kernel times out.
 pub(crate) async fn connect(address: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
     let socket = match address {
         SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4(),
@@ -132,13 +133,13 @@ pub(crate) async fn connect(address: SocketAddr, mark: Option<u32>) -> io::Resul
 /// Opens a TCP connection to another proxy.
 ///
 /// # Errors
-/// When the connection is refused, or after [`PROXY_CONNECT_TIMEOUT`].
+/// Fails if the connection is refused, or after [`PROXY_CONNECT_TIMEOUT`].
 pub(crate) async fn connect_to_proxy(address: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
     timeout(PROXY_CONNECT_TIMEOUT, connect(address, mark)).await?
 }
 
-/// Of an address that no way leads to (IPv6 on a machine without it) the kernel says the same as of local ports that are used up.
-/// Only the latter is no fault of the place.
+/// The kernel reports `EADDRNOTAVAIL` both for an unroutable address (IPv6 on a host without it) and for port exhaustion.
+/// Only the latter is a local fault.
 fn told_apart(address: SocketAddr, error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::AddrNotAvailable {
         return error;
@@ -152,10 +153,10 @@ fn told_apart(address: SocketAddr, error: io::Error) -> io::Error {
 /// A finished handshake, the address that answered, and how long its TCP connection took.
 pub(crate) type Connected = (ClientStream, SocketAddr, Duration);
 
-/// Dials once, without earlier knowledge of the addresses.
+/// Dials once, without health state for the addresses.
 ///
 /// # Errors
-/// When that fails or takes more than 5 s in all.
+/// Fails if the dial fails or takes more than 5 s in total.
 pub(crate) async fn dial(
     place: &GatewayAddress,
     name: &rustls::pki_types::ServerName<'static>,
@@ -171,11 +172,11 @@ pub(crate) async fn dial(
 /// The settings for connecting to another proxy and finishing the handshake.
 #[derive(Debug, Clone)]
 pub(crate) struct Dialer {
-    /// The SNI.
+    /// The TLS server name (SNI) to send.
     pub(crate) name: rustls::pki_types::ServerName<'static>,
     /// The TLS configuration.
     pub(crate) tls: Arc<rustls::ClientConfig>,
-    /// The mark of the socket.
+    /// The socket mark.
     pub(crate) mark: Option<u32>,
     /// Whether addresses of this machine in DNS answers are ignored.
     pub(crate) on_kubernetes: bool,
@@ -189,7 +190,7 @@ impl Dialer {
     /// Dials an address, or all addresses of a name.
     ///
     /// # Errors
-    /// When no handshake has succeeded by the deadline.
+    /// Fails if no handshake has succeeded by the deadline.
     pub(crate) async fn dial(
         &self,
         place: &GatewayAddress,
@@ -204,7 +205,7 @@ impl Dialer {
         }
     }
 
-    /// Hedges over the cached addresses, and then over those that a refresh has added.
+    /// Dials a DNS name with hedged attempts: first the cached addresses, then any that a refresh added.
     async fn dial_name(
         &self,
         host: &str,
@@ -261,7 +262,7 @@ impl Dialer {
         }
     }
 
-    /// Probes a silent gateway or sidecar in the background, until it answers a handshake.
+    /// Probes an unresponsive gateway or sidecar in the background, until it completes a handshake.
     pub(crate) fn reprobe(
         &self,
         health: &Arc<Health>,
@@ -273,13 +274,13 @@ impl Dialer {
         reprobe::spawn(health, hedge_delay, move || Dialer::probe(Arc::clone(&target)));
     }
 
-    /// Boxed, because a probe of a name can start probes of its addresses.
+    /// Runs one background probe. The future is boxed, because a probe of a name can start probes of its addresses.
     fn probe(target: Arc<(Dialer, GatewayAddress, Arc<AddressHealth>)>) -> BoxFuture<'static, bool> {
         Box::pin(async move {
             let (dialer, place, addresses) = &*target;
             let dialled = dialer.dial(place, addresses, Instant::now() + CANDIDATE_TIMEOUT).await;
             let Ok((mut stream, ..)) = dialled else { return false };
-            // The handshake was the answer. An orderly close only keeps the peer from recording a broken connection.
+            // The handshake is the result. A graceful close only keeps the peer from recording a broken connection.
             let _ = timeout(HANDSHAKE, stream.shutdown()).await;
             true
         })
@@ -300,15 +301,15 @@ impl Dialer {
     }
 }
 
-/// What says more of a gateway with several addresses: one that does not know the name, rather than one that nobody reaches.
+/// Picks the more informative error for a gateway with several addresses: an unrecognized name over an unreachable address.
 fn telling(before: Option<DialError>, error: DialError) -> DialError {
     before.filter(DialError::is_unrecognized).unwrap_or(error)
 }
 
-/// The addresses of a gateway.
+/// Resolves the addresses of a gateway.
 ///
 /// # Errors
-/// When its DNS name has never resolved, or leads nowhere but to this machine.
+/// Fails if its DNS name has never resolved, or resolves only to this machine.
 pub(crate) async fn resolve(
     address: &GatewayAddress,
     on_kubernetes: bool,
@@ -322,7 +323,7 @@ pub(crate) async fn resolve(
     }
 }
 
-/// The cached addresses of a name. It waits only if the name has never resolved.
+/// Returns the cached addresses of a name. Waits for DNS only if the name has never resolved.
 async fn lookup(
     dns: &DnsCache,
     (host, port): (&str, u16),
@@ -335,8 +336,8 @@ async fn lookup(
     elsewhere(found.into_iter(), on_kubernetes).map_err(failed)
 }
 
-/// Those addresses of a name that may be dialled. Whoever owns the name says what it leads to, and on Kubernetes a loopback or
-/// link-local address leads to whatever else runs there.
+/// Filters the addresses that may be dialled. The name's owner controls them, and on Kubernetes a loopback or link-local
+/// address would reach other software on the node.
 fn elsewhere(found: impl Iterator<Item = SocketAddr>, on_kubernetes: bool) -> io::Result<Vec<SocketAddr>> {
     let (here, others): (Vec<_>, Vec<_>) = found.partition(|at| on_kubernetes && is_of_machine(at.ip()));
     match here.first() {
@@ -348,22 +349,22 @@ fn elsewhere(found: impl Iterator<Item = SocketAddr>, on_kubernetes: bool) -> io
     }
 }
 
-/// Whether a finished handshake began a session.
+/// Whether the handshake negotiated a session.
 pub(crate) fn is_session(stream: &ClientStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_SESSION)
 }
 
-/// Whether a finished handshake is to continue a stream.
+/// Whether the handshake negotiated a stream migration.
 pub(crate) fn is_continuing(stream: &ClientStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_CONTINUE)
 }
 
-/// The identity that the server of a finished handshake proved.
+/// The server's verified identity.
 pub(crate) fn peer(stream: &ClientStream) -> Option<SpiffeId> {
     sealane_trust::tls::peer(stream.get_ref().1).map(|v| v.spiffe_id.clone())
 }
 
-/// Until when the certificate holds that the called side proved itself by; nothing holds that nobody verified.
+/// When the server's certificate expires; 0 if none was verified.
 pub(crate) fn holds_until(stream: &ClientStream) -> Millis {
     sealane_trust::tls::peer(stream.get_ref().1).map_or(Millis(0), |verified| verified.not_after)
 }

@@ -1,15 +1,15 @@
-//! The ClientHello, read without decrypting anything: what it asks for, and nothing a stranger can make large.
+//! The ClientHello parser. It extracts SNI and ALPN without decrypting, with bounded memory for unauthenticated input.
 //!
-//! Law: at most 16 KiB in at most 64 records are looked at; whatever is not exactly one well-formed ClientHello so far
-//! is refused. The bytes are kept as they came, because they are sent on (gateway) or replayed to the TLS library.
+//! Invariant: at most 16 KiB in at most 64 records are parsed. Input that is not a prefix of exactly one well-formed
+//! ClientHello is rejected. The original bytes are kept, because a gateway forwards them, and rustls needs them replayed.
 
 use std::fmt;
 
-/// The most bytes, record headers included, that a ClientHello may take.
+/// The size limit of a ClientHello, including record headers.
 pub(crate) const MAX_HELLO: usize = 16 * 1024;
-/// The most TLS records that it may be cut into.
+/// The maximum number of TLS records that a ClientHello may span.
 const MAX_RECORDS: usize = 64;
-/// The most protocols that are remembered. Nobody offers more in earnest; the rest only costs memory.
+/// The maximum number of ALPN protocols kept. No real client offers more.
 const MAX_PROTOCOLS: usize = 16;
 const RECORD_HEADER: usize = 5;
 const HANDSHAKE: u8 = 22;
@@ -19,51 +19,51 @@ const EXTENSION_ALPN: u16 = 16;
 const EXTENSION_VERSIONS: u16 = 43;
 const TLS13: u16 = 0x0304;
 
-/// What a ClientHello asks for.
+/// The relevant fields of a ClientHello.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ClientHello {
-    /// The server name, as it was written.
+    /// The server name (SNI), unmodified.
     pub(crate) server_name: Option<String>,
-    /// The application protocols offered, in order.
+    /// The ALPN protocols that the client offers, in order.
     pub(crate) alpn: Vec<Vec<u8>>,
-    /// Whether TLS 1.3 is among the versions offered.
+    /// Whether the client offers TLS 1.3.
     pub(crate) tls13: bool,
 }
 
 impl ClientHello {
-    /// Whether any protocol of ours is offered, be it one that only others know.
+    /// Whether any Sealane protocol is offered, even one that this version does not know.
     pub(crate) fn is_ours(&self) -> bool {
         self.alpn.iter().any(|protocol| protocol.starts_with(super::ALPN_OURS))
     }
 
-    /// Whether a protocol is offered.
+    /// Whether the client offers an ALPN protocol.
     pub(crate) fn offers(&self, protocol: &[u8]) -> bool {
         self.alpn.iter().any(|p| p == protocol)
     }
 }
 
-/// Bytes that are no ClientHello of ours. The peer is to blame.
+/// Why a peer's first bytes are not an acceptable ClientHello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {
     /// The first bytes are not a TLS handshake record.
     #[error("it is not a TLS handshake")]
     NotTls,
-    /// The first handshake message is something else.
+    /// The first handshake message is not a ClientHello.
     #[error("the first message is not a ClientHello")]
     NotClientHello,
-    /// It is larger than [`MAX_HELLO`] or in more than 64 records.
+    /// It is larger than [`MAX_HELLO_SIZE`], or spans more than 64 records.
     #[error("the ClientHello is larger than 16 KiB, or has more than 64 records")]
     TooLarge,
-    /// Its fields contradict their lengths.
+    /// The ClientHello's fields do not match their declared lengths.
     #[error("the ClientHello is malformed")]
     Malformed,
 }
 
-/// Reads a ClientHello from the first bytes of a connection; `None` while it is not whole. Any other answer stays the same,
-/// whatever follows: it does not matter in which pieces the bytes come.
+/// Parses a ClientHello from the first bytes of a connection; `None` while it is incomplete. Any other result is final, and
+/// does not depend on how the bytes are split.
 ///
 /// # Errors
-/// When the bytes so far can not become a ClientHello within the bounds.
+/// Fails if the bytes so far cannot become a ClientHello within the limits.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
     let mut rest = bytes;
     let mut message: Vec<u8> = Vec::new();
@@ -71,7 +71,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
         if let Some(body) = whole_message(&message)? {
             return parse_body(body).map(Some).ok_or(HelloError::Malformed);
         }
-        // What a further record takes without its content.
+        // The size so far, plus the header of the next record.
         let taken = bytes.len() - rest.len() + RECORD_HEADER;
         if records >= MAX_RECORDS || taken >= MAX_HELLO {
             return Err(HelloError::TooLarge);
@@ -84,7 +84,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
             announced(&message, after)?;
             return Ok(None);
         };
-        // The whole message in its first record is the rule: no copy then.
+        // Usually the whole message is in its first record, which needs no copy.
         if message.is_empty()
             && let Some(body) = whole_message(fragment)?
         {
@@ -96,13 +96,13 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
     Err(HelloError::TooLarge)
 }
 
-/// A bad message header is refused at once, not only when its record is whole.
+/// Rejects a bad message header at once, before its record is complete.
 fn announced(message: &[u8], partial: &[u8]) -> Result<(), HelloError> {
     let start: Vec<u8> = message.iter().chain(partial).take(4).copied().collect();
     whole_message(&start).map(|_| ())
 }
 
-/// The length of the record's content, and what follows its header.
+/// Parses a TLS record header. Returns the content length and the bytes after the header.
 fn record_header(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, HelloError> {
     if bytes.first().is_some_and(|&kind| kind != HANDSHAKE) || bytes.get(1).is_some_and(|&major| major != 3) {
         return Err(HelloError::NotTls);
@@ -115,7 +115,7 @@ fn record_header(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, HelloError> {
     }
 }
 
-/// The body of the handshake message, once it is whole. A second message right behind it is an offence.
+/// The body of the handshake message, once it is complete. A second message right after it is an error.
 fn whole_message(message: &[u8]) -> Result<Option<&[u8]>, HelloError> {
     if message.first().is_some_and(|&kind| kind != CLIENT_HELLO) {
         return Err(HelloError::NotClientHello);
@@ -165,7 +165,7 @@ fn parse_body(body: &[u8]) -> Option<ClientHello> {
     Some(hello)
 }
 
-/// Exactly one host name of printable ASCII (RFC 6066, section 3).
+/// Parses the SNI extension, which must hold exactly one host name in printable ASCII (RFC 6066, section 3).
 fn server_name(body: &[u8]) -> Option<String> {
     let mut body = Reader(body);
     let mut names = Reader(body.vec16()?);
@@ -225,20 +225,20 @@ impl<'a> Reader<'a> {
 /// The alerts that are sent before there is a TLS connection (RFC 8446, section 6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Alert {
-    /// The bytes are no ClientHello.
+    /// The bytes are not a ClientHello.
     DecodeError,
-    /// TLS 1.3 is not offered.
+    /// The client does not offer TLS 1.3.
     ProtocolVersion,
-    /// The name is not served here.
+    /// This proxy does not serve the requested server name.
     UnrecognizedName,
-    /// None of our protocols is offered.
+    /// The client offers none of Sealane's ALPN protocols.
     NoApplicationProtocol,
-    /// The service can not be reached now: the caller should try elsewhere.
+    /// The service is unavailable now: the caller should try another candidate.
     InternalError,
 }
 
 impl Alert {
-    /// The record to send: fatal, in the clear.
+    /// The alert as a fatal, unencrypted TLS record.
     pub(crate) fn record(self) -> [u8; 7] {
         let code = match self {
             Alert::DecodeError => 50,

@@ -1,29 +1,30 @@
-//! Who is to answer a call that a gateway leads.
+//! Selects what terminates TLS for a call through a gateway: the endpoint's proxy, or the gateway.
 //!
-//! Only the caller knows whom it accepts, and only the gateway knows which endpoint it chooses. So the caller says it in its
-//! ClientHello, as a protocol beside [`ALPN`]. Nobody ever selects that one, and proxies that do not know it pass it over.
+//! Only the caller knows which identities it accepts, and only the gateway knows which endpoint it picks. So the caller adds
+//! a hint to its ClientHello, as an ALPN protocol next to [`ALPN`]. No server selects that protocol, and proxies that do not
+//! know it ignore it.
 
 use super::client_hello::ClientHello;
 use super::{ALPN, ALPN_SESSION};
 
-/// Only an endpoint's own proxy may answer.
+/// Only an endpoint's own proxy may terminate TLS.
 const BY_PROXY: &[u8] = b"sealane-by-proxy";
-/// The gateway itself is expected to answer.
+/// The gateway itself is expected to terminate TLS.
 const BY_GATEWAY: &[u8] = b"sealane-by-gateway";
 
-/// Who is to answer.
+/// What should terminate the caller's TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Answerer {
-    /// Whoever has the endpoint that is chosen.
+    /// The proxy or the gateway, depending on the chosen endpoint.
     Anyone,
-    /// An endpoint's own proxy, and nobody else.
+    /// Only an endpoint's own proxy.
     Proxy,
-    /// The gateway, for an endpoint without a proxy, as long as there is one.
+    /// The gateway, as long as there is an endpoint without a proxy.
     Gateway,
 }
 
 impl Answerer {
-    /// What the caller offers: a session or a single connection, as whoever answers likes.
+    /// The ALPN protocols that the caller offers. The server chooses between a session and a dedicated connection.
     pub(crate) fn protocols(self) -> &'static [&'static [u8]] {
         match self {
             Answerer::Anyone => &[ALPN_SESSION, ALPN],
@@ -32,7 +33,7 @@ impl Answerer {
         }
     }
 
-    /// What a caller asks for.
+    /// Reads the caller's hint.
     pub(crate) fn asked(hello: &ClientHello) -> Self {
         if hello.offers(BY_PROXY) {
             Answerer::Proxy

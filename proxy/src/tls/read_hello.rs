@@ -1,4 +1,4 @@
-//! Reading a ClientHello from a socket, within bounds of size and time.
+//! Reads a ClientHello from a socket, with a size limit and a timeout.
 
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::tcp_stream::{Filled, Lent};
@@ -10,30 +10,30 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a peer that was refused may take to close.
+/// How long to wait for a rejected peer to close.
 const FAREWELL: Duration = Duration::from_millis(500);
-/// Room for a usual ClientHello.
+/// The size of the first read, which fits a typical ClientHello.
 const FIRST_READ: usize = 1024;
 
-/// A connection that did not begin with a ClientHello. The peer is to blame.
+/// Why no ClientHello could be read from a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// The bytes are something else.
+    /// The bytes are not a valid ClientHello.
     #[error(transparent)]
     Hello(#[from] HelloError),
-    /// It did not come in 5 s.
+    /// It did not arrive within 5 s.
     #[error("the client did not send a whole ClientHello within 5 s")]
     TooSlow,
-    /// The peer closed first.
+    /// The client closed the connection before the ClientHello was complete.
     #[error("the client closed the connection before it sent a whole ClientHello")]
     Closed,
-    /// The socket broke.
+    /// Reading from the socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl ReadError {
-    /// One word for metrics.
+    /// The metric label.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             ReadError::Hello(_) => "not_a_client_hello",
@@ -44,19 +44,19 @@ impl ReadError {
     }
 }
 
-/// A ClientHello with its bytes, and whatever came in the same read.
+/// A parsed ClientHello with its bytes, including any that arrived in the same read.
 #[derive(Debug)]
 pub(crate) struct Hello {
-    /// What it asks for.
+    /// The parsed fields.
     pub(crate) asks: ClientHello,
-    /// As it came.
+    /// The original bytes.
     pub(crate) bytes: Filled,
 }
 
-/// Reads one. What is held meanwhile grows with what came, so that a slow peer costs little.
+/// Reads a ClientHello. The buffer grows with the received data, so a slow peer costs little memory.
 ///
 /// # Errors
-/// When it does not come, or is something else.
+/// Fails on a timeout, an early close or invalid data.
 pub(crate) async fn hello(stream: &mut TcpStream) -> Result<Hello, ReadError> {
     timeout(HANDSHAKE, read(stream)).await.map_err(|_| ReadError::TooSlow)?
 }
@@ -71,7 +71,7 @@ async fn read(stream: &mut TcpStream) -> Result<Hello, ReadError> {
         if stream.read_buf(&mut have).await? == 0 {
             return Err(ReadError::Closed);
         }
-        // Refuses anything as long as a lent buffer, so the copy below is of all of it.
+        // The parser rejects anything as large as a pooled buffer, so the copy below is complete.
         if let Some(asks) = parse(&have)? {
             let mut buffer = Lent::take();
             let n = have.len().min(buffer.len());
@@ -81,21 +81,21 @@ async fn read(stream: &mut TcpStream) -> Result<Hello, ReadError> {
     }
 }
 
-/// Tells the peer why, in the clear, and parts.
+/// Sends an unencrypted alert, and closes.
 pub(crate) async fn refuse(mut stream: TcpStream, alert: Alert) {
-    // Who does not take so little is parted from as well.
+    // Also close if the peer does not accept even the alert.
     if let Ok(Ok(())) = timeout(FAREWELL, stream.write_all(&alert.record())).await {
-        // Apart: every connection has room for a refusal, and few are refused.
+        // Boxed: otherwise every connection would pay for this future, and few are refused.
         Box::pin(part(stream)).await;
     }
 }
 
-/// Ends a connection on which a refusal was said: after the peer has closed it, or by a reset when it does not do so soon. An
-/// orderly end would leave a gateway in between with a half that nobody closes.
+/// Closes after a refusal: gracefully once the peer has closed, or by a reset after a timeout. Closing first would leave a
+/// gateway on the path with a half-open connection.
 pub(crate) async fn part(mut stream: TcpStream) {
     reset_on_drop(&stream);
     let closes = async {
-        // What still comes is read away, else the kernel resets at once and the refusal may be lost.
+        // Discard incoming data. Otherwise the kernel resets at once, and the alert may be lost.
         let mut rest = vec![0u8; 512];
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())

@@ -1,5 +1,5 @@
-//! The side that is dialled: the client proves an identity of a trust domain that we know, and is admitted by it,
-//! within the handshake. A refusal is an alert, before any byte of the application.
+//! The TLS server. The client must prove an identity of a known trust domain, and is authorized within the handshake. A
+//! refusal is an alert, sent before any application data.
 
 use crate::authz::peer::Peer;
 use crate::authz::{Admits, Domains, authorize};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Verifies a client against the roots of the trust domain that its SPIFFE ID names, and admits it.
+/// Verifies a client against the roots of the trust domain in its SPIFFE ID, and authorizes it.
 #[derive(Debug)]
 pub(crate) struct Admission {
     domains: Arc<Domains>,
@@ -27,7 +27,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Of these clusters those who are admitted.
+    /// Creates a verifier for the callers of these clusters that pass the filter.
     pub(crate) fn new(domains: Arc<Domains>, admits: Admits) -> Arc<Self> {
         Arc::new(Admission { domains, admits })
     }
@@ -37,7 +37,7 @@ impl Admission {
         self.domains.get(id.trust_domain())
     }
 
-    /// Whether somebody would be admitted who proved this identity before.
+    /// Whether an already verified identity is authorized.
     pub(crate) fn admits(&self, id: &SpiffeId) -> bool {
         authorize(&self.domains, &self.admits, id).is_ok()
     }
@@ -58,7 +58,7 @@ impl PeerPolicy for Admission {
     }
 }
 
-/// A configuration that admits exactly these. Made once a change.
+/// A server configuration for exactly these callers. Built once per config change.
 pub(crate) fn config(
     identity: &Identity,
     domains: Arc<Domains>,
@@ -67,13 +67,13 @@ pub(crate) fn config(
     admitting(identity, Admission::new(domains, admits), Carries::Single)
 }
 
-/// What a server chooses of what its callers offer.
+/// Whether connections may be multiplexed in sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Carries {
-    /// A session, where the caller can have one.
+    /// Use a session if the caller supports it.
     #[default]
     Sessions,
-    /// Each connection by itself.
+    /// Use a dedicated connection for each.
     Single,
 }
 
@@ -86,7 +86,7 @@ impl Carries {
     }
 }
 
-/// A configuration that admits whom a policy does.
+/// A server configuration that verifies callers with this policy.
 pub(crate) fn admitting(
     identity: &Identity,
     policy: Arc<dyn PeerPolicy>,
@@ -95,30 +95,30 @@ pub(crate) fn admitting(
     sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), carries.protocols())
 }
 
-/// The same configuration for a connection that is to be by itself.
+/// The same configuration for a dedicated connection.
 pub(crate) fn single(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = Carries::Single.protocols().iter().map(|protocol| protocol.to_vec()).collect();
     Arc::new(config)
 }
 
-/// The same configuration for a connection that continues a stream.
+/// The same configuration for a stream migration.
 pub(crate) fn continuing(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = vec![ALPN_CONTINUE.to_vec()];
     Arc::new(config)
 }
 
-/// Whether a finished handshake began a session.
+/// Whether the handshake negotiated a session.
 pub(crate) fn is_session(stream: &ServerStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_SESSION)
 }
 
-/// The rest of a handshake whose ClientHello was read already.
+/// Finishes a handshake whose ClientHello was already read.
 ///
 /// # Errors
-/// When it fails, and the peer has been told by an alert; or when it takes too long, and the connection was reset: a gateway in
-/// between would take an orderly end for that of one direction, and keep the other open for whoever says nothing more.
+/// On failure the peer gets an alert. On a timeout the connection is reset: a gateway on the path would treat a FIN as a
+/// half-close, and keep the other direction open for a silent peer.
 pub(crate) async fn finish(
     stream: TcpStream,
     hello: Filled,
@@ -139,12 +139,12 @@ pub(crate) async fn finish(
     }
 }
 
-/// The certificate that the peer of a finished handshake showed.
+/// The peer's verified certificate.
 pub(crate) fn svid(stream: &ServerStream) -> Option<Svid> {
     sealane_trust::tls::peer(stream.get_ref().1).map(|verified| Svid::clone(&verified))
 }
 
-/// The identity that the peer of a finished handshake proved.
+/// The peer's verified identity.
 pub(crate) fn peer(stream: &ServerStream) -> Option<SpiffeId> {
     sealane_trust::tls::peer(stream.get_ref().1).map(|v| v.spiffe_id.clone())
 }

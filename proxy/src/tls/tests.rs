@@ -1,5 +1,4 @@
-//! Authorities and identities for the tests of this crate: real certificates, made by the code that makes them in
-//! production.
+//! CAs and identities for this crate's tests: real certificates, issued by the production code.
 
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
@@ -9,7 +8,7 @@ use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::Identity;
 use std::time::Duration;
 
-/// A cluster's authority.
+/// A cluster's CA.
 pub(crate) struct Ca(Authority);
 
 impl Ca {
@@ -31,7 +30,7 @@ impl Ca {
         Bundle::new(self.0.trust_domain().clone(), vec![root]).unwrap()
     }
 
-    /// A chain with its key.
+    /// Issues a certificate chain and its private key.
     pub(crate) fn certify(
         &self,
         path: &str,
@@ -39,7 +38,7 @@ impl Ca {
         self.certify_within(path, Self::validity())
     }
 
-    /// The same, valid for a time of one's own.
+    /// Like `certify`, with a given validity period.
     pub(crate) fn certify_within(
         &self,
         path: &str,

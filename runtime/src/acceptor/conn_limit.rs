@@ -1,4 +1,4 @@
-//! Who holds a connection, and who must give one up.
+//! Tracks open connections, enforces their limits and picks which to evict.
 
 use super::Limits;
 use crate::eviction::EvictionQueue;
@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// How far a connection has come, and so how it is bounded.
+/// A connection's phase, which decides the limit that applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Handshake,
@@ -15,7 +15,7 @@ pub(super) enum Phase {
     Verified,
 }
 
-/// The bound that a connection met.
+/// The limit that a connection hit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
     Connections,
@@ -55,11 +55,10 @@ struct Entry {
     evicted: CancellationToken,
 }
 
-/// The connections of one phase, by source and then by age: under a flood the next to go is found without a search
-/// through all of them.
+/// The connections of one phase, indexed by source and then by age, so that eviction during a flood needs no full scan.
 type Group = EvictionQueue<()>;
 
-/// A connection's place; leaving it is dropping this.
+/// A connection's slot in the registry, released on drop.
 #[derive(Debug)]
 pub(super) struct Slot {
     registry: Registry,
@@ -79,11 +78,11 @@ impl Registry {
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        // Nothing panics while it is held; and a map of open connections is never half changed.
+        // Nothing panics under this lock, and no update is left half done.
         self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new connection begins its handshake; when there are too many, another one gives way.
+    /// Registers a new handshake. At the limit, evicts another handshake.
     pub(super) fn enter(&self, address: IpAddr) -> Slot {
         let source = source(address);
         let mut entries = self.lock();
@@ -97,7 +96,7 @@ impl Registry {
 }
 
 impl Slot {
-    /// The handshake is done: take a place among the open connections.
+    /// Moves the connection from the handshakes to the open connections.
     pub(super) fn promote(&self, phase: Phase) -> Result<(), Full> {
         let bounds = &self.registry.0.bounds;
         let mut entries = self.registry.lock();
@@ -111,7 +110,7 @@ impl Slot {
             }
         }
         let full = match phase {
-            // The newer one matters more: the older had its chance.
+            // Evict an older anonymous connection: it has had time to finish.
             Phase::Anonymous => entries.anonymous.len() >= bounds.anonymous && !entries.evict(phase, None),
             Phase::Verified => entries.verified.len() >= bounds.connections,
             Phase::Handshake => false,
@@ -127,7 +126,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Returns when this connection has to give way.
+    /// Returns when this connection is evicted.
     pub(super) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }
@@ -166,7 +165,7 @@ impl Entries {
         Some(entry)
     }
 
-    /// Drops the oldest connection in this phase of the given source, or of the one that holds the most.
+    /// Evicts the oldest connection in this phase from the given source, or else from the busiest source.
     fn evict(&mut self, phase: Phase, source: Option<IpAddr>) -> bool {
         let group = self.group(phase);
         let oldest = match source {
@@ -179,7 +178,7 @@ impl Entries {
     }
 }
 
-/// What counts as one source: an IPv4 address, or the /64 of an IPv6 address.
+/// The key for per-source limits: an IPv4 address, or the /64 of an IPv6 address.
 #[must_use]
 pub fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {

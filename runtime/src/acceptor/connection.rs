@@ -1,4 +1,4 @@
-//! The life of one accepted connection: handshake, admission, service, and the reasons to end it.
+//! The lifecycle of an accepted connection: handshake, admission, serving and closing.
 
 use super::conn_limit::{Phase, Registry, Slot};
 use super::{Limits, Revocations};
@@ -15,14 +15,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// Who is at the other end. Every request carries it as an extension.
+/// The identity of a connection's peer. Every request carries it as an extension.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
-    /// It showed no certificate.
+    /// The peer presented no certificate.
     Anonymous,
-    /// Its certificate had expired when it connected, and the policy has a grace: good for renewal and nothing else.
+    /// The peer's certificate had expired, but is within the policy's grace period. The peer may only renew it.
     Expired(Verified),
-    /// It is verified. The connection ends with the certificate, so this needs no second look.
+    /// The peer is verified. The connection closes when the certificate expires, so requests need not check again.
     Verified(Verified),
 }
 
@@ -56,20 +56,20 @@ impl Peer {
     }
 }
 
-/// A connection whose handshake is done.
+/// A connection that has completed the TLS handshake.
 #[derive(Debug)]
 pub struct Accepted {
-    /// The stream.
+    /// The TLS stream.
     pub stream: TlsStream<TcpStream>,
-    /// Who is at the other end.
+    /// The peer's identity.
     pub peer: Peer,
-    /// From where.
+    /// The peer's address.
     pub remote: SocketAddr,
-    /// At which address of ours.
+    /// The local address.
     pub local: SocketAddr,
-    /// Cancelled when the connection should finish what it does and begin nothing new.
+    /// Cancelled when the connection should drain: finish open requests and start no new ones.
     pub drain: CancellationToken,
-    /// The acceptor's bounds.
+    /// The acceptor's limits.
     pub limits: Limits,
 }
 
@@ -148,8 +148,8 @@ async fn handshake(context: &Context, stream: TcpStream, remote: SocketAddr) -> 
     Some(Accepted { stream, peer, remote, local, drain, limits })
 }
 
-/// No delay of small writes, and an end to connections whose other side is gone: what was sent and stays without
-/// acknowledgement, and total silence, are both bounded.
+/// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`, so that a dead peer is detected both with unacknowledged data and
+/// on an idle connection.
 pub(crate) fn tune(stream: &TcpStream, silence: Duration) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
@@ -159,7 +159,7 @@ pub(crate) fn tune(stream: &TcpStream, silence: Duration) -> std::io::Result<()>
     socket.set_tcp_user_timeout(Some(silence))
 }
 
-/// Returns when the peer's right to be connected is over; asks it to finish a while before.
+/// Returns when the peer's certificate expires or is revoked. Triggers `drain` shortly before expiry.
 async fn ended(context: &Context, peer: &Peer, drain: &CancellationToken) {
     let limits = &context.limits;
     let (svid, end) = match peer {
@@ -178,7 +178,7 @@ async fn ended(context: &Context, peer: &Peer, drain: &CancellationToken) {
 
 async fn expiry(end: Millis, notice: Duration, drain: &CancellationToken) {
     let finish = Millis(end.0.saturating_sub(clock::millis(notice)));
-    // A certificate that is about to end when it arrives gets its time in full rather than an instant farewell.
+    // If the certificate is already about to expire, do not drain at once: let it use its remaining time.
     if clock::now() < finish {
         wall_clock_reaches(finish).await;
         drain.cancel();
@@ -186,7 +186,7 @@ async fn expiry(end: Millis, notice: Duration, drain: &CancellationToken) {
     wall_clock_reaches(end).await;
 }
 
-/// Sleeps until an instant of the wall clock, which may be set or stand still (a suspended machine) meanwhile.
+/// Sleeps until a wall-clock time. Tolerates clock changes and a suspended machine.
 pub(crate) async fn wall_clock_reaches(end: Millis) {
     loop {
         let left = end.since(clock::now());

@@ -1,34 +1,34 @@
-//! The bounds of an acceptor.
+//! Connection limits and timeouts of an acceptor.
 
 use std::time::Duration;
 
-/// The bounds of an acceptor. The defaults suit a federation server of some hundreds of clusters.
+/// Connection limits and timeouts of an acceptor. The defaults suit a federation server with a few hundred clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Open connections of verified peers.
+    /// The maximum number of open connections from verified peers.
     pub connections: usize,
-    /// Open connections without a certificate.
+    /// The maximum number of open connections without a client certificate.
     pub anonymous: usize,
-    /// Open connections of one source: an IPv4 address, or an IPv6 /64 (which one host can have all of).
+    /// The maximum number of open connections per source: an IPv4 address, or an IPv6 /64 (one host can own a whole /64).
     pub per_source: usize,
-    /// Handshakes in flight.
+    /// The maximum number of concurrent TLS handshakes.
     pub handshakes: usize,
-    /// How long a handshake may take.
+    /// The TLS handshake timeout.
     pub handshake_timeout: Duration,
-    /// How long open connections may go on after shutdown, and before their peer's certificate ends.
+    /// The drain period: after shutdown, and before a peer's certificate expires.
     pub drain: Duration,
-    /// How long a connection may last whose peer's certificate had already expired (accepted for renewal).
+    /// The maximum age of a connection that was accepted with an expired certificate, for renewal.
     pub expired_peer: Duration,
-    /// How long the connection of a revoked peer may last, to be told so; nothing refuses it at once.
+    /// How long a revoked peer's connection stays open, so that the peer can be told why. Zero rejects it at once.
     pub farewell: Duration,
-    /// How often a silent HTTP/2 peer is asked whether it lives.
+    /// The interval of HTTP/2 keepalive pings on an idle connection.
     pub keepalive: Duration,
-    /// How long it may take to answer; also how long sent data may stay without acknowledgement beyond
-    /// `keepalive`, and how long an HTTP/1.1 request's head may take.
+    /// The timeout for a ping's answer and for an HTTP/1.1 request head. Sent data may stay unacknowledged for `keepalive`
+    /// plus this.
     pub keepalive_timeout: Duration,
-    /// HTTP/2 streams open at once on a connection.
+    /// The maximum number of concurrent HTTP/2 streams per connection.
     pub streams: u32,
-    /// Bytes in the header list of an HTTP/2 request, and in the head of an HTTP/1.1 request.
+    /// The maximum size in bytes of an HTTP/2 request's header list, or of an HTTP/1.1 request head.
     pub header_list: u32,
     /// HTTP/2 flow-control window of a stream.
     pub stream_window: u32,
@@ -41,9 +41,9 @@ impl Default for Limits {
         Limits {
             connections: 4096,
             anonymous: 256,
-            // Everything may be behind one address: a NAT, or 127.0.0.1 on one machine.
+            // All peers may share one address: behind a NAT, or 127.0.0.1 on one machine.
             per_source: 2048,
-            // At some 20 KiB each while it lasts.
+            // Each handshake holds about 20 KiB.
             handshakes: 512,
             handshake_timeout: Duration::from_secs(5),
             drain: Duration::from_secs(5),

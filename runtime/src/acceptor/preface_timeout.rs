@@ -1,7 +1,7 @@
-//! The first words of a client, which have to come in time.
+//! A timeout for the first bytes that a client sends.
 //!
-//! An HTTP/2 connection is asked whether it lives, but only once its client has introduced itself. A client that finished the
-//! TLS handshake and then says nothing, or half a record for ever, would keep its place until then.
+//! HTTP/2 keepalive starts only after the client's preface. Without this timeout, a client that completes the TLS handshake
+//! and then sends nothing, or half a record, would hold its connection slot forever.
 
 use crate::guarded_stream::Guard;
 use std::io;
@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Sleep;
 
-/// How HTTP/2 begins, in bytes.
+/// The length of the HTTP/2 connection preface.
 pub(crate) const HTTP2_PREFACE: usize = 24;
 
-/// Breaks a stream when its first bytes do not come in time.
+/// Fails a stream whose first bytes do not arrive in time.
 pub(crate) struct Opening {
-    /// How many are missing, and until when.
+    /// The number of missing bytes, and their deadline.
     awaited: Option<(usize, Pin<Box<Sleep>>)>,
 }
 
 impl Opening {
-    /// So many bytes have to come within a time.
+    /// Requires `bytes` bytes to arrive within the given time.
     pub(crate) fn new(bytes: usize, within: Duration) -> Self {
         Opening { awaited: (bytes > 0).then(|| (bytes, Box::pin(tokio::time::sleep(within)))) }
     }

@@ -1,5 +1,5 @@
-//! Revocation by decision, not by list: the caller says which verified peers are no longer welcome, and their live
-//! connections end at once.
+//! Revocation without CRLs: the caller supplies a predicate over verified peers, and open connections of revoked peers close
+//! at once.
 
 use sealane_trust::svid::Svid;
 use std::fmt;
@@ -8,18 +8,18 @@ use tokio::sync::watch;
 
 type Predicate = Arc<dyn Fn(&Svid) -> bool + Send + Sync>;
 
-/// Which peers are revoked, as it changes. Clones share it.
+/// The current revocation predicate. Clones share it.
 #[derive(Clone)]
 pub struct Revocations(watch::Sender<Predicate>);
 
 impl Revocations {
-    /// Nobody is revoked.
+    /// Starts with no peer revoked.
     #[must_use]
     pub fn none() -> Self {
         Revocations(watch::Sender::new(Arc::new(|_: &Svid| false)))
     }
 
-    /// Sets the rule anew: whether a peer is revoked. Every live connection is asked again.
+    /// Replaces the predicate. Every open connection is checked again.
     pub fn set(&self, revoked: impl Fn(&Svid) -> bool + Send + Sync + 'static) {
         self.0.send_replace(Arc::new(revoked));
     }
@@ -40,7 +40,7 @@ impl Revocations {
                 return;
             }
             if changes.changed().await.is_err() {
-                // Not reached: we hold the sender. Without one nobody can be revoked any more.
+                // Unreachable, because `self` holds the sender. Without a sender no revocation can follow.
                 std::future::pending::<()>().await;
             }
         }

@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// How long anything in these tests may take before it counts as not happening.
+/// The timeout for every wait in these tests.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Served {
@@ -26,8 +26,7 @@ struct Served {
     done: tokio::task::JoinHandle<()>,
 }
 
-/// A server that greets with who it thinks the peer is, and then holds the connection until it is asked to drain or the peer
-/// leaves.
+/// Starts a server that sends the peer's identity, then holds the connection until drain or until the peer closes.
 async fn serve(limits: Limits) -> Served {
     let federation = Federation::new();
     let policy =
@@ -61,7 +60,7 @@ async fn greet(mut accepted: Accepted) {
         () = accepted.drain.cancelled() => {}
         _ = accepted.stream.read(&mut byte) => {}
     }
-    // Whether the farewell arrives is what the tests look at.
+    // The tests check whether close_notify arrives.
     let _ = accepted.stream.shutdown().await;
 }
 
@@ -82,7 +81,7 @@ impl Served {
         TlsConnector::from(config).connect(ServerName::try_from("ignored").unwrap(), stream).await
     }
 
-    /// Connects and reads the greeting; an error when the server ended the connection instead.
+    /// Connects and reads the greeting. Fails if the server closes the connection instead.
     async fn greeted(&self, config: Arc<ClientConfig>) -> io::Result<(TlsStream<TcpStream>, String)> {
         let mut stream = self.dial(config).await?;
         let greeting = line(&mut stream).await?;
@@ -100,10 +99,10 @@ async fn line(stream: &mut TlsStream<TcpStream>) -> io::Result<String> {
     }
 }
 
-/// Waits until the server ends the connection.
+/// Waits until the server closes the connection.
 async fn ended(stream: &mut TlsStream<TcpStream>) {
     let mut rest = Vec::new();
-    // An orderly end and a reset are both an end.
+    // Accept both a clean close and a reset.
     let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("the connection ends");
 }
 
@@ -153,7 +152,7 @@ async fn a_revoked_peer_is_cut_off_and_stays_out() {
     served.revocations.set(|_| false);
     assert!(served.greeted(served.client(Some(&west))).await.is_ok(), "until it is forgiven");
     served.shutdown.cancel();
-    // The one that was kept is still there to be drained: it ends by close_notify and not by a reset.
+    // The remaining connection is drained: it ends with close_notify, not a reset.
     let mut rest = Vec::new();
     tokio::time::timeout(DEADLINE, kept.read_to_end(&mut rest)).await.unwrap().unwrap();
 }
@@ -171,7 +170,7 @@ async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
         let (_, greeting) = served.greeted(served.client(Some(&agent))).await.unwrap();
         assert_eq!(greeting, "verified spiffe://fed.example/agent/west", "after batch {batch}");
     }
-    // All but the newest are dropped by the server, long before their handshakes time out.
+    // The server drops all but the newest connection, long before their handshakes time out.
     let until = tokio::time::Instant::now() + DEADLINE;
     loop {
         let open = flood.iter().filter(|s| is_open(s)).count();
@@ -230,7 +229,7 @@ async fn shutdown_drains_and_then_cuts() {
 async fn every_address_is_heard_whatever_the_machine_has() {
     let listener = bind("[::]:0".parse().unwrap()).unwrap();
     let port = listener.local_addr().unwrap().port();
-    // Taken, also for who asks for IPv4 alone: it is heard there.
+    // The listener covers IPv4 too, so an IPv4-only bind fails.
     assert_eq!(bind(([0, 0, 0, 0], port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     let refused = |errno: rustix::io::Errno| is_without_ipv6(&io::Error::from(errno));
     let errors =

@@ -16,12 +16,12 @@ use tokio::time::{Instant, timeout_at};
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the start of a lookup [`DnsCache::resolve_fresh`] still waits for it.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-/// The most names in the cache. The one with the oldest lookup is evicted.
+/// The maximum number of cached names. The name with the oldest lookup is evicted.
 const MAX_NAMES: usize = 4096;
 
 type LookupFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// The last answer for each name.
+/// Caches the last DNS answer for each name.
 pub struct DnsCache {
     lookup: Box<dyn Fn(String) -> LookupFuture + Send + Sync>,
     names: Mutex<BTreeMap<String, watch::Sender<CacheEntry>>>,
@@ -29,15 +29,15 @@ pub struct DnsCache {
 
 #[derive(Default)]
 struct CacheEntry {
-    /// The last answer that had addresses.
+    /// The addresses of the last non-empty DNS answer.
     addresses: Vec<SocketAddr>,
-    /// Why the last lookup failed.
+    /// The error of the last DNS lookup, if it failed.
     error: Option<Arc<io::Error>>,
     lookup_started: Option<Instant>,
     is_in_flight: bool,
 }
 
-/// Ends a lookup, also one whose task is dropped.
+/// Marks a DNS lookup as finished on drop, even if its task is cancelled.
 struct LookupGuard(watch::Sender<CacheEntry>);
 
 impl Drop for LookupGuard {
@@ -73,7 +73,7 @@ impl DnsCache {
     /// Returns the cached addresses at once, and refreshes them in the background. Waits only if the name has never resolved.
     ///
     /// # Errors
-    /// When the name has never resolved, and its last lookup failed.
+    /// Fails if the name has never resolved and its last lookup failed.
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         self.resolve_within(host, port, Duration::ZERO).await
     }
@@ -81,7 +81,7 @@ impl DnsCache {
     /// Like [`DnsCache::resolve`], but first waits briefly for the refresh.
     ///
     /// # Errors
-    /// When the name has never resolved, and its last lookup failed.
+    /// Fails if the name has never resolved and its last lookup failed.
     pub async fn resolve_fresh(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         self.resolve_within(host, port, REFRESH_TIMEOUT).await
     }
@@ -183,7 +183,7 @@ mod tests {
 
     type Answer = io::Result<Vec<SocketAddr>>;
 
-    /// A cache whose lookups each wait for the next answer of the channel.
+    /// A DNS cache whose lookups each wait for the next answer on the returned channel.
     fn cache() -> (DnsCache, mpsc::Sender<Answer>) {
         let (answers, pending) = mpsc::channel(4);
         let pending = Arc::new(tokio::sync::Mutex::new(pending));

@@ -1,4 +1,4 @@
-//! One forward proxy: where it is, and by which words we are let through.
+//! A forward proxy's address and credentials.
 
 use super::without_brackets;
 use data_encoding::BASE64;
@@ -6,18 +6,18 @@ use http::uri::Authority;
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// What is spoken to a proxy.
+/// The protocol of a forward proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// HTTP/1.1 with CONNECT.
     Http,
-    /// The same over TLS.
+    /// HTTP/1.1 with CONNECT, over TLS.
     Https,
     /// SOCKS 5. The proxy resolves names.
     Socks,
 }
 
-/// A forward proxy. Its text names it without user and password.
+/// A forward proxy. `Display` omits the user and password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proxy {
     protocol: Protocol,
@@ -26,20 +26,20 @@ pub struct Proxy {
     credentials: Option<Credentials>,
 }
 
-/// A user and a password, as bytes: nobody says in which encoding they are.
+/// A user and password, as bytes because their encoding is unspecified.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) user: Zeroizing<Vec<u8>>,
     pub(super) password: Zeroizing<Vec<u8>>,
 }
 
-/// An address that names no proxy that we can use. It never shows the address, which may have a password in it.
+/// An unusable proxy URL. The error never shows the URL, which may contain a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyError {
-    /// It is no address.
+    /// The URL is malformed.
     #[error("{0} is not the address of a proxy: write http://HOST:PORT")]
     Malformed(String),
-    /// It speaks something else.
+    /// The URL's scheme is not supported.
     #[error(
         "{0} names a proxy of the kind {1}://, which Sealane cannot use: write http://HOST:PORT or socks5://HOST:PORT"
     )]
@@ -47,7 +47,8 @@ pub enum ProxyError {
 }
 
 impl Proxy {
-    /// Reads an address as curl and kubectl do: `[SCHEME://][USER[:PASSWORD]@]HOST[:PORT]`. `source` says where it stands.
+    /// Parses a proxy URL as curl and kubectl do: `[SCHEME://][USER[:PASSWORD]@]HOST[:PORT]`. `source` names the setting,
+    /// for error messages.
     pub(super) fn parse(source: &str, text: &str) -> Result<Self, ProxyError> {
         let malformed = || ProxyError::Malformed(source.to_owned());
         let text = text.trim();
@@ -81,7 +82,7 @@ impl Proxy {
         Ok(Proxy { protocol, host: host.to_owned(), port, credentials })
     }
 
-    /// Whether TLS is spoken to the proxy itself.
+    /// Whether the connection to the proxy itself uses TLS.
     #[must_use]
     pub fn is_secured(&self) -> bool {
         self.protocol == Protocol::Https
@@ -128,14 +129,14 @@ impl Credentials {
         Credentials { user: decoded(user), password: decoded(password) }
     }
 
-    /// What stands behind `Proxy-Authorization:`.
+    /// The value of the `Proxy-Authorization` header.
     pub(super) fn basic(&self) -> Zeroizing<String> {
         let both = Zeroizing::new([self.user.as_slice(), b":", self.password.as_slice()].concat());
         Zeroizing::new(format!("Basic {}", BASE64.encode(&both)))
     }
 }
 
-/// Text with `%40` and the like as bytes. What is no such escape stays.
+/// Decodes percent escapes such as `%40`. Invalid escapes are left as they are.
 fn decoded(text: &str) -> Zeroizing<Vec<u8>> {
     let digit =
         |byte: Option<&u8>| byte.and_then(|b| char::from(*b).to_digit(16)).and_then(|d| u8::try_from(d).ok());

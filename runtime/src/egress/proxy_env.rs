@@ -1,11 +1,11 @@
-//! Which connections go through which proxy: the variables that curl, kubectl and Go programs heed.
+//! Selects the proxy for a connection from the environment variables that curl, kubectl and Go programs use.
 
 use super::forward_proxy::{Proxy, ProxyError};
 use super::{Target, without_brackets};
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
-/// The variables that are heeded. A name in capitals goes before the same in small letters.
+/// The proxy environment variables. An upper-case name takes precedence over its lower-case form.
 pub const VARIABLES: [&str; 8] = [
     "HTTPS_PROXY",
     "https_proxy",
@@ -17,44 +17,44 @@ pub const VARIABLES: [&str; 8] = [
     "no_proxy",
 ];
 
-/// An unusable address is told only to those whose connections would go there.
+/// An invalid proxy URL is reported only for connections that would use it.
 type Named = Result<Proxy, ProxyError>;
 
-/// All that decides.
+/// The parsed proxy settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rules {
-    /// For targets that speak TLS.
+    /// The proxy for TLS targets.
     https: Option<Named>,
-    /// For the others.
+    /// The proxy for plaintext targets.
     http: Option<Named>,
     except: Vec<Exception>,
     loopback: Loopback,
 }
 
-/// When a proxy is asked for a loopback address, which is another machine's to all proxies but those of this machine.
+/// Whether loopback targets go through the proxy. A remote proxy would connect to its own loopback interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Loopback {
-    /// When it is at one itself.
+    /// Only if the proxy itself has a loopback address.
     Beside,
     Never,
     Always,
 }
 
-/// One entry of `NO_PROXY`, as Go programs read it.
+/// One entry of `NO_PROXY`, parsed as Go programs do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Exception {
-    /// `*`
+    /// `*`: matches every host.
     All,
-    /// `10.0.0.0/8`
+    /// A CIDR range, such as `10.0.0.0/8`.
     Network(Cidr),
-    /// `10.0.0.1`, `[::1]:443`
+    /// An IP address with an optional port, such as `10.0.0.1` or `[::1]:443`.
     Address(IpAddr, Option<u16>),
-    /// `example.org`, which stands for all below it too; `.example.org` and `*.example.org` stand for these alone.
+    /// `example.org` also matches its subdomains. `.example.org` and `*.example.org` match only subdomains.
     Domain { name: String, itself: bool, port: Option<u16> },
 }
 
 impl Rules {
-    /// What variables say. An empty one counts as none.
+    /// Reads the rules from environment variables. An empty variable counts as unset.
     pub(super) fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
         let first = |names: &[&str]| {
             names.iter().find_map(|name| {
@@ -70,18 +70,18 @@ impl Rules {
         Rules { https, http, except, loopback: Loopback::Beside }
     }
 
-    /// What variables say to kubectl: it does not know `ALL_PROXY`, and asks no proxy for a loopback address.
+    /// Reads the rules as kubectl does: ignores `ALL_PROXY`, and never proxies loopback targets.
     pub(super) fn of_kubectl(variable: impl Fn(&str) -> Option<String>) -> Self {
         let known = |name: &str| variable(name).filter(|_| !name.eq_ignore_ascii_case("ALL_PROXY"));
         Rules { loopback: Loopback::Never, ..Rules::of(known) }
     }
 
-    /// Whether everything goes directly.
+    /// Whether no proxy is configured.
     pub(super) fn is_empty(&self) -> bool {
         self.https.is_none() && self.http.is_none()
     }
 
-    /// One proxy for everything.
+    /// Rules that use one forward proxy for all connections.
     pub(super) fn always(proxy: Proxy) -> Self {
         let named = Some(Ok(proxy));
         Rules { https: named.clone(), http: named, except: Vec::new(), loopback: Loopback::Always }
@@ -110,7 +110,7 @@ fn is_loopback(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
-/// Entries between commas or blanks. What makes no sense is passed over, as everybody does.
+/// Parses entries separated by commas or whitespace. Skips invalid entries, as other tools do.
 fn exceptions(text: &str) -> Vec<Exception> {
     text.split(|c: char| c == ',' || c.is_whitespace()).filter_map(Exception::parse).collect()
 }

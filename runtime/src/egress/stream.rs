@@ -1,4 +1,4 @@
-//! What a connection runs over.
+//! The transport of an outbound connection.
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use std::io::{self, IoSlice};
@@ -8,17 +8,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-/// A connection to a target, or through a proxy to one.
+/// An outbound connection, direct or through a forward proxy.
 #[derive(Debug)]
 pub enum Stream {
-    /// TCP, also where it leads through a proxy.
+    /// TCP, direct or tunnelled through a proxy.
     Plain(TcpStream),
-    /// TLS to a proxy, and a tunnel in it.
+    /// A tunnel inside a TLS connection to the proxy.
     Secured(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// The socket.
+    /// The underlying TCP socket.
     #[must_use]
     pub fn tcp(&self) -> &TcpStream {
         match self {

@@ -38,7 +38,7 @@ async fn the_proxy_is_given_the_name_and_resolves_it() {
         String::from_utf8(asked[..length + 5].to_vec()).unwrap()
     });
     let egress = Egress::always("proxy-url", &address).unwrap();
-    // A name that no DNS has.
+    // A name that never resolves.
     let mut stream = egress.connect(&target("fed.invalid"), None).await.unwrap();
     stream.write_all(b"hello").await.unwrap();
     let asked = serving.await.unwrap();

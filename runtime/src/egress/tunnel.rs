@@ -1,4 +1,4 @@
-//! What is said to a proxy before it passes on bytes: CONNECT of HTTP/1.1 (RFC 9110), or SOCKS 5 (RFC 1928, RFC 1929).
+//! The forward proxy handshake: HTTP/1.1 CONNECT (RFC 9110) or SOCKS 5 (RFC 1928, RFC 1929).
 
 use super::Target;
 use super::forward_proxy::{Credentials, Protocol, Proxy};
@@ -7,12 +7,12 @@ use std::io;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The longest answer to CONNECT that is read.
+/// The maximum size of a CONNECT response.
 const ANSWER: usize = 16 * 1024;
-/// How much of a proxy's own words is passed on.
+/// How much of the proxy's reason phrase is quoted in errors.
 const REASON: usize = 100;
 
-/// Asks a proxy for a tunnel to a target. Then the stream is as if it led there.
+/// Opens a tunnel through a proxy. Afterwards the stream carries the target's bytes.
 pub(super) async fn open<S>(stream: &mut S, proxy: &Proxy, target: &Target) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -33,12 +33,12 @@ where
     })
 }
 
-/// Why there is no tunnel.
+/// Why a tunnel could not be opened.
 #[derive(Debug)]
 enum Refused {
-    /// It said so.
+    /// The proxy refused.
     No(String),
-    /// It hung up, or does not speak what it should.
+    /// The proxy closed the connection or violated the protocol.
     Broken(io::Error),
 }
 
@@ -67,7 +67,7 @@ where
     request.push_str("\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
-    // What follows the header is nothing of the target's: it speaks TLS or HTTP, where the client begins.
+    // Reading past the header loses no data: the target uses TLS or HTTP, where the client sends first.
     while !has_ended(&answer) {
         if answer.len() >= ANSWER {
             return Err(broken("its answer has no end"));
@@ -83,7 +83,7 @@ fn has_ended(answer: &[u8]) -> bool {
     answer.windows(4).any(|w| w == b"\r\n\r\n") || answer.windows(2).any(|w| w == b"\n\n")
 }
 
-/// What the first line of an answer to CONNECT says.
+/// Checks the status line of a CONNECT response.
 fn judge(answer: &[u8]) -> Result<(), Refused> {
     let line = answer.split(|b| *b == b'\n').next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
@@ -102,7 +102,7 @@ fn judge(answer: &[u8]) -> Result<(), Refused> {
     }
 }
 
-/// A stranger's words, fit for a log.
+/// Strips control characters from the proxy's text and truncates it for logging.
 fn plain(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(REASON).collect()
 }
@@ -160,7 +160,7 @@ where
     if reply != 0 {
         return Err(Refused::No(because(reply)));
     }
-    // The address from which it connects, which nobody needs.
+    // Skip the proxy's bound address, which is not needed.
     let rest = match kind {
         1 => 4,
         4 => 16,
@@ -205,7 +205,7 @@ mod tests {
         Target { host: host.to_owned(), port: 7443, tls: true }
     }
 
-    /// What became of a tunnel by a proxy that reads and writes in turn, and what it read.
+    /// Opens a tunnel through a scripted proxy. Returns the result and the bytes that the proxy read.
     async fn ask(proxy: &str, host: &str, script: &[(usize, &[u8])]) -> (Result<(), String>, Vec<u8>) {
         let proxy = Proxy::parse("HTTPS_PROXY", proxy).unwrap();
         let (mut near, mut far): (DuplexStream, DuplexStream) = duplex(64 * 1024);

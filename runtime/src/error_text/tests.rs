@@ -4,14 +4,14 @@ use rustls_pki_types::{ServerName, UnixTime};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Something of ours that failed because of something else.
+/// A Sealane error with a source.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read /a/b: {source}")]
 struct Ours {
     source: io::Error,
 }
 
-/// What a library puts around an error.
+/// A library's wrapper around an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Around(&'static str, #[source] Box<dyn Error + Send + Sync>);

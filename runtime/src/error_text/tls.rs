@@ -1,15 +1,15 @@
-//! Why a TLS handshake failed. It says whose certificate is to blame, and by which clock.
+//! Describes TLS handshake failures: which side's certificate failed, and by which side's clock.
 
 use rustls::{AlertDescription, CertificateError};
 use rustls_pki_types::UnixTime;
 use sealane_core::time::Millis;
 use sealane_trust::verify::VerifyError;
 
-/// Of a server that shows what most tools make where they are asked for a self-signed certificate.
+/// For a server that presents a CA certificate, which most tools create when asked for a self-signed one.
 const AUTHORITY: &str = "the peer shows the certificate of an authority (CA:TRUE), which may sign others but cannot stand for a \
                          server: give the server one that this authority signed, or a self-signed one with CA:FALSE";
 
-/// An error of rustls in our words.
+/// Describes a rustls error for operators.
 pub(super) fn words(error: &rustls::Error) -> String {
     use rustls::Error as E;
     match error {
@@ -26,7 +26,7 @@ pub(super) fn words(error: &rustls::Error) -> String {
     }
 }
 
-/// What this side's verifier said rather than how rustls wraps it.
+/// Describes the local verifier's error, without the rustls wrapper.
 fn refused(refusal: &CertificateError) -> String {
     let millis = |time: &UnixTime| Millis(time.as_secs().saturating_mul(1000));
     match refusal {
@@ -58,13 +58,13 @@ fn refused(refusal: &CertificateError) -> String {
     }
 }
 
-/// The name in `DnsName("web")`.
+/// Extracts the name from text such as `DnsName("web")`.
 fn bare(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
     inner.trim_matches('"')
 }
 
-/// What the other side said of this one.
+/// Describes a TLS alert that the peer sent about this side.
 fn alerted(alert: AlertDescription) -> String {
     use AlertDescription as A;
     let said = match alert {

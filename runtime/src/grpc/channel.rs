@@ -1,4 +1,4 @@
-//! Channels to a server of ours.
+//! gRPC client channels to Sealane servers, with failover between addresses.
 
 use crate::acceptor::wall_clock_reaches;
 use crate::egress::{self, Egress, Stream, first, without_brackets};
@@ -20,17 +20,17 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// The most addresses that one channel tries.
+/// The maximum number of addresses of one channel.
 pub const MAX_ADDRESSES: usize = 16;
-/// How long an address may be dialled before the next one is dialled beside it: one that hangs costs no more than this.
+/// How long to wait for one address before also dialing the next. A hanging address costs at most this much.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// Where there is another server to turn to, a silent one is asked so often whether it lives, and has so long to answer.
+/// The upper limit of both the keepalive interval and its timeout, if the channel has another address to fail over to.
 const ELSEWHERE: Duration = Duration::from_secs(2);
 
-/// A channel that was not made.
+/// Why a channel could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChannelError {
-    /// There are no addresses or too many.
+    /// The address list is empty or too long.
     #[error("{0} addresses were given; 1 to 16 are allowed")]
     Count(usize),
     /// An address is not HOST:PORT.
@@ -38,20 +38,21 @@ pub enum ChannelError {
     BadAddress(String),
 }
 
-/// How a channel dials and stays alive. One of several addresses leaves a silent server within 4 s, however patient this is.
+/// Timeouts and socket options of a channel. A channel with several addresses fails over from an unresponsive server within
+/// 4 s, whatever these options say.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DialOptions {
-    /// How long connecting to one address may take, handshake included.
+    /// The connect timeout per address, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// How often a silent server is asked whether it lives.
+    /// The interval of HTTP/2 keepalive pings on an idle connection.
     pub keepalive: Duration,
-    /// How long it may take to answer.
+    /// The timeout for the answer to a keepalive ping.
     pub keepalive_timeout: Duration,
-    /// How long a call may take until its response begins; `None` for as long as the caller waits.
+    /// The timeout for a call's response headers. `None` means no timeout.
     pub timeout: Option<Duration>,
-    /// The mark on its sockets, by which a firewall tells them from others (needs CAP_NET_ADMIN).
+    /// The `SO_MARK` of the channel's sockets, for firewall rules. Needs CAP_NET_ADMIN.
     pub mark: Option<u32>,
-    /// Which addresses are reached through a forward proxy.
+    /// The forward proxy rules.
     pub egress: Egress,
 }
 
@@ -74,14 +75,15 @@ pub(super) struct Target {
     pub(super) name: ServerName<'static>,
 }
 
-/// A gRPC channel to any one of the addresses (HOST:PORT each, all of servers that the configuration's policy accepts).
+/// Creates a gRPC channel that connects to any one of `addresses` (HOST:PORT). The peer policy in `tls` must accept all of
+/// these servers.
 ///
-/// It dials at the first call and again when its connection was lost, beginning with the address that last worked, and
-/// takes the first that answers; it does not dial in the background, and callers pace their own retries. A connection ends
-/// with its server's certificate.
+/// The channel dials on the first call and after a lost connection. It starts with the last address that worked and uses the
+/// first that answers. It never dials in the background, so callers pace their own retries. A connection closes when the
+/// server's certificate expires.
 ///
 /// # Errors
-/// When there are no addresses, too many, or one is malformed.
+/// Fails if there are no addresses or too many, or if one is malformed.
 pub fn channel(
     addresses: &[String],
     tls: Arc<ClientConfig>,
@@ -94,8 +96,8 @@ pub fn channel(
     let patience = if targets.len() > 1 { ELSEWHERE } else { Duration::MAX };
     let keepalive = options.keepalive.min(patience);
     let keepalive_timeout = options.keepalive_timeout.min(patience);
-    // Only to be written in requests: the connector below decides where to go, and TLS who is there. tonic would lay
-    // its own TLS over an https address where that feature of it is on.
+    // This URI only appears in requests: the connector picks the address, and TLS verifies the peer. With an https URI,
+    // tonic would add its own TLS if that feature is enabled.
     let mut endpoint = Endpoint::from_static("http://sealane.internal")
         .http2_keep_alive_interval(keepalive)
         .keep_alive_timeout(keepalive_timeout)
@@ -148,7 +150,7 @@ struct Dialler {
 }
 
 impl Dialler {
-    /// Dials one address after the other: the next one as soon as one failed, and beside those that are silent.
+    /// Dials the addresses in turn. The next attempt starts when one fails, or in parallel when one is slow.
     async fn dial(self: Arc<Self>) -> io::Result<Expiring> {
         let last_good = self.last_good.load(Ordering::Relaxed);
         let attempts = (0..self.targets.len()).map(|n| {
@@ -160,7 +162,7 @@ impl Dialler {
         Ok(stream)
     }
 
-    /// Dials one address. The error names it.
+    /// Connects to one address. The error includes the address.
     async fn attempt(&self, target: &Target) -> io::Result<Expiring> {
         let dialled = tokio::time::timeout(self.connect_timeout, self.dial_one(target)).await;
         let dialled =
@@ -185,8 +187,8 @@ impl Dialler {
     ) -> io::Result<Expiring> {
         crate::acceptor::tune(stream.tcp(), silence)?;
         let mut stream = tls.connect(name, stream).await?;
-        // In TLS 1.3 a server refuses our certificate only after our end of the handshake: who sent a request by then would
-        // learn no more than that the connection was closed. One that takes it begins to speak at once.
+        // In TLS 1.3 the server rejects a client certificate only after the client finishes its handshake. A request sent by
+        // then would only see a closed connection. So wait for the first bytes, which an accepting server sends at once.
         if stream.fill_buf().await?.is_empty() {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it closed the connection at once"));
         }
@@ -195,24 +197,24 @@ impl Dialler {
     }
 }
 
-/// Says where no connection was made, and why. What is above passes this text on, and not the causes.
+/// Combines the errors of all addresses into one message, because upper layers keep the text but drop the sources.
 fn unreachable(failed: &[io::Error]) -> io::Error {
     let said: Vec<String> = failed.iter().map(ToString::to_string).collect();
     let kind = failed.last().map_or(io::ErrorKind::NotFound, io::Error::kind);
     io::Error::new(kind, format!("cannot connect to {}", said.join(", ")))
 }
 
-/// A stream that breaks once its server's certificate has ended.
+/// A TLS stream that fails once the server's certificate expires.
 type Expiring = Guarded<TlsStream<Stream>, CertificateEnd>;
 
-/// Waits for the end of a server's certificate.
+/// A read guard that fails when the server's certificate expires.
 struct CertificateEnd(Pin<Box<dyn Future<Output = ()> + Send>>);
 
 impl CertificateEnd {
     fn of(stream: &TlsStream<Stream>) -> Self {
         match tls::peer(stream.get_ref().1) {
             Some(peer) => CertificateEnd(Box::pin(wall_clock_reaches(peer.not_after))),
-            // A server without a certificate did not finish a handshake with us.
+            // Cannot happen after a successful handshake. Treat it as expired.
             None => CertificateEnd(Box::pin(std::future::ready(()))),
         }
     }

@@ -1,6 +1,6 @@
-//! When the other end of a connection last sent anything.
+//! Tracks when a connection last received bytes.
 //!
-//! A stream ends in the same way whether its client closed it or stopped answering the server's pings. This tells the two apart.
+//! A stream ends the same way whether the client closed it or stopped answering pings. The idle time distinguishes the two.
 
 use crate::guarded_stream::Guard;
 use std::io;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
-/// When a request's connection last brought bytes. Clones share it.
+/// When a request's connection last received bytes. Clones share the value.
 #[derive(Debug, Clone)]
 pub struct Heard(Arc<Mutex<Instant>>);
 
@@ -20,7 +20,8 @@ impl Heard {
         Heard(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// For how long nothing has come. A client that runs answers a ping after each [`Limits::keepalive`](crate::acceptor::Limits).
+    /// The time since the last received byte. A live client answers a ping every
+    /// [`Limits::keepalive`](crate::acceptor::Limits).
     #[must_use]
     pub fn silence(&self) -> Duration {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()

@@ -1,7 +1,7 @@
-//! What the clock of a server of ours says.
+//! Reads a Sealane server's clock, to detect clock skew.
 //!
-//! Every answer over HTTP has a date, also one that refuses. So a machine can find out that its clock is wrong when no
-//! certificate fits any more, neither the peer's here nor its own there.
+//! Every HTTP response has a `Date` header, even an error. So a machine can detect a wrong clock even when each side rejects
+//! the other's certificate as out of date.
 
 use super::channel::{Target, target};
 use crate::egress::{Egress, Stream};
@@ -19,21 +19,21 @@ use std::io;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// Asks the server at an address (HOST:PORT), to the second. The configuration says which server is believed; the caller says
-/// how long this may take.
+/// Fetches the time of the server at HOST:PORT, to the second. `tls` decides which server is trusted. The caller sets the
+/// timeout.
 ///
 /// # Errors
-/// When there is no such server, or its answer has no date.
+/// Fails if the server is unreachable or its response has no date.
 pub async fn time_of(address: &str, tls: Arc<ClientConfig>) -> io::Result<Millis> {
     let Target { place, name } = target(address).map_err(io::Error::other)?;
     ask(Egress::default().connect(&place, None).await?, name, tls).await
 }
 
-/// Asks whatever program of Sealane is at the other end of a connection to a host, to the second. No root is known here: this is
-/// good for telling people, and for nothing else.
+/// Fetches the time of any Sealane program over an open connection, to the second. The peer is not authenticated, so use the
+/// result only for diagnostics.
 ///
 /// # Errors
-/// When there is another program, or its answer has no date.
+/// Fails if the peer is not a Sealane program or its response has no date.
 pub async fn time_at(stream: Stream, host: &str) -> io::Result<Millis> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     ask(stream, name, client_config(None, Arc::new(Anybody), &[ALPN_H2])).await

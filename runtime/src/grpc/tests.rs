@@ -18,14 +18,14 @@ use tonic::transport::Channel;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// What the server's side of a call without an end tells.
+/// Signals from the handler of a never-ending call.
 #[derive(Clone, Default)]
 struct Endless {
     entered: CancellationToken,
     dropped: CancellationToken,
 }
 
-/// A body of one frame, or one that never ends and tells when it is dropped.
+/// A response body: either one frame, or endless with a signal when it is dropped.
 enum Answer {
     Text(Option<String>),
     Endless(#[expect(dead_code, reason = "it acts when it is dropped")] DropGuard),
@@ -123,7 +123,7 @@ fn header<'a>(answered: &'a Answered, name: &str) -> &'a str {
     answered.as_ref().unwrap().headers()[name].to_str().unwrap()
 }
 
-/// Waits for the end of a response that has none of its own.
+/// Waits until a never-ending response is aborted.
 async fn cut_off(answered: Answered) {
     let mut body = answered.unwrap().into_body();
     let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
@@ -151,7 +151,7 @@ async fn a_client_that_says_half_a_record_after_its_handshake_is_let_go() {
     let mut stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await.unwrap();
     stream.get_mut().0.write_all(&[23, 3, 3, 0x10, 0, 1, 2, 3]).await.unwrap();
     let mut rest = Vec::new();
-    // An orderly end and a reset are both an end.
+    // Accept both a clean close and a reset.
     let _ = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("it is let go");
 }
 
@@ -198,7 +198,7 @@ async fn the_next_address_is_tried() {
 #[tokio::test]
 async fn a_silent_address_is_passed_by_while_it_may_still_answer() {
     let served = grpc_server(Limits::default()).await;
-    // It accepts, by its backlog, and says nothing.
+    // The kernel accepts connections into the backlog, but nothing responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![silent.local_addr().unwrap().to_string(), served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
@@ -207,7 +207,7 @@ async fn a_silent_address_is_passed_by_while_it_may_still_answer() {
     assert!(call(&mut channel, "/").await.is_ok());
 }
 
-/// A way to an address that can be blocked: what comes stays where it is, and nobody is told.
+/// A TCP relay that can be turned into a black hole: it stops forwarding without closing.
 async fn road(to: String) -> (String, CancellationToken) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, blocked) = (listener.local_addr().unwrap().to_string(), CancellationToken::new());
@@ -232,7 +232,7 @@ async fn a_server_that_falls_silent_is_left_in_less_than_a_lease_where_there_is_
     blocked.cancel();
     let began = std::time::Instant::now();
     cut_off(stream).await;
-    // 4 s, and some time of a busy machine; with one address it is 10 s.
+    // 4 s plus slack for a busy machine. With one address it takes 10 s.
     assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
     assert!(call(&mut channel, "/").await.is_ok(), "and the other one is found");
 }
@@ -332,7 +332,7 @@ async fn http_1_and_2_are_served_by_what_was_agreed_on() {
         let mut stream = connector.connect(name, tcp).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let mut text = String::new();
-        // The server need not say goodbye in TLS for the response to be whole.
+        // The response is complete even without a TLS close_notify.
         let _ = tokio::time::timeout(DEADLINE, stream.read_to_string(&mut text)).await.unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK") && text.contains("peer: nobody"), "{text}");
     }

@@ -1,9 +1,8 @@
-//! What one flap of an endpoint costs the servers, with few and with many agents connected.
+//! Measures the servers' cost of one endpoint flap, with few and with many connected agents.
 //!
-//! Every agent is a member by enrolment and keeps a catalog session and a watch of its own over a connection of its
-//! own; all of them live in this process. A service of the first one flaps; the same few of the others import it. The
-//! next flap waits until the last one came to every importer, so that nothing is coalesced and the counts are exact.
-//! Not here: what an agent does with a view.
+//! All agents are simulated in this process. Each enrolls and keeps its own connection, catalog session and watch. One
+//! service of the first agent flaps, and a fixed few others import it. Each flap waits until the previous one has reached
+//! every importer, so nothing is coalesced and the counts are exact. Applying a view is not measured.
 
 pub(crate) mod catalog;
 pub(crate) mod cost;
@@ -30,37 +29,37 @@ use watching::{Arrival, Received, Watching};
 
 /// The namespace and the name of the service that flaps.
 const FLAPS: (&str, &str) = ("shop", "cart");
-/// The network of all clusters: endpoints are told apart by their address.
+/// All clusters share one network, so endpoints differ by address.
 const NETWORK: &str = "lan";
-/// Agents that enrol at once.
+/// The number of agents that enroll concurrently.
 const TOGETHER: usize = 16;
-/// An agent is told how far the store is when its own cluster wrote, once a second at most,
+/// The minimum interval of progress messages to an agent after its own writes.
 const OWN: Duration = Duration::from_secs(1);
-/// and for what others wrote only this often.
+/// The interval of progress messages after other clusters' writes.
 const OTHERS: Duration = Duration::from_secs(10);
-/// How long anything may take on a busy machine.
+/// The timeout for every wait, generous for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many agents are connected, in growing order.
+    /// The numbers of connected agents to measure, in ascending order.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     agents: Vec<usize>,
-    /// How many of them import the service that flaps.
+    /// The number of agents that import the flapping service.
     #[arg(long, default_value_t = 5)]
     importers: usize,
-    /// How often it flaps for each number of agents.
+    /// The number of flaps for each number of agents.
     #[arg(long, default_value_t = 300)]
     flaps: u32,
-    /// Flaps a second, at most.
+    /// The maximum number of flaps per second.
     #[arg(long, default_value_t = 30)]
     rate: u32,
-    /// How many servers form the federation.
+    /// The number of federation servers.
     #[arg(long, default_value_t = 3)]
     servers: usize,
 }
 
-/// The federation and its agents.
+/// The federation and its simulated agents.
 struct Crowd {
     federation: Federation,
     registrar: Registrar,
@@ -73,7 +72,7 @@ struct Crowd {
     value: u8,
 }
 
-/// What was measured with one number of agents.
+/// The results for one number of agents.
 struct Measured {
     agents: usize,
     flaps: u32,
@@ -102,10 +101,10 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     Ok(report(&args, &all))
 }
 
-/// The binary beside this one.
+/// The path of the `sealane` binary next to this one.
 ///
 /// # Errors
-/// When it was not built.
+/// Fails if it has not been built.
 pub(crate) fn binary() -> Result<PathBuf> {
     let own = std::env::current_exe().context("no path of this program")?;
     let binary = own.with_file_name("sealane");
@@ -135,7 +134,7 @@ impl Crowd {
         })
     }
 
-    /// Adds agents until there are so many.
+    /// Adds agents until `agents` are connected.
     async fn grow(&mut self, agents: usize) -> Result<()> {
         while self.sessions.len() < agents {
             let from = self.sessions.len();
@@ -164,7 +163,7 @@ impl Crowd {
         self.settle().await
     }
 
-    /// Flaps once, so that all that joining began has come to an end before anything is counted.
+    /// Flaps the endpoint to flush the work caused by joining, before counting starts.
     async fn settle(&mut self) -> Result<()> {
         self.flap().await?;
         self.flap().await?;
@@ -205,9 +204,9 @@ impl Crowd {
         (load(&self.received.deltas), load(&self.received.delta_bytes))
     }
 
-    /// Changes the endpoint's address, and waits until every importer has it; how long the last one took.
+    /// Changes the endpoint's address and waits until every importer has it. Returns the slowest latency.
     async fn flap(&mut self) -> Result<Duration> {
-        // Both are one byte on the wire, as every address is four.
+        // Both values give the same message size.
         self.value = if self.value == 1 { 2 } else { 1 };
         let change = catalog::endpoint(&flapping()?, self.value)?;
         let began = Instant::now();
@@ -234,7 +233,7 @@ impl Crowd {
     }
 }
 
-/// One agent that joined and published.
+/// A simulated agent that has joined and published its catalog.
 struct Connected {
     number: usize,
     member: member::Member,
@@ -242,7 +241,7 @@ struct Connected {
     session: Session,
 }
 
-/// Every agent exports a service of a namespace of its own, and imports that of the one before it.
+/// Enrolls an agent that exports a service from its own namespace and imports the previous agent's.
 async fn connect(registrar: Registrar, number: usize, importers: usize) -> Result<Connected> {
     let member = registrar.enrol(&format!("c{number}")).await?;
     let channel = member.channel(&registrar.servers[number % registrar.servers.len()])?;
@@ -263,10 +262,10 @@ fn flapping() -> Result<ServiceKey> {
     key(FLAPS.0, FLAPS.1)
 }
 
-/// The key of a service.
+/// Builds a service key from a namespace and a name.
 ///
 /// # Errors
-/// When a name is none.
+/// Fails if a name is invalid.
 pub(crate) fn key(namespace: &str, name: &str) -> Result<ServiceKey> {
     Ok(ServiceKey { namespace: Namespace::parse(namespace)?, name: ServiceName::parse(name)? })
 }
@@ -319,13 +318,13 @@ fn report(args: &Args, all: &[Measured]) -> Report {
     report
 }
 
-/// What must not depend on the number of agents.
+/// The counters that must not depend on the number of agents.
 fn counts(m: &Measured) -> (u64, u64, u64) {
     (m.busy.recomputed, m.busy.deltas, m.busy.delta_bytes)
 }
 
-/// Whether idle agents were told no more than time allows: those that had been told nothing for long are told once at once,
-/// and the one that flaps hears of its own writes.
+/// Whether progress messages stayed within their rate limit. Allows one immediate message per long-idle agent, plus those
+/// for the flapping agent's own writes.
 fn bounded(m: &Measured) -> bool {
     let times = |every: Duration| m.window.as_secs_f64() / every.as_secs_f64() + 1.0;
     m.busy.progress as f64 <= m.agents as f64 * times(OTHERS) + times(OWN)

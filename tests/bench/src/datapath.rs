@@ -1,9 +1,9 @@
-//! Requests and bytes through sidecar, gateway and sidecar: Sealane's chain beside those of Envoy and HAProxy in the same places and
-//! beside the direct connection, in turns, on the same client and the same backend.
+//! The data path benchmark: requests and bytes through sidecar, gateway and sidecar. Compares Sealane with Envoy and HAProxy
+//! in the same positions and with a direct connection, in turns, with the same client and backend.
 //!
-//! Law: every load is the same code for every target, what is counted begins when connections stand and are warm, and
-//! the processor time of each process is what the kernel says. On loopback addresses each repetition starts every process
-//! anew; between Kubernetes clusters (`clusters`) everything runs until the end.
+//! Invariant: every target gets the same load code, counting starts after connections are established and warm, and CPU time
+//! comes from the kernel. On loopback, each repetition restarts every process. Between Kubernetes clusters, processes run
+//! until the end.
 
 mod backend;
 mod clusters;
@@ -33,30 +33,30 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long idle connections rest before memory is looked at.
+/// How long connections stay idle before memory is measured.
 const REST: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Args {
-    /// How often everything is measured; each time with new processes.
+    /// The number of repetitions, each with new processes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
-    /// How long each load is counted; the open loop in each of its four turns.
+    /// The duration of each load. The open loop runs four turns of this length.
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Clients of the closed loop.
+    /// The number of clients in the closed-loop load.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Requests a second of the open loop.
+    /// The request rate of the open-loop load, per second.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Connections that rest while memory is looked at.
+    /// The number of idle connections during the memory measurement.
     #[arg(long, default_value_t = 1000, conflicts_with = "clusters")]
     idle: usize,
-    /// Only these loads; all of them by default.
+    /// Run only these loads. By default, all loads run.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Load>,
-    /// Only these products beside Sealane; all of them by default.
+    /// Compare Sealane only with these products; all of them by default.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "clusters")]
     beside: Vec<Who>,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
@@ -66,43 +66,43 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Whether it puts pods into clusters, and takes them out again when it is interrupted.
+    /// Whether the run creates pods in clusters, which it must remove when interrupted.
     pub(crate) fn needs_clusters(&self) -> bool {
         self.clusters.is_some()
     }
 }
 
-/// Who is measured.
+/// The proxy under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Who {
-    /// Client and backend with nothing between.
+    /// No proxy between client and backend.
     #[value(skip)]
     Direct,
-    /// Envoy, which passes on bytes.
+    /// Envoy as a TCP proxy.
     #[value(name = "envoy-tcp")]
     Envoy,
-    /// Envoy, which passes on requests by HTTP/1.1.
+    /// Envoy as an HTTP/1.1 proxy.
     EnvoyHttp1,
-    /// Envoy, which passes on requests by HTTP/2.
+    /// Envoy as an HTTP/2 proxy.
     EnvoyHttp2,
-    /// HAProxy, which passes on requests by HTTP/1.1.
+    /// HAProxy as an HTTP/1.1 proxy.
     Haproxy,
-    /// Ourselves.
+    /// Sealane's proxies.
     #[value(skip)]
     Sealane,
 }
 
-/// The other products.
+/// The products that Sealane is compared with.
 const PEERS: [Who; 4] = [Who::Envoy, Who::EnvoyHttp1, Who::EnvoyHttp2, Who::Haproxy];
 
 impl Who {
-    /// Whether it can carry a load. The streams are no HTTP.
+    /// Whether this proxy supports a load. The bulk streams are not HTTP.
     fn carries(self, load: Load) -> bool {
         matches!(self, Who::Direct | Who::Envoy | Who::Sealane)
             || !matches!(load, Load::Upload | Load::Download)
     }
 
-    /// What people call it.
+    /// The display name.
     fn name(self) -> &'static str {
         match self {
             Who::Direct => "direct",
@@ -115,55 +115,55 @@ impl Who {
     }
 }
 
-/// The programs that are measured.
+/// The binaries under test.
 struct Programs {
     sealane: PathBuf,
     envoy: PathBuf,
     haproxy: Haproxy,
 }
 
-/// What is done to them.
+/// The kind of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Load {
     /// Closed loop of small requests.
     Requests,
     /// Open loop of small requests.
     Paced,
-    /// One stream to the backend.
+    /// One bulk stream to the backend.
     Upload,
-    /// One stream from the backend.
+    /// One bulk stream from the backend.
     Download,
-    /// New connections.
+    /// A load that opens new connections.
     Connects,
 }
 
 const LOADS: [Load; 5] = [Load::Requests, Load::Paced, Load::Upload, Load::Download, Load::Connects];
 
 impl Load {
-    /// How often each target has its turn. Of a hundred answers of the open loop one decides its p99, and a machine's bad
-    /// second makes hundreds of them late: that has to be counted for longer, and to meet every target alike.
+    /// The number of turns per target. One response in a hundred decides the open loop's p99, and one slow second of the
+    /// machine delays hundreds. So it runs longer, in turns that spread such noise over all targets.
     fn turns(self) -> usize {
         if self == Load::Paced { 4 } else { 1 }
     }
 }
 
-/// What the hops of a chain hold, in bytes.
+/// The resident memory of a chain's hops, in bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct Memory {
-    /// After the first request.
+    /// The memory of each hop after the first request.
     fresh: Vec<u64>,
-    /// The part of that which no other process can share.
+    /// The private (unshared) part of `fresh`.
     own: Vec<u64>,
-    /// With idle connections.
+    /// The memory of each hop with idle connections open.
     idle: Vec<u64>,
 }
 
-/// One time through everything.
+/// The results of one repetition.
 #[derive(Debug, Default)]
 pub(crate) struct Repetition {
     loads: BTreeMap<(Load, Who), Done>,
     memory: BTreeMap<Who, Memory>,
-    /// A sidecar of the program that is a proxy and nothing else, after its first request, in bytes.
+    /// The memory of a sidecar from the proxy-only binary after its first request, in bytes.
     small: Option<u64>,
 }
 
@@ -192,7 +192,7 @@ async fn on_loopback(args: Args) -> Result<Report> {
     Ok(tell::report(&args, &repetitions, &programs.haproxy.name, outside))
 }
 
-/// The binary under test: that of `SEALANE_BIN`, or the one of this build.
+/// The binary under test: `SEALANE_BIN` if set, otherwise the one from this build.
 fn binary() -> Result<PathBuf> {
     let binary = match std::env::var_os("SEALANE_BIN") {
         Some(binary) => std::path::absolute(PathBuf::from(binary)).context("SEALANE_BIN is no path")?,
@@ -229,7 +229,7 @@ async fn repeat(args: &Args, programs: &Programs, number: usize) -> Result<Repet
     }
     let args = args.clone();
     let small = ours.small(&lab, &programs.sealane).await?;
-    // The loads are threads of their own, and block.
+    // The loads run on their own threads and block.
     let measured = tokio::task::spawn_blocking(move || measure(&args, &targets, number)).await?;
     drop((ours, peers));
     Ok(Repetition { small, ..measured? })
@@ -248,7 +248,7 @@ fn measure(args: &Args, targets: &BTreeMap<Who, Target>, number: usize) -> Resul
     let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
     for (place, load) in turns.enumerate() {
         let mut order: Vec<_> = targets.iter().filter(|(who, _)| who.carries(load)).collect();
-        // Nobody is always first, when the machine may still be busy with what was before.
+        // Rotate the order, because the first target may suffer from the previous load's leftovers.
         let first = (place + number) % order.len();
         order.rotate_left(first);
         for (who, target) in order {
@@ -275,7 +275,7 @@ fn apply(load: Load, args: &Args, target: &Target) -> Result<Done> {
     })
 }
 
-/// A thousand connections are two thousand descriptors here.
+/// Raises the file descriptor limit. Each connection needs two descriptors in this process.
 fn raise_descriptor_limit() -> Result<()> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

@@ -1,8 +1,8 @@
-//! From the loss of the leader to the next acknowledged write, beside the same of etcd: killed, and silent.
+//! Measures the time from the loss of the leader (killed or frozen) to the next acknowledged write, compared with etcd.
 //!
-//! One client is connected to every server beforehand. At the moment of the loss it sends a write to each of the others
-//! and goes on doing so at once where one fails; counted is the first acknowledgement of a write that was sent after the
-//! loss. Then the lost server is started again and waited for.
+//! A client connects to every server beforehand. At the moment of the loss it sends a write to each remaining server, and
+//! retries at once on failure. The first acknowledgement of a write sent after the loss counts. The lost server is then
+//! restarted and awaited.
 
 use crate::quantile::Samples;
 use crate::report::{Report, Table};
@@ -18,26 +18,26 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// What is asked of a loss.
+/// The goal for the failover time.
 const GOAL: Duration = Duration::from_secs(1);
-/// How long the next write may take before the run is given up.
+/// The timeout for the next write. Exceeding it aborts the run.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The pause before a client tries again at once.
+/// The delay before a retry.
 const AGAIN: Duration = Duration::from_millis(5);
-/// How long an attempt at etcd is waited for before another is made: what was on its way to the dead leader is
-/// answered after seven seconds only.
+/// How long to wait for an etcd put before hedging it. A request forwarded to the dead leader is answered only after seven
+/// seconds.
 const ATTEMPT: Duration = Duration::from_millis(100);
 
-/// How a leader is lost.
+/// The way in which the leader fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Loss {
-    /// By SIGKILL: its connections are reset.
+    /// The leader is killed with SIGKILL, so its connections are reset.
     Killed,
-    /// By SIGSTOP: its connections stand, and nobody answers, as when its machine loses its power.
+    /// By SIGSTOP: its connections stay open but nothing responds, as after a power loss.
     Silent,
 }
 
-/// What each loss took.
+/// The failover times of each kind of failure.
 #[derive(Debug, Default)]
 struct Taken {
     killed: Samples,
@@ -62,13 +62,13 @@ impl Taken {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How often each leader is lost in either way.
+    /// How often each leader is killed, and how often frozen.
     #[arg(long, default_value_t = 20)]
     repetitions: usize,
-    /// Where the stores keep what they write [default: target/bench].
+    /// The data directory of the stores [default: target/bench].
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Leave out etcd, to look at Sealane alone.
+    /// Measure only Sealane, without etcd.
     #[arg(long)]
     alone: bool,
 }
@@ -121,7 +121,7 @@ async fn fail_sealane(federation: &mut Federation, members: &[Member], loss: Los
     let leader = federation.leader().await?;
     let mut writers = Vec::new();
     for at in (0..federation.servers.len()).filter(|at| *at != leader) {
-        // A cluster's sessions shut each other out, so there is one of them for each server.
+        // A cluster's sessions fence each other, so use one cluster per server.
         let (member, address) = (members[at].clone(), federation.servers[at].grpc.to_string());
         let session = Session::open(&member, &address).await?;
         writers.push(async move { write_on(session, member, address).await });
@@ -144,7 +144,7 @@ async fn fail_sealane(federation: &mut Federation, members: &[Member], loss: Los
     Ok(took)
 }
 
-/// Writes until a write is acknowledged, by new sessions where one breaks.
+/// Writes until a write is acknowledged, opening a new session when one breaks.
 async fn write_on(first: Session, member: Member, address: String) {
     let mut open = Some(first);
     loop {
@@ -169,7 +169,7 @@ async fn fail_etcd(etcd: &mut Etcd, loss: Loss) -> Result<Duration> {
         putter.command().await?;
         writers.push(put_on(putter));
     }
-    // All of them run, so that a member's place is also that of its process.
+    // All members run, so a member's index is also its process's index.
     let process = etcd.processes()[leader];
     let lost = Instant::now();
     match loss {
@@ -188,7 +188,7 @@ fn stop(process: u32) -> Result<()> {
     Ok(kill_process(process, Signal::STOP)?)
 }
 
-/// Puts until a put is acknowledged: a new one at once when one fails, and another beside those that are not answered.
+/// Puts until a put is acknowledged. Retries at once on failure, and hedges unanswered puts.
 async fn put_on(putter: Putter) {
     let mut attempts = JoinSet::new();
     loop {
@@ -203,7 +203,7 @@ async fn put_on(putter: Putter) {
     }
 }
 
-/// How long after the loss the first of them has ended.
+/// The time from the loss until the first writer succeeds.
 async fn first<W>(writers: Vec<W>, lost: Instant) -> Result<Duration>
 where
     W: Future<Output = ()> + Send + 'static,
@@ -217,7 +217,7 @@ where
     Ok(lost.elapsed())
 }
 
-/// The longest of ours, beside what is asked of it.
+/// Compares Sealane's longest failover with the goal.
 fn verdict(ours: &Taken) -> String {
     let all = [Loss::Killed, Loss::Silent].map(|loss| ours.of(loss).quantile(1.0).unwrap_or_default());
     let longest = all.into_iter().max().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! What a cluster costs that exports 100, 1,000 or 10,000 services: to start, to change one of them, in memory, and to each command
-//! that shows them.
+//! Measures the cost of a cluster that exports 100, 1,000 or 10,000 services: startup time, one change, memory, and each CLI
+//! command that lists them.
 //!
-//! `west` is described by files, with all objects of a service in one, and exports every service; `east` imports them all.
-//! A change writes one file anew with another exported label, and has arrived when `east` has written that label into its
-//! ServiceImport. Nothing is called: there are no applications.
+//! `west` is a manifest cluster with one file per service, and exports every service; `east` imports them all. A change
+//! rewrites one file with a different exported label. It has arrived when `east` has written that label into its
+//! ServiceImport. There are no applications and no calls.
 
 mod table;
 
@@ -18,47 +18,47 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const NAMESPACE: &str = "shop";
-/// Where imports get their addresses: nothing listens there, for there is no sidecar.
+/// The range for import addresses. Nothing listens there, because there is no sidecar.
 const ADDRESSES: &str = "240.0.0.0/16";
-/// The networks of the block that `west` and `east` live in.
+/// The network numbers of `west` and `east` in the lab's address block.
 const WEST: u8 = 1;
 const EAST: u8 = 3;
-/// The network of the endpoints, which are no pods and are never called.
+/// The range of the endpoints, which have no pods and are never called.
 const ENDPOINTS: &str = "192.0.2.0/24";
-/// How long everything may take to arrive in `east`, and how long one change may.
+/// The timeouts for all imports to reach `east`, and for one change.
 const PATIENCE: Duration = Duration::from_secs(300);
 const CHANGE: Duration = Duration::from_secs(20);
-/// How long everything rests before it is measured: what is written late belongs to what was before.
+/// The wait before each measurement, so that late writes of the previous step are not counted.
 const REST: Duration = Duration::from_secs(5);
-/// From one change to the next: each finds everything at rest.
+/// Long enough for everything to be idle before each change.
 const BETWEEN: Duration = Duration::from_millis(1_500);
-/// How often each command runs.
+/// The number of runs of each CLI command.
 const REPETITIONS: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many services the cluster exports, each number in a federation of its own.
+    /// The numbers of exported services to measure, each in its own federation.
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1_000, 10_000])]
     services: Vec<usize>,
-    /// How many changes are measured for each number.
+    /// The number of changes to measure for each number of services.
     #[arg(long, default_value_t = 20)]
     changes: u32,
-    /// How many servers form the federation.
+    /// The number of federation servers.
     #[arg(long, default_value_t = 3)]
     servers: usize,
 }
 
-/// What was measured with one number of services.
+/// The results for one number of services.
 struct Measured {
     services: usize,
-    /// From the start of the agent that exports until it is ready, and until the other one has written every import.
+    /// The time from the exporting agent's start until it is ready, and until the importing agent has written every import.
     started: Duration,
     imported: Duration,
-    /// From the start of the agent that imports until it is ready, with everything on its disk.
+    /// The time from a restart of the importing agent, with its state on disk, until it is ready.
     resumed: Duration,
-    /// Of the exporting agent, the importing one, and the largest server.
+    /// The resident memory of the exporting agent, the importing agent and the largest server.
     resident: [u64; 3],
-    /// Processor time of one change: of both agents, and of all servers together.
+    /// The CPU time of one change: for each agent, and for all servers together.
     cpu: [Duration; 3],
     change: Samples,
     commands: Vec<(&'static str, Samples)>,
@@ -66,7 +66,7 @@ struct Measured {
 
 /// The federation and its two clusters.
 struct World {
-    // Ended in this order.
+    // The fields are dropped in this order.
     west: Site,
     east: Site,
     federation: Federation,
@@ -126,7 +126,7 @@ impl World {
         Ok(World { west, east, federation, _lab: lab })
     }
 
-    /// Writes everything about a service, exported with this label.
+    /// Writes the manifests of one service, exported with this label.
     fn write(&self, number: usize, label: &str) -> Result<()> {
         let name = name(number);
         let host = u8::try_from(number % 250).unwrap_or(0) + 1;
@@ -139,7 +139,7 @@ impl World {
         self.west.apply(&name, &text.join("---\n"))
     }
 
-    /// Waits until `east` has written so many imports.
+    /// Waits until `east` has written this many imports.
     async fn imported(&self, services: usize) -> Result<()> {
         let written = wait::until_true("every import is written", PATIENCE, async || {
             let status = inspect::agent(self.east.agent_admin()).await?;
@@ -151,7 +151,7 @@ impl World {
         written.await.map(drop)
     }
 
-    /// Changes one service after the other: how long each change took, and what one cost, less what the same time costs at rest.
+    /// Changes one service at a time. Returns each change's latency, and the CPU time per change minus the idle usage.
     async fn changes(&self, changes: u32, services: usize) -> Result<(Samples, [Duration; 3])> {
         let (before, began) = (self.used()?, Instant::now());
         sleep(BETWEEN * changes).await;
@@ -172,7 +172,7 @@ impl World {
         Ok((samples, [cost(0), cost(1), cost(2)]))
     }
 
-    /// Writes a service with another label, and waits until `east` has it.
+    /// Changes a service's exported label, and waits until `east` has the new label.
     async fn change(&self, number: usize, label: &str) -> Result<Duration> {
         let import =
             self.east.out().join("serviceimports").join(format!("{NAMESPACE}.{}.yaml", name(number)));
@@ -198,7 +198,7 @@ impl World {
         Ok([west, self.east.agent.as_ref().with_context(runs("east"))?])
     }
 
-    /// The processor time of both agents, and of all servers together.
+    /// The CPU time of each agent, and of all servers together.
     fn used(&self) -> Result<[Duration; 3]> {
         let [west, east] = self.agents()?;
         let servers = self.servers()?.into_iter().map(|server| usage::cpu(server.id()));
@@ -211,7 +211,7 @@ impl World {
         Ok([west.resident()?, east.resident()?, servers.into_iter().max().unwrap_or(0)])
     }
 
-    /// Each command that shows something, as an administrator types it.
+    /// Times each read-only CLI command.
     async fn commands(&self) -> Result<Vec<(&'static str, Samples)>> {
         let lines = [
             "status",
@@ -238,7 +238,7 @@ impl World {
     }
 }
 
-/// An EndpointSlice of one endpoint, which has no pod.
+/// An EndpointSlice with one endpoint and no pod.
 fn slice(service: &str, address: Ipv4Addr) -> String {
     format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata:\n  name: {service}-1\n  namespace: \

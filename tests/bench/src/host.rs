@@ -1,8 +1,8 @@
-//! The machine that a result was taken on; without it a figure says nothing.
+//! Describes the machine, without which a result means nothing.
 
 use std::fs;
 
-/// Processor, cores, memory and kernel, in a line.
+/// Describes the CPU, cores, memory and kernel in one line.
 pub(crate) fn describe() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown processor".to_owned());

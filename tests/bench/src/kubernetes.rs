@@ -1,12 +1,11 @@
-//! From a change in one Kubernetes cluster to its arrival in another: at the EndpointSlices there, and at a proxy.
+//! Measures the latency from a change in one Kubernetes cluster to the EndpointSlices and a proxy of another.
 //!
-//! Two real API servers on loopback, an agent beside each, one federation of three servers, one flat network; no nodes
-//! and no pods, so that the machine measures Sealane and not kubelets. One cluster exports alone, the other imports. The
-//! clock starts before the request that changes the EndpointSlice of one exported Service; each time the number of its
-//! endpoints is another one. It stops when a bare watch in the other cluster tells of a slice with that number, and when
-//! the agent's delta with it is here: this process is a proxy of that cluster (see [`crate::listener`]). Beside it a bare
-//! watch in the first cluster, for the same change: the floor. Nothing waits for silence. What can not be measured is told
-//! as such, and takes no other figure away.
+//! The setup has two real API servers on loopback, one agent each, three federation servers and a flat network. There are no
+//! nodes or pods, so kubelets add no load. One cluster only exports and the other imports. The clock starts before the
+//! request that changes the endpoint count of one exported Service. It stops when a plain watch in the other cluster sees a
+//! slice with that count, and when this process, acting as a proxy (see [`crate::listener`]), receives the delta. A plain
+//! watch in the first cluster gives the baseline ("floor"). The benchmark never waits for the system to go idle. A failed
+//! measurement is reported as such and does not affect the others.
 
 mod arrivals;
 mod failures;
@@ -31,35 +30,35 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use wire::replace_slice;
 
-/// How long a change may take before it is given up.
+/// The timeout for one change to arrive.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the other changes run before the first measured one.
+/// How long background changes run before the first measured one.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many changes are measured under each load.
+    /// The number of changes to measure under each load.
     #[arg(long, default_value_t = 200)]
     changes: u32,
-    /// For how long at most under each load; what was measured by then is told.
+    /// The time limit for each load. Results up to then are reported.
     #[arg(long, default_value = "120", value_name = "SECONDS")]
     limit: u64,
-    /// How many other Services the first cluster exports; as many more it has and does not export.
+    /// How many other Services the first cluster exports. It has as many again that it does not export.
     #[arg(long, default_value_t = 300)]
     services: u32,
-    /// How many endpoints each of them has.
+    /// The number of endpoints of each background Service.
     #[arg(long, default_value_t = 13)]
     endpoints: u32,
-    /// The other changes a second, each rate evenly spaced and as a Poisson process, each in a run of its own.
+    /// Background changes per second. Each rate runs once evenly spaced and once as a Poisson process.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     rates: Vec<u32>,
-    /// The time from one arrival to the next change, half of it to one and a half.
+    /// The mean pause between an arrival and the next change. It varies from 0.5 to 1.5 times this.
     #[arg(long, default_value = "150", value_name = "MILLISECONDS")]
     pause: u64,
-    /// How many exports are measured.
+    /// The number of exports to measure.
     #[arg(long, default_value_t = 50)]
     exports: u32,
-    /// For how long the API server and the agent of the first cluster are away.
+    /// The duration of the outages of the first cluster's API server and agent.
     #[arg(long, default_value = "30", value_name = "SECONDS")]
     away: u64,
 }
@@ -70,7 +69,7 @@ impl Args {
     }
 }
 
-/// What one load showed.
+/// The measurements under one load.
 struct Measured {
     load: Load,
     floor: Samples,
@@ -78,29 +77,29 @@ struct Measured {
     proxy: Samples,
     slice_over: Samples,
     proxy_over: Samples,
-    /// Other changes a second, as they were made.
+    /// The achieved rate of background changes per second.
     made: f64,
-    /// The share of the other changes that was made; the others came too close upon each other.
+    /// The fraction of background changes that was made. The rest were dropped under overload.
     share: f64,
-    /// Why it ended before its last change.
+    /// The error that ended the measurement early.
     broken: Option<String>,
 }
 
-/// Whoever waits for the measured Service.
+/// The watches on the measured Service.
 struct Watchers {
     floor: Arrivals,
     slice: Arrivals,
     proxy: Listener,
 }
 
-/// The two clusters.
+/// The benchmark's two clusters and their federation.
 struct World {
     west: Member,
     east: Member,
     federation: Federation,
-    /// How many changes of the measured Service there were.
+    /// The number of changes to the measured Service so far.
     changes: u32,
-    /// How many Services are exported.
+    /// The number of exported Services.
     exported: u32,
 }
 
@@ -120,7 +119,7 @@ impl World {
         next
     }
 
-    /// Starts what a measurement that broke off left away.
+    /// Restarts the processes that an aborted measurement left stopped.
     async fn mend(&mut self) -> Result<()> {
         if self.west.plane.server().is_none() {
             self.west.plane.restart_server().await?;
@@ -190,10 +189,10 @@ async fn measure(args: &Args, load: Load, world: &mut World, watchers: &mut Watc
 }
 
 impl Measured {
-    /// One change after another.
+    /// Measures one change after another.
     async fn take(&mut self, args: &Args, world: &mut World, watchers: &mut Watchers) -> Result<()> {
         for number in 0..args.changes {
-            // No two pauses alike in a row, or the change would keep step with the other changes.
+            // Vary the pause, or the change would synchronize with the background changes.
             let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let [floor, slice, proxy] = once(world, watchers).await?;
@@ -207,7 +206,7 @@ impl Measured {
     }
 }
 
-/// Changes the measured Service once. Gives the time to the bare watch beside it, to the slice and to the proxy.
+/// Changes the measured Service once. Returns the latency to the baseline watch, the imported slice and the proxy.
 async fn once(world: &mut World, watchers: &mut Watchers) -> Result<[Duration; 3]> {
     let next = world.next();
     let count = next.count as usize;
@@ -224,15 +223,16 @@ async fn once(world: &mut World, watchers: &mut Watchers) -> Result<[Duration; 3
     Ok([floor - start, slice - start, proxy - start])
 }
 
-/// Waits for an arrival; an error names where it did not come.
+/// Waits for an arrival. A timeout error names the destination.
 async fn within(place: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
     timeout(PATIENCE, came).await.with_context(|| format!("a change did not arrive at {place}"))?
 }
 
-/// What the loads before left to write is written in that time.
+/// The wait for writes left over from the previous loads.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// From the making of a ServiceExport to its ServiceImport in the other cluster; those that came before one did not.
+/// Measures the latency from creating a ServiceExport to its ServiceImport in the other cluster. On failure, returns the
+/// samples so far and the error.
 async fn exports(args: &Args, world: &mut World) -> (Samples, Option<String>) {
     eprintln!("{} exports", args.exports);
     tokio::time::sleep(SETTLE).await;

@@ -1,7 +1,7 @@
-//! A proxy that does nothing but listen to its agent.
+//! A simulated proxy that only receives configuration from its agent.
 //!
-//! It gets its identity by a workload token and opens the agent's stream, as every proxy does; a sidecar without a pod
-//! gets every import. It notes when a delta is here, parsed; it acknowledges what it got.
+//! Like a real proxy, it gets an SVID with a workload token and opens the config stream. As a sidecar without a pod it
+//! receives every import. It records when each delta is parsed, and acknowledges it.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_core::identity::SpiffeId;
@@ -33,19 +33,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// The service that is measured.
+/// The name of the measured service.
 pub(crate) const PROBE: &str = "probe";
-/// The namespace of all.
+/// The namespace of all services.
 pub(crate) const NAMESPACE: &str = "shop";
-/// Whom it gets its identity as.
+/// The flags that select the proxy's identity.
 pub(crate) const WHOM: [&str; 4] = ["--namespace", NAMESPACE, "--service-account", "listener"];
 
-/// The largest delta.
+/// The maximum size of a delta message, in bytes.
 const MAX_MESSAGE: usize = 64 * 1024 * 1024;
-/// The agent is told at most this often what came, as a sidecar does.
+/// The minimum interval between acknowledgements, as in a real sidecar.
 const TELL: Duration = Duration::from_millis(50);
 
-/// Listens until it is dropped.
+/// Receives configuration until it is dropped.
 pub(crate) struct Listener {
     seen: Arc<Seen>,
     arrivals: mpsc::Receiver<(u32, Instant)>,
@@ -53,16 +53,16 @@ pub(crate) struct Listener {
     stream: JoinSet<Result<()>>,
 }
 
-/// What came so far.
+/// Counts of the imports received so far.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Imports of other services, in the first delta and later ones.
+    /// The number of imports of other services received, in all deltas.
     others: AtomicU64,
-    /// How many are known.
+    /// The number of distinct services received.
     known: AtomicU32,
 }
 
-/// A token file, as far as it matters here.
+/// The needed fields of a workload token file.
 #[derive(Deserialize)]
 struct TokenFile {
     agent: Vec<String>,
@@ -72,7 +72,7 @@ struct TokenFile {
 }
 
 impl Listener {
-    /// Becomes a proxy by a workload token.
+    /// Connects to the agent with a workload token.
     pub(crate) async fn open(token: &Path) -> Result<Self> {
         let channel = identified(token).await?;
         let (requests, outgoing) = mpsc::channel(8);
@@ -91,13 +91,13 @@ impl Listener {
         Ok(Listener { seen, arrivals, wanted: 0, stream })
     }
 
-    /// Waits until so many services are known.
+    /// Waits until this many services have been received.
     pub(crate) async fn until_known(&mut self, services: u32, limit: Duration) -> Result<()> {
         let known = async {
             while self.seen.known.load(Ordering::Relaxed) < services {
                 tokio::select! {
                     () = tokio::time::sleep(Duration::from_millis(20)) => {}
-                    // The probe's first arrivals are of no interest.
+                    // Discard the measured service's first arrivals.
                     _ = self.arrivals.recv() => {}
                     ended = self.stream.join_next() => return over(ended),
                 }
@@ -107,18 +107,18 @@ impl Listener {
         timeout(limit, known).await.context("the services did not all come to the proxy")?
     }
 
-    /// Imports of other services that came.
+    /// The number of updates received for other services.
     pub(crate) fn others(&self) -> u64 {
         self.seen.others.load(Ordering::Relaxed)
     }
 
-    /// From now on this weight is waited for.
+    /// Sets the weight to wait for, and discards earlier arrivals.
     pub(crate) fn expect(&mut self, weight: u32) {
         while self.arrivals.try_recv().is_ok() {}
         self.wanted = weight;
     }
 
-    /// When the weight arrived.
+    /// Waits for the expected weight and returns its arrival time.
     pub(crate) async fn came(&mut self) -> Result<Instant> {
         loop {
             tokio::select! {
@@ -174,12 +174,12 @@ async fn listen(
         told = Some(now);
         let (revision, version) = (delta.revision, delta.version);
         let applied = wire::ProxyApplied { revision, version, ..Default::default() };
-        // When there is no room, a later one tells more.
+        // Drop the acknowledgement if the queue is full: a later one supersedes it.
         let _ = requests.try_send(wire::ProxyRequest { kind: Some(Request::Applied(applied)) });
     }
 }
 
-/// The weights of the gateways of an import together, or its direct endpoints.
+/// The total weight of an import: its gateways' weights plus one per direct endpoint.
 fn weight(import: &Import) -> Option<u32> {
     let of = |path: &candidate::Path| match path {
         candidate::Path::Direct(_) => 1,
@@ -189,7 +189,7 @@ fn weight(import: &Import) -> Option<u32> {
     (!weights.is_empty()).then(|| weights.iter().sum())
 }
 
-/// A channel to the agent under an identity that the token brought.
+/// Gets an SVID with the token, and returns an mTLS channel to the agent.
 async fn identified(token: &Path) -> Result<Channel> {
     let token: TokenFile = serde_json::from_slice(&file::read_private(token, 256 * 1024)?)?;
     let domain = TrustDomain::parse(&token.trust_domain)?;

@@ -1,7 +1,7 @@
-//! Benchmarks that anyone can run: what Sealane does beside what a peer does, in the same run on the same machine.
+//! Benchmarks that compare Sealane with other products in the same run on the same machine.
 //!
-//! Each prints ratios first, then the figures behind them and the machine, as a table or as JSON. Nothing is asserted: a
-//! benchmark tells, a test judges. The methods are in docs/benchmarks.md.
+//! Each prints ratios, then the underlying figures and the machine, as a table or JSON. Benchmarks assert nothing. The
+//! methods are in docs/benchmarks.md.
 
 mod agents;
 mod datapath;
@@ -31,7 +31,7 @@ use clap::{Parser, Subcommand};
                   build --release --workspace). Do not use the machine for anything else during a measurement."
 )]
 struct Args {
-    /// The format of the output.
+    /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: report::Format,
     #[command(subcommand)]
@@ -46,23 +46,23 @@ enum What {
     Failover(failover::Args),
     /// Measure the time from a change of an endpoint in one cluster until it reaches a proxy in another.
     Propagation(propagation::Args),
-    /// Measure what it costs a server with many agents when an endpoint goes away and comes back.
+    /// Measure the server cost of an endpoint flap with many connected agents.
     Agents(agents::Args),
-    /// Measure what a cluster costs with 100, 1,000 and 10,000 services: its start, one change, memory and each command.
+    /// Measure the cost of a cluster with 100, 1,000 and 10,000 services: startup, one change, memory and each CLI command.
     Growth(growth::Args),
-    /// Measure how long every list and page takes with 500 clusters and 1,000 services, and what 100 open browsers cost.
+    /// Measure the latency of every list and page with 500 clusters and 1,000 services, and the cost of 100 open browsers.
     Pages(pages::Args),
     /// Measure how long changes take between two real Kubernetes API servers, also during failures.
     Kubernetes(kubernetes::Args),
-    /// Measure how much memory and processor time an agent needs with very many Services, endpoints and Pods.
+    /// Measure an agent's memory and CPU usage with very many Services, endpoints and Pods.
     Size(kubernetes::size::Args),
     /// Measure the time from the loss of a whole Kubernetes cluster to its withdrawal from another cluster.
     Withdrawal(withdrawal::Args),
-    /// Measure requests and bytes through a sidecar, a gateway and a second sidecar, compared with Envoy and HAProxy in the same
-    /// places.
+    /// Measure requests and throughput through a sidecar, a gateway and a second sidecar, compared with Envoy and HAProxy in
+    /// the same positions.
     Datapath(datapath::Args),
-    /// Measure how much a large transfer, a client that does not read, and lost packets delay others in the same session
-    /// between two proxies, over a slow link.
+    /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
+    /// that does not read, or packet loss.
     Link(datapath::link::Args),
 }
 
@@ -71,10 +71,10 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let report = runtime.block_on(async {
         match args.what {
-            // They take out of the machine themselves what they started in clusters, also when they are interrupted.
+            // These clean up their clusters themselves, also when interrupted.
             What::Withdrawal(args) => withdrawal::run(args).await,
             What::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
-            // Ended in order, so that the peers' processes, which do not die with us by themselves, are ended too.
+            // Shut down in order, so that third-party processes, which outlive their parent, are stopped too.
             what => tokio::select! {
                 report = measure(what) => report,
                 _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),

@@ -1,7 +1,8 @@
-//! What it takes to look at a large federation: the time of every list and page, and what open browsers cost the servers.
+//! Measures the status API and web UI of a large federation: the latency of every list and page, and the server cost of open
+//! browsers.
 //!
-//! The clusters are simulated, as those of `bench agents`, and tell of proxies and traffic. A browser listens to the events of a
-//! server and gets its page anew whenever there is news. Not here: how long a real browser takes to draw a page.
+//! The clusters are simulated as in `bench agents`, and report proxies and traffic. A simulated browser follows a server's
+//! event stream and reloads its page on each change. Rendering time is not measured.
 
 mod browser;
 mod crowd;
@@ -21,7 +22,7 @@ use sealane_trust::tls::ALPN_HTTP1;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// What is asked for: every list and answer of the status API, and every page.
+/// The measured paths: every endpoint of the status API and every page.
 const ANSWERS: [&str; 20] = [
     "/api/v1/status",
     "/api/v1/problems",
@@ -44,54 +45,54 @@ const ANSWERS: [&str; 20] = [
     "/ui/history",
     "/ui/what-if?cluster_down=c0",
 ];
-/// How long everything rests before it is measured.
+/// The wait before each measurement.
 const REST: Duration = Duration::from_secs(5);
-/// The largest answer, and how long one may take. The events keep their connection alive more often.
+/// The size limit and timeout of a response. The event stream sends keepalives more often than this timeout.
 const MOST: usize = 64 * 1024 * 1024;
 const PATIENCE: Duration = Duration::from_secs(60);
 const MIB: f64 = 1024.0 * 1024.0;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many clusters there are.
+    /// The number of clusters.
     #[arg(long, default_value_t = 500)]
     clusters: usize,
-    /// How many services they export together.
+    /// The total number of exported services.
     #[arg(long, default_value_t = 1_000)]
     services: usize,
-    /// How many browsers are open.
+    /// The number of open browsers.
     #[arg(long, default_value_t = 100)]
     browsers: usize,
-    /// How often each list and page is asked for.
+    /// How often each list and page is requested.
     #[arg(long, default_value_t = 20)]
     repetitions: usize,
-    /// For how many seconds the servers are measured, with and without browsers.
+    /// The measurement time in seconds, with and without browsers.
     #[arg(long, default_value_t = 20)]
     seconds: u32,
-    /// How many servers form the federation.
+    /// The number of federation servers.
     #[arg(long, default_value_t = 3)]
     servers: usize,
 }
 
-/// One list or page.
+/// The timings of one list or page.
 struct Answer {
     path: &'static str,
-    /// The status code.
+    /// The HTTP status code.
     status: u16,
     bytes: usize,
     times: Samples,
 }
 
-/// What the servers used for a while.
+/// The servers' resource usage over a period.
 struct Span {
     what: &'static str,
     browsers: usize,
-    /// Of all servers together.
+    /// The CPU time of all servers.
     cpu: Duration,
     took: Duration,
-    /// Of the largest server, in bytes.
+    /// The resident bytes of the largest server.
     resident: u64,
-    /// Pages that the browsers got.
+    /// The number of pages that the browsers loaded.
     pages: u64,
 }
 
@@ -123,13 +124,13 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     Ok(report(&args, &answers, &spans))
 }
 
-/// Asks as an administrator.
+/// An HTTPS client with the administrator's certificate.
 fn client(federation: &Federation) -> Result<Client> {
     let tls = AdminContext::load(&federation.context)?.tls(&[ALPN_HTTP1]);
     Ok(Client { tls, egress: Egress::default(), connect: PATIENCE, answer: PATIENCE, most: MOST })
 }
 
-/// Measures the servers for a while, in which an endpoint changes each second or none does.
+/// Measures the servers for `seconds`. With `changes`, one endpoint changes every second.
 async fn span(
     what: &'static str,
     crowd: &mut Crowd,
@@ -152,7 +153,7 @@ async fn span(
     Ok(Span { what, browsers: browsers.count(), cpu, took, resident, pages })
 }
 
-/// The processor time of all servers together.
+/// The CPU time of all servers.
 fn used(federation: &Federation) -> Result<Duration> {
     let each = federation
         .servers
@@ -214,7 +215,7 @@ fn report(args: &Args, answers: &[Answer], spans: &[Span]) -> Report {
 }
 
 impl Span {
-    /// Of one core, in percent.
+    /// CPU usage in percent of one core.
     fn share(&self) -> f64 {
         self.cpu.as_secs_f64() * 100.0 / self.took.as_secs_f64()
     }

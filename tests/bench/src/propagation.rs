@@ -1,11 +1,10 @@
-//! From a change of an endpoint in one cluster to its arrival at a proxy of another.
+//! Measures the latency from an endpoint change in one cluster to its arrival at a proxy in another.
 //!
-//! The topology is the demo's, of the real binary. `west` exports many services through its gateway; one of them is
-//! changed by writing its EndpointSlice anew, and each time the number of its ready endpoints, which is the gateway's
-//! weight in `east`, is another one. The clock starts before the file is written, and stops when the delta with that
-//! weight is here: this process is a proxy of `east` (see [`listener`]). Beside it a bare watch on the same directory
-//! tells when the operating system told of the change, for the same change: the floor. Nothing waits for silence: the
-//! next change is made at a moment of its own, and the other changes go on.
+//! Uses the demo's topology with the real binary. `west` exports many services through its gateway. Each change rewrites one
+//! service's EndpointSlice with a different number of ready endpoints, which changes the gateway's weight in `east`. The
+//! clock starts before the file is written. It stops when this process, acting as a proxy of `east` (see [`listener`]),
+//! receives the delta with that weight. A plain file watch on the same directory gives the baseline ("floor"). The benchmark
+//! never waits for the system to go idle: background changes continue throughout.
 
 mod load;
 mod manifests;
@@ -26,45 +25,45 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// How long a change may take before the run is given up.
+/// The timeout for one change. Exceeding it aborts the run.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long the other changes run before the first measured one.
+/// How long background changes run before the first measured one.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// What is asked of each load, beyond the floor.
+/// The latency goals above the baseline watch.
 const GOAL_P50_MS: f64 = 10.0;
 const GOAL_P99_MS: f64 = 30.0;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many changes are measured under each load.
+    /// The number of changes to measure under each load.
     #[arg(long, default_value_t = 200)]
     changes: u32,
-    /// How many other services `west` exports.
+    /// The number of background services that `west` exports.
     #[arg(long, default_value_t = 100)]
     services: u32,
-    /// How many endpoints each of them has.
+    /// The number of endpoints of each background service.
     #[arg(long, default_value_t = 5)]
     endpoints: u32,
-    /// The other changes a second, each rate in a run of its own.
+    /// Background changes per second, with one run for each rate.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     rates: Vec<u32>,
-    /// The time from one arrival to the next change, half of it to one and a half.
+    /// The mean pause between an arrival and the next change. It varies from 0.5 to 1.5 times this.
     #[arg(long, default_value = "150", value_name = "MILLISECONDS")]
     pause: u64,
 }
 
-/// What one load showed.
+/// The measurements under one load.
 struct Measured {
     load: Load,
-    /// From before the write to the arrival.
+    /// The latency from just before the write until the change arrives at the proxy.
     arrival: Samples,
-    /// From before the write to the bare watch.
+    /// The latency from just before the write until a plain watch sees it.
     floor: Samples,
-    /// The one less the other, change by change.
+    /// `arrival` minus `floor`, for each change.
     over: Samples,
-    /// Other changes a second, as they were made.
+    /// The achieved rate of background changes per second.
     made: f64,
-    /// Other imports a second that came to the proxy: several changes may come as one.
+    /// Background updates per second at the proxy. Several changes may be coalesced into one.
     came: f64,
 }
 
@@ -111,7 +110,7 @@ async fn measure(
         came: 0.0,
     };
     for number in 0..args.changes {
-        // No two pauses alike in a row, or the change would keep step with the other changes.
+        // Vary the pause, or the change would synchronize with the background changes.
         let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let ready = work.manifests.ready();
@@ -134,7 +133,7 @@ async fn measure(
     Ok(measured)
 }
 
-/// A bare watch on the manifest directory.
+/// A plain inotify watch on the manifest directory.
 struct Floor {
     notices: mpsc::UnboundedReceiver<(Instant, PathBuf)>,
     _watcher: RecommendedWatcher,
@@ -142,13 +141,13 @@ struct Floor {
 
 impl Floor {
     fn watch(directory: PathBuf) -> Result<Self> {
-        // Drained at every change; what comes between two is bounded by the load.
+        // Drained at every change, so the load bounds its size.
         let (sender, notices) = mpsc::unbounded_channel();
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let now = Instant::now();
             let renamed = event.ok().filter(|e| matches!(e.kind, EventKind::Modify(ModifyKind::Name(_))));
             for path in renamed.into_iter().flat_map(|e| e.paths) {
-                // Who listened may be done.
+                // The receiver may be gone.
                 let _ = sender.send((now, path));
             }
         })?;

@@ -1,28 +1,28 @@
-//! Quantiles of a set of measured durations, exactly: every sample is kept.
+//! Exact quantiles of measured durations. Every sample is kept.
 
 use std::time::Duration;
 
-/// Measured durations.
+/// A set of duration samples.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Samples(Vec<Duration>);
 
 impl Samples {
-    /// One more.
+    /// Adds a sample.
     pub(crate) fn push(&mut self, sample: Duration) {
         self.0.push(sample);
     }
 
-    /// How many.
+    /// The number of samples.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Both together.
+    /// Adds all samples of another set.
     pub(crate) fn extend(&mut self, other: Samples) {
         self.0.extend(other.0);
     }
 
-    /// The smallest sample that at least this share (0 to 1) of all does not exceed; none of none.
+    /// The nearest-rank quantile for `share` (0 to 1), or `None` without samples.
     pub(crate) fn quantile(&self, share: f64) -> Option<Duration> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -30,7 +30,7 @@ impl Samples {
         sorted.get(rank.max(1) - 1).copied()
     }
 
-    /// In milliseconds, for a table.
+    /// A quantile formatted in milliseconds.
     pub(crate) fn millis(&self, share: f64) -> String {
         self.quantile(share).map_or_else(|| "-".to_owned(), |d| format!("{:.2}", d.as_secs_f64() * 1000.0))
     }

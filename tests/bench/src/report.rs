@@ -1,4 +1,4 @@
-//! How a result is told: ratios first, then tables, then the machine.
+//! The format of benchmark results: ratios first, then tables, then the machine.
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -6,7 +6,7 @@ use comfy_table::Table as Grid;
 use comfy_table::presets::ASCII_MARKDOWN;
 use serde::Serialize;
 
-/// How results are printed.
+/// The output format of benchmark results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
     /// Markdown, as in docs/benchmarks.md.
@@ -16,34 +16,34 @@ pub(crate) enum Format {
     Json,
 }
 
-/// What one benchmark found.
+/// The result of one benchmark.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
-    /// What was measured.
+    /// The benchmark's title.
     pub(crate) title: String,
-    /// What to know at first sight, a sentence each: ratios to the peer of the same run.
+    /// The headline results, one sentence each: ratios to the other product in the same run.
     pub(crate) ratios: Vec<String>,
-    /// The figures behind them.
+    /// The underlying figures.
     pub(crate) tables: Vec<Table>,
-    /// What was run and what was not.
+    /// Notes on what the run covered and what it left out.
     pub(crate) notes: Vec<String>,
-    /// The machine.
+    /// A description of the machine.
     pub(crate) host: String,
 }
 
-/// Figures.
+/// A table of figures.
 #[derive(Debug, Serialize)]
 pub(crate) struct Table {
-    /// What they are of.
+    /// The caption.
     pub(crate) caption: String,
-    /// The names of the columns, with their units.
+    /// The column headings, with their units.
     pub(crate) columns: Vec<String>,
-    /// The rows.
+    /// The table's rows.
     pub(crate) rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// Without rows yet.
+    /// An empty table.
     pub(crate) fn new(caption: &str, columns: &[&str]) -> Self {
         let columns = columns.iter().map(|&c| c.to_owned()).collect();
         Table { caption: caption.to_owned(), columns, rows: Vec::new() }
@@ -51,16 +51,16 @@ impl Table {
 }
 
 impl Report {
-    /// On this machine.
+    /// An empty report that describes this machine.
     pub(crate) fn new(title: &str) -> Self {
         let host = crate::host::describe();
         Report { title: title.to_owned(), ratios: Vec::new(), tables: Vec::new(), notes: Vec::new(), host }
     }
 
-    /// Prints it to standard output.
+    /// Prints the report to standard output.
     ///
     /// # Errors
-    /// When it can not be written as JSON.
+    /// Fails if JSON serialization fails.
     pub(crate) fn print(&self, format: Format) -> Result<()> {
         if format == Format::Json {
             println!("{}", serde_json::to_string_pretty(self)?);

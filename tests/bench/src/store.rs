@@ -1,8 +1,8 @@
-//! Acknowledged commands a second on three servers with real syncs, beside a three-node etcd, turn by turn.
+//! Measures acknowledged commands per second on three servers with real fsync, in turns with a three-node etcd.
 //!
-//! Every client has a connection of its own and one command of 256 bytes outstanding, answered by its own commit. A
-//! client of Sealane is an agent of a cluster of its own whose export session changes an endpoint; a client of etcd
-//! puts a value. The three stores stand idle while another is measured, on the same disk.
+//! Each client has its own connection and one 256-byte command outstanding, acknowledged by its own commit. A Sealane client
+//! is the agent of its own cluster and changes an endpoint; an etcd client puts a value. The stores share one disk, and each
+//! is idle while another is measured.
 
 mod cells;
 mod disk;
@@ -23,37 +23,37 @@ use session::Session;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often a slice is taken again because leadership moved meanwhile.
+/// How often a time slice is attempted if the leader changes during it.
 const TRIES: usize = 3;
-/// How many sessions are opened at a time.
+/// The number of sessions opened concurrently.
 const OPENING: usize = 32;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Numbers of clients.
+    /// The numbers of clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     clients: Vec<usize>,
-    /// Seconds that one slice is measured.
+    /// The measured duration of one time slice, in seconds.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Seconds before each that are not.
+    /// The warm-up before each time slice, in seconds.
     #[arg(long, default_value_t = 0.4)]
     warmup: f64,
-    /// Slices of each kind.
+    /// The number of time slices per case.
     #[arg(long, default_value_t = 3)]
     repetitions: usize,
-    /// Where all three stores keep what they write; it must be on a disk [default: target/bench].
+    /// The data directory of all three stores; it must be on a disk [default: target/bench].
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Leave out the etcd without TLS.
+    /// Skip the etcd cluster without TLS.
     #[arg(long)]
     tls_only: bool,
-    /// Leave out etcd altogether, to look at Sealane alone.
+    /// Measure only Sealane, without etcd.
     #[arg(long)]
     alone: bool,
 }
 
-/// Whom the clients are connected to, all of them.
+/// The server that all clients connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Via {
     Leader,
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: Args) -> Result<Report> {
     Ok(report(&cells, &args, program.as_deref(), &disk))
 }
 
-/// The binary whose servers are measured: that of `SEALANE_BIN`, or the one beside this one.
+/// The server binary under test: `SEALANE_BIN` if set, otherwise the one next to this executable.
 pub(crate) fn sealane_binary() -> Result<PathBuf> {
     if let Some(named) = std::env::var_os("SEALANE_BIN") {
         return Ok(named.into());
@@ -114,7 +114,7 @@ pub(crate) fn sealane_binary() -> Result<PathBuf> {
     Ok(beside)
 }
 
-/// Where runs keep what they write when nothing else is said.
+/// The given data directory, or `target/bench`.
 pub(crate) fn directory(named: Option<&Path>) -> PathBuf {
     let target =
         || std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| PathBuf::from("target"), PathBuf::from);
@@ -146,7 +146,7 @@ impl Via {
         }
     }
 
-    /// The server for the clients, where this one leads three.
+    /// The index of the clients' server among three, given the leader's.
     fn server(self, leader: usize) -> usize {
         match self {
             Via::Leader => leader,
@@ -170,7 +170,7 @@ impl Store {
         }
     }
 
-    /// One slice during which leadership stayed where it was.
+    /// Measures one time slice without a leader change.
     async fn slice(&self, clients: usize, via: Via, timing: Timing) -> Result<Slice> {
         for _ in 0..TRIES {
             let leader = self.leader().await?;

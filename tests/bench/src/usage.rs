@@ -1,25 +1,26 @@
-//! How much processor time and memory processes use, as the kernel counts it.
+//! Reads the CPU time and memory of processes from `/proc`.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
 
-/// The kernel's unit of processor time in /proc: USER_HZ, which is 100 on every architecture that Linux has it on.
+/// The unit of CPU time in /proc: USER_HZ, which is 100 on every Linux architecture.
 const TICK: Duration = Duration::from_millis(10);
 
-/// The processor time of a process, in user and kernel mode and of threads that ended.
+/// The CPU time of a process: user and system, including threads that have ended.
 ///
 /// # Errors
-/// When it is gone.
+/// Fails if the process is gone.
 pub(crate) fn cpu(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
     ticks(&text).map(|ticks| TICK * ticks).with_context(|| format!("{path} is not what it should be"))
 }
 
-/// The resident memory of a process that is not a copy of a file, in bytes. Other processes of the same program share the rest.
+/// The anonymous resident memory of a process, in bytes. The file-backed rest is shared with other processes of the same
+/// program.
 ///
 /// # Errors
-/// When it is gone.
+/// Fails if the process is gone.
 pub(crate) fn own_memory(process: u32) -> Result<u64> {
     let path = format!("/proc/{process}/status");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
@@ -28,7 +29,8 @@ pub(crate) fn own_memory(process: u32) -> Result<u64> {
     Ok(1024 * kibibytes.with_context(|| format!("{path} has no RssAnon"))?)
 }
 
-/// Fields 14 and 15, counted after the name, which may itself hold spaces and parentheses.
+/// Parses the CPU ticks from fields 14 and 15 of a `stat` file. Counts from the end of the process name, which may contain
+/// spaces and parentheses.
 fn ticks(stat: &str) -> Option<u32> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);

@@ -1,8 +1,9 @@
-//! From the loss of a whole Kubernetes cluster to its withdrawal from another: from its EndpointSlices, and from a proxy.
+//! Measures the time from the loss of a whole Kubernetes cluster until another cluster removes its endpoints from
+//! EndpointSlices and from a proxy.
 //!
-//! Two clusters with nodes and pods on one flat network, Sealane in both by its charts; no gateways. The clock starts
-//! before the signal to every process of the one cluster, and stops when kubectl finds none of its endpoints in the other,
-//! and when a proxy there was told so. A cluster that was killed stays dead: each kill has clusters of its own.
+//! Uses two clusters with nodes and pods on a flat network, installed from the charts, without gateways. The clock starts
+//! before every process of one cluster is signalled. It stops when kubectl finds none of its endpoints in the other cluster,
+//! and when a proxy there receives the update. A killed cluster stays dead, so each kill needs new clusters.
 
 mod proxy;
 
@@ -18,18 +19,18 @@ use std::time::Instant;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How often the cluster is stopped, and continued when it was withdrawn.
+    /// How often the cluster is frozen, and resumed after its withdrawal.
     #[arg(long, default_value_t = 10)]
     repetitions: usize,
-    /// How often it is killed; both clusters are brought up anew for each.
+    /// How often the cluster is killed. Both clusters are recreated each time.
     #[arg(long, default_value_t = 3)]
     kills: usize,
-    /// Where the clusters keep what they write [default: target/bench].
+    /// The data directory of the clusters [default: target/bench].
     #[arg(long)]
     directory: Option<PathBuf>,
 }
 
-/// What was seen so far.
+/// The measurements so far.
 #[derive(Default)]
 struct Seen {
     hung: Loss,
@@ -37,7 +38,7 @@ struct Seen {
     back: Samples,
 }
 
-/// How long it took until the other cluster had none of its endpoints.
+/// The time until the other cluster has removed all endpoints of the lost cluster.
 #[derive(Default)]
 struct Loss {
     slices: Samples,
@@ -54,7 +55,8 @@ impl Loss {
     }
 }
 
-/// Takes the clusters down in the end, also when it is interrupted. What was seen before something failed is told.
+/// Runs the benchmark and then removes the clusters, even when interrupted. If a step fails, earlier measurements are still
+/// reported.
 pub(crate) async fn run(args: Args) -> Result<Report> {
     ensure!(args.repetitions + args.kills > 0, "there is nothing to measure");
     let place = Place::at(&directory(args.directory.as_deref()).join("clusters"))?;

@@ -1,4 +1,4 @@
-//! A segment of the log, or what a frame of it holds.
+//! Fuzzes the decoding of raft log segments and their frames.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| sealane_federation_consensus::fuzz::log_frame(bytes));

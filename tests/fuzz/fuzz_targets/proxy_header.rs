@@ -1,4 +1,4 @@
-//! What a load balancer says of its client (PROXY protocol, version 2).
+//! Fuzzes the parsing of PROXY protocol version 2 headers.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| sealane_proxy::fuzz::proxy_header(bytes));

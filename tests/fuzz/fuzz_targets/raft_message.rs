@@ -1,4 +1,4 @@
-//! A message of another server of the federation.
+//! Fuzzes the decoding of raft messages from other servers.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| sealane_federation_consensus::fuzz::raft_message(bytes));

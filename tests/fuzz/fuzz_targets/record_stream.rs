@@ -1,4 +1,4 @@
-//! A snapshot or a backup, or the records in one.
+//! Fuzzes the decoding of snapshots, backups and their records.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| sealane_federation_consensus::fuzz::record_stream(bytes));

@@ -1,4 +1,4 @@
-//! Clients that others wrote: those that ask and end, and those that stay and listen.
+//! Runs third-party clients, either to completion or interactively.
 
 use crate::debian::Program;
 use anyhow::{Context, Result, ensure};
@@ -10,13 +10,13 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-/// How long one may take, on a machine that has other things to do.
+/// The timeout for a client, generous for a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Runs a client to its end, with this file as its input, and gives what it printed.
+/// Runs a client to completion, with `input` as its standard input, and returns its output.
 ///
 /// # Errors
-/// When it fails, with what it said, or does not end in time.
+/// Fails on timeout, or with the client's stderr if it fails.
 pub async fn ask(program: &Program, words: &[&str], input: Option<&Path>) -> Result<Vec<u8>> {
     let mut command = command(program, words);
     if let Some(file) = input {
@@ -31,7 +31,7 @@ pub async fn ask(program: &Program, words: &[&str], input: Option<&Path>) -> Res
     Ok(output.stdout)
 }
 
-/// A client whose connection stays open. Dropping it ends it.
+/// A running client whose connection stays open. Dropping it stops the client.
 #[derive(Debug)]
 pub struct Listener {
     name: String,
@@ -41,10 +41,10 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Starts it.
+    /// Starts the client.
     ///
     /// # Errors
-    /// When there is no such program.
+    /// Fails if the program cannot be run.
     pub fn start(program: &Program, words: &[&str]) -> Result<Self> {
         let name = program.binary.display().to_string();
         let mut command = command(program, words);
@@ -55,19 +55,19 @@ impl Listener {
         Ok(Listener { name, to, from, _process: process })
     }
 
-    /// Gives it a line.
+    /// Writes a line to the client's stdin.
     ///
     /// # Errors
-    /// When it has ended.
+    /// Fails if the client has exited.
     pub async fn tell(&mut self, line: &str) -> Result<()> {
         let written = self.to.write_all(format!("{line}\n").as_bytes()).await;
         written.with_context(|| format!("{} has ended", self.name))
     }
 
-    /// Waits until it prints a line with this text.
+    /// Waits until the client prints a line with this text.
     ///
     /// # Errors
-    /// When it ends, or does not print one in time.
+    /// Fails if the client exits first, or on timeout.
     pub async fn hears(&mut self, text: &str) -> Result<()> {
         let heard = timeout(LIMIT, self.reads(text)).await;
         heard.with_context(|| format!("{} did not print {text:?}", self.name))?
@@ -84,11 +84,11 @@ impl Listener {
     }
 }
 
-/// It is killed where nobody waits for it any more.
+/// Builds a command whose process is killed on drop.
 fn command(program: &Program, words: &[&str]) -> Command {
     let mut command = Command::new(&program.binary);
     let environment = program.environment.iter().map(|(name, value)| (name, value));
-    // What they say is compared.
+    // Use the C locale, because tests compare the output.
     command.args(words).envs(environment).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     command
 }

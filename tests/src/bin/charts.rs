@@ -1,4 +1,4 @@
-//! Writes what is made from the Helm charts and committed: golden renders, and the tables in READMEs.
+//! Regenerates the committed files that derive from the Helm charts: golden renders and README tables.
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
@@ -16,7 +16,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write tests/golden and the tables in the charts' READMEs again. Check the differences before you commit them.
+    /// Regenerate tests/golden and the tables in the charts' READMEs. Review the differences before you commit them.
     Update,
 }
 
@@ -25,7 +25,7 @@ fn main() -> Result<()> {
     let mut out = std::io::stdout().lock();
     let golden = root().join("tests/golden");
     for chart in CHARTS {
-        // A values file that is gone leaves no render behind.
+        // Remove old renders, whose values file may be gone.
         match std::fs::remove_dir_all(golden.join(chart)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).context("tests/golden");

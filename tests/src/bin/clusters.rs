@@ -1,4 +1,4 @@
-//! Brings real Kubernetes clusters up on this machine, for tests and for people.
+//! Starts real Kubernetes clusters on this machine, for tests and manual use.
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
@@ -29,7 +29,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Word {
-    /// Start clusters. They are called east, west, north, south and so on, and so are their contexts in the kubeconfig.
+    /// Start clusters. The clusters and their kubeconfig contexts are named east, west, north, south and so on.
     Up(Up),
     /// Show the clusters and their state.
     Status,
@@ -87,8 +87,8 @@ struct Up {
     /// then connect the clusters.
     #[arg(long)]
     networks: bool,
-    /// A cluster that has IPv6 as well as IPv4. Repeat the option for several clusters; `none` stands for no cluster
-    /// [default: the second cluster, unless --networks is given].
+    /// A cluster that has both IPv4 and IPv6. Repeat the option for several clusters, or use `none` for no cluster [default:
+    /// the second cluster, unless --networks is given].
     #[arg(long, value_name = "CLUSTER")]
     dual_stack: Vec<String>,
     /// A cluster that gets one more node, in another zone. Repeat the option for more nodes, in the same or in other
@@ -101,13 +101,13 @@ struct Up {
 enum Images {
     /// Import an OCI archive into every node.
     Load {
-        /// The archive.
+        /// The OCI archive to import.
         file: PathBuf,
     },
 }
 
 fn main() -> ExitCode {
-    // For people: what is wrong in one sentence, never a trace.
+    // Print a one-line error, never a backtrace.
     work(Arguments::parse().command).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
@@ -188,12 +188,12 @@ async fn up(arguments: &Up) -> Result<()> {
     }
 }
 
-/// How many servers a federation may have.
+/// Parses the number of federation servers.
 fn servers(text: &str) -> Result<u8, String> {
     text.parse().ok().filter(|n| [1, 3, 5].contains(n)).ok_or_else(|| "must be 1, 3 or 5".to_owned())
 }
 
-/// A values file, and the chart that it is for.
+/// Parses `CHART=FILE`.
 fn values(text: &str) -> Result<(String, PathBuf), String> {
     let (chart, file) = text.split_once('=').ok_or("write CHART=FILE")?;
     if !CHARTS.contains(&chart) {
@@ -206,7 +206,7 @@ fn values(text: &str) -> Result<(String, PathBuf), String> {
     Ok((chart.to_owned(), file))
 }
 
-/// The clusters that are there; what was lost is said, and hinders nobody who asks the others.
+/// Opens the existing environment. Dead nodes only cause a warning, so the other clusters stay usable.
 fn running() -> Result<Environment> {
     let environment = Environment::left(Place::usual()?)?;
     for node in environment.lost() {
@@ -247,13 +247,13 @@ async fn status() -> Result<ExitCode> {
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What runs in a cluster whose API server answers.
+/// Checks a cluster's API server and summarizes its Sealane workloads.
 async fn ready(environment: &Environment, cluster: &str) -> Result<String> {
     environment.kubectl(cluster, &["get", "--raw", "/readyz"]).await.context("not ready")?;
     Ok(format!("ready{}", workloads(environment, cluster).await?))
 }
 
-/// What a cluster says of a worker.
+/// Checks that a worker node is ready.
 async fn worker(environment: &Environment, cluster: &str, node: &str) -> Result<String> {
     let ready = environment.kubectl(cluster, &["get", "node", node, "--output", clusters::READY]).await?;
     if ready != "True" {
@@ -262,7 +262,7 @@ async fn worker(environment: &Environment, cluster: &str, node: &str) -> Result<
     Ok("ready".to_owned())
 }
 
-/// How many pods of Sealane are ready, of how many.
+/// Describes how many of Sealane's pods are ready, out of the total.
 async fn workloads(environment: &Environment, cluster: &str) -> Result<String> {
     let each = "jsonpath={range .items[*]}, {.metadata.name} {.status.readyReplicas}/{.spec.replicas}{end}";
     let words = ["get", "statefulsets,deployments", "--namespace", NAMESPACE, "--output", each];

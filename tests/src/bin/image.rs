@@ -29,7 +29,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct Build {
     /// The `sealane` binary. If it is not static, the image also gets the shared libraries that it needs. Repeat the option
-    /// with a static binary for each kind of machine to get one image for all of them.
+    /// with a static binary for each architecture to get a multi-architecture image.
     #[arg(long = "binary", value_name = "FILE", required = true)]
     binaries: Vec<PathBuf>,
     /// The archive to write.

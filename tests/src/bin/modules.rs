@@ -1,4 +1,4 @@
-//! Writes what is made from the Terraform modules and committed: the tables in their READMEs.
+//! Regenerates the committed tables in the Terraform modules' READMEs.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -15,7 +15,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write the tables of inputs and outputs in the modules' READMEs again.
+    /// Regenerate the tables of inputs and outputs in the modules' READMEs.
     Update,
 }
 

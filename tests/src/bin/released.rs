@@ -1,11 +1,11 @@
-//! Writes what the tests of released versions read: the directories that a version leaves, and the list of its interfaces.
+//! Writes the fixtures for tests against released versions: a version's data directories and the list of its interfaces.
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 use sealane_tests::{interfaces, released};
 use std::path::{PathBuf, absolute};
 
-/// Keeps what a released version stores on its disks, for the test that later versions can open it.
+/// Saves the data directories of a released version, to test that later versions can open them.
 #[derive(Debug, Parser)]
 #[command(name = "released")]
 struct Cli {
@@ -15,20 +15,20 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a small federation with a program of that version, and keep its directories in tests/released/COMMIT.
+    /// Run a small federation with that version's binary, and save its directories in tests/released/COMMIT.
     Write {
-        /// The program `sealane` of the version.
+        /// The released version's `sealane` binary.
         program: PathBuf,
-        /// The short hash of its commit.
+        /// The released version's short commit hash.
         commit: String,
     },
     /// List the commands, flags, routes and other interfaces of that version in tests/released/COMMIT/interfaces.txt.
     Interfaces {
-        /// The program `sealane` of the version.
+        /// The released version's `sealane` binary.
         program: PathBuf,
-        /// A checkout of the version.
+        /// A checkout of the released version.
         source: PathBuf,
-        /// The short hash of its commit.
+        /// The released version's short commit hash.
         commit: String,
     },
 }

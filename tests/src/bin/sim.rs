@@ -1,4 +1,4 @@
-//! Runs the deterministic simulation over as many seeds as wanted.
+//! Runs the deterministic simulation for a given number of seeds.
 
 use anyhow::{Context, Result};
 use clap::Parser;
@@ -10,13 +10,13 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How often a long run says how far it is.
+/// How often a long run prints its progress.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Tests the consensus with three real replicas on simulated disks, clocks and networks. Each seed gives one random
 /// history, in which every property must hold.
 ///
-/// The exit code is 0 if every property held for every seed, 1 if one did not hold, and 2 for a wrong argument.
+/// The exit code is 0 if every property held for every seed, 1 if a property was violated, and 2 for an invalid argument.
 #[derive(Debug, Parser)]
 #[command(
     name = "sim",
@@ -31,13 +31,13 @@ struct Args {
     /// The first seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Build a defect into the replicas, to check that the properties find it.
+    /// Inject a defect into the replicas, to check that the properties detect it.
     #[arg(long, value_parser = defects())]
     broken: Option<String>,
-    /// Continue after a property did not hold, and print at the end which properties did not hold and how often.
+    /// Continue after a property violation, and print the number of violations of each property at the end.
     #[arg(long)]
     keep_going: bool,
-    /// How many seeds run at the same time [default: the number of processors].
+    /// The number of seeds to run in parallel [default: the number of processors].
     #[arg(long)]
     threads: Option<NonZeroUsize>,
 }
@@ -46,11 +46,11 @@ fn defects() -> PossibleValuesParser {
     PossibleValuesParser::new(Fault::ALL.map(|(name, _, what)| PossibleValue::new(name).help(what)))
 }
 
-/// What a run has come to.
+/// The totals of a run so far.
 struct Tally {
     seeds: u64,
     counts: Counts,
-    /// How often a property did not hold, and the first seed of which it did not.
+    /// For each violated property: the number of violations and the first seed.
     failed: BTreeMap<&'static str, (u64, u64)>,
     started: Instant,
     said: Instant,
@@ -63,7 +63,7 @@ fn main() -> Result<ExitCode> {
     let first = args.seed.unwrap_or(0);
     let seeds = args.seeds.unwrap_or(if args.seed.is_some() { 1 } else { 200 });
     let threads = args.threads.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from);
-    // A replica that meets what must not be panics; that is a finding of the history, which says it itself.
+    // Silence panics: a replica that breaks an invariant panics, and the outcome reports it.
     std::panic::set_hook(Box::new(|_| {}));
     let started = Instant::now();
     let mut tally =
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn every_replay_command_is_understood_and_every_defect_is_in_the_help() {
-        // However wide the terminal is, it is the same sentence.
+        // Compare independently of the terminal's line wrapping.
         let help = Args::command().render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for (name, _, what) in Fault::ALL {

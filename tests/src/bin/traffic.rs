@@ -1,4 +1,4 @@
-//! The applications of tests that need traffic in real pods: one that answers, clients that count what fails.
+//! The applications for traffic tests in real pods: a server, and clients that count failures.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -6,8 +6,8 @@ use sealane_tests::traffic::{Request, healthy, repeat, serve};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Sends or answers requests in tests. The commands that send requests do so again and again, and print how many were
-/// answered and how many failed.
+/// Sends or answers requests in tests. The client commands send requests in a loop, and print the numbers of successes and
+/// failures.
 #[derive(Debug, Parser)]
 #[command(name = "traffic")]
 struct Cli {
@@ -22,11 +22,11 @@ enum Command {
         /// The address to listen on.
         #[arg(long)]
         listen: SocketAddr,
-        /// The line.
+        /// The line to respond with.
         #[arg(long)]
         text: String,
     },
-    /// Tell Kubernetes' probes that the application is well, by HTTP and by gRPC.
+    /// Answer Kubernetes' HTTP and gRPC health probes as healthy.
     Healthy {
         /// The address to listen on.
         #[arg(long)]
@@ -34,13 +34,13 @@ enum Command {
     },
     /// Open a new connection for every request.
     Call {
-        /// HOST:PORT.
+        /// The address to connect to, as HOST:PORT.
         #[arg(long)]
         target: String,
-        /// The text with which the answer must begin.
+        /// The expected prefix of the response.
         #[arg(long)]
         expected: String,
-        /// Milliseconds from one to the next.
+        /// The interval between requests, in milliseconds.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         every_ms: u64,
     },
@@ -49,10 +49,10 @@ enum Command {
         /// The address of the DNS server.
         #[arg(long)]
         server: SocketAddr,
-        /// The name to ask for.
+        /// The DNS name to resolve.
         #[arg(long)]
         name: String,
-        /// Milliseconds from one to the next.
+        /// The interval between queries, in milliseconds.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         every_ms: u64,
     },

@@ -1,23 +1,23 @@
-//! Golden renders: what Helm makes of each chart with each of its values files.
+//! Golden renders: Helm's output for each chart with each of its values files.
 
 use super::{CHARTS, render, root, variants};
 use anyhow::Result;
 use std::path::PathBuf;
 
-/// One render, and where it is kept.
+/// One golden render of a chart.
 #[derive(Debug)]
 pub struct Golden {
-    /// The chart.
+    /// The chart's name.
     pub chart: &'static str,
-    /// The values file beside the defaults; none for the defaults alone.
+    /// The additional values file, or `None` for the defaults.
     pub variant: Option<String>,
 }
 
 impl Golden {
-    /// Every render that is kept.
+    /// Lists all golden renders.
     ///
     /// # Errors
-    /// When the charts can not be read.
+    /// Fails if the charts cannot be read.
     pub fn all() -> Result<Vec<Self>> {
         let mut all = Vec::new();
         for chart in CHARTS {
@@ -27,17 +27,17 @@ impl Golden {
         Ok(all)
     }
 
-    /// Where it is kept.
+    /// The path of the golden file.
     #[must_use]
     pub fn path(&self) -> PathBuf {
         let name = self.variant.as_deref().unwrap_or("values");
         root().join("tests/golden").join(self.chart).join(format!("{name}.yaml"))
     }
 
-    /// Renders it now.
+    /// Renders the chart from its current sources.
     ///
     /// # Errors
-    /// When Helm refuses it.
+    /// Fails if Helm rejects the chart or values.
     pub fn render(&self) -> Result<String> {
         render(self.chart, self.variant.as_deref(), &[])
     }

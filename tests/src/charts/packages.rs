@@ -1,10 +1,10 @@
-//! Charts as they are handed out: packed by `helm package`, under a version.
+//! Packages the charts for distribution, with `helm package` and a version.
 
 use super::{CHARTS, helm};
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 
-/// All charts of one version, packed.
+/// The packaged charts of one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packages {
     folder: PathBuf,
@@ -12,10 +12,10 @@ pub struct Packages {
 }
 
 impl Packages {
-    /// Packs the charts of a directory into a folder, under this version: of the charts, and of the image that they ask for.
+    /// Packages a directory's charts into a folder, with this version for both the charts and their image.
     ///
     /// # Errors
-    /// When Helm refuses one.
+    /// Fails if Helm rejects a chart.
     pub fn make(charts: &Path, folder: &Path, version: &str) -> Result<Self> {
         let made = Packages { folder: folder.to_owned(), version: version.to_owned() };
         let out = folder.to_str().with_context(|| format!("{} is no text", folder.display()))?;
@@ -29,13 +29,13 @@ impl Packages {
         Ok(made)
     }
 
-    /// The package of a chart.
+    /// The path of a chart's package.
     #[must_use]
     pub fn path(&self, chart: &str) -> PathBuf {
         self.folder.join(format!("{chart}-{}.tgz", self.version))
     }
 
-    /// Their version.
+    /// The version of the packaged charts.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version

@@ -1,4 +1,4 @@
-//! The tables in the charts' READMEs, made from the `# --` comments of values.yaml.
+//! Generates the tables in the charts' READMEs from the `# --` comments in values.yaml.
 
 use super::path;
 use anyhow::{Context, Result, ensure};
@@ -9,27 +9,27 @@ const BEGIN: &str =
     "<!-- values: made from values.yaml by `cargo run -p sealane-tests --bin charts -- update` -->";
 const END: &str = "<!-- end of values -->";
 
-/// One value.
+/// One chart value, as a row of the README table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Its path: `agent.replicas`.
+    /// The value's path, such as `agent.replicas`.
     pub key: String,
-    /// Its default, as JSON.
+    /// The value's default, as JSON.
     pub default: String,
-    /// What its comment says.
+    /// The description from its comment.
     pub says: String,
 }
 
-/// Where a chart's README is.
+/// The path of a chart's README.
 #[must_use]
 pub fn readme(chart: &str) -> PathBuf {
     path(chart).join("README.md")
 }
 
-/// A chart's README with its table as values.yaml has it now.
+/// A chart's README, with the table regenerated from values.yaml.
 ///
 /// # Errors
-/// When a file can not be read, a value has no comment, or the README has no place for the table.
+/// Fails if a file is unreadable, a value has no comment, or the README lacks the table markers.
 pub fn updated(chart: &str) -> Result<String> {
     let read = |file: PathBuf| {
         std::fs::read_to_string(&file).with_context(|| format!("can not read {}", file.display()))
@@ -45,10 +45,10 @@ pub fn updated(chart: &str) -> Result<String> {
     Ok(format!("{before}{BEGIN}\n\n| value | default | what it is |\n|---|---|---|\n{table}\n{END}{after}"))
 }
 
-/// The rows of a values.yaml, in its order.
+/// Parses a values.yaml into table rows, in file order.
 ///
 /// # Errors
-/// When it is not YAML, or a value has no comment.
+/// Fails if the text is not YAML or a value has no comment.
 pub fn rows(text: &str) -> Result<Vec<Row>> {
     let values = serde_saphyr::from_str::<Value>(text)?;
     let mut rows = Vec::new();

@@ -1,7 +1,7 @@
-//! That clusters of different networks are apart, proven before anything is tested between them.
+//! Verifies that clusters on different networks are isolated, before any test runs between them.
 //!
-//! Pods of each cluster, of which one has the address of another's, are reached from elsewhere at a port of their node alone.
-//! They stay, so that addresses go on to be the same, and to have somebody who asks, and who answers without encryption.
+//! Each cluster gets pods, one with the same address as a pod of another cluster, that other clusters reach only through a
+//! NodePort. They stay, to keep the addresses overlapping and to provide a plaintext client and server.
 
 use super::layout::{Plan, Topology};
 use super::{Environment, images};
@@ -13,16 +13,16 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The namespace of the pods; their Service is called so too, and answers at the port 42.
+/// The namespace of the pods and the name of their Service, which listens on port 42.
 pub const APART: &str = "apart";
-/// The port of nodes at which the pods answer clusters of other networks, without encryption.
+/// The NodePort at which the pods answer other clusters in plaintext.
 pub const CLEAR: u16 = 30_042;
-/// How long the pods may take to run on a busy machine.
+/// The timeout for the pods to start on a busy machine.
 const PODS: Duration = Duration::from_secs(90);
 
 impl Environment {
-    /// Refuses clusters that reach more of each other than ports of nodes, or whose pods have no address in common. Each asks
-    /// the next one, for all have the same rules. Nothing is asked on a flat network.
+    /// Fails if clusters reach more than each other's NodePorts, or have no overlapping pod address. Each cluster probes
+    /// only the next, because all have the same rules. Does nothing on a flat network.
     pub(super) async fn prove_apart(&self) -> Result<()> {
         let plans: Vec<&Plan> = self.plans().filter(|plan| plan.topology == Topology::Networks).collect();
         try_join_all(plans.iter().map(|plan| self.settle(&plan.name))).await?;
@@ -34,10 +34,10 @@ impl Environment {
         Ok(())
     }
 
-    /// What a shell prints in one of the pods that stay, on clusters of different networks.
+    /// Runs a shell script in an isolation test pod and returns its output. Only for clusters on different networks.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// Fails with the script's error output.
     pub async fn shell(&self, cluster: &str, script: &str) -> Result<String> {
         let pod = format!("deployment/{APART}");
         self.kubectl(cluster, &["exec", "--namespace", APART, &pod, "--", "sh", "-c", script]).await
@@ -54,7 +54,7 @@ impl Environment {
         .map(drop)
     }
 
-    /// Asks a cluster from a pod of another one: the one port that answers, whatever else listens on its node, and its pods.
+    /// Probes a cluster from another cluster's pod: the open NodePort, every other listening port of its node, and its pods.
     async fn ask_other(&self, from: &Plan, to: &Plan) -> Result<()> {
         let (here, there) = tokio::try_join!(self.addresses(&from.name), self.addresses(&to.name))?;
         ensure!(!here.is_disjoint(&there), "no address is both of {here:?} and of {there:?}");
@@ -68,7 +68,7 @@ impl Environment {
         .await?;
 
         let mut ports = listening(&self.node(&to.first().name(), &["ss", "-Hltn"]).await?);
-        // A look that finds nothing would prove nothing.
+        // An empty port list would prove nothing.
         ensure!(ports.contains(&PORT), "the API server of {} is not among {ports:?}", to.name);
         ports.insert(CLEAR);
         let ports = words(&ports);
@@ -83,7 +83,7 @@ impl Environment {
         Ok(())
     }
 
-    /// The addresses of all pods of a cluster that run.
+    /// The addresses of all running pods in a cluster.
     async fn addresses(&self, cluster: &str) -> Result<BTreeSet<String>> {
         let running = "--field-selector=status.phase=Running";
         let path = "--output=jsonpath={.items[*].status.podIP}";
@@ -92,24 +92,24 @@ impl Environment {
     }
 }
 
-/// What the pods of a cluster answer.
+/// The response that a cluster's test pods send.
 fn answer(cluster: &str) -> String {
     format!("here is {cluster}")
 }
 
-/// Words of a shell.
+/// Joins values with spaces, for a shell.
 fn words<T: ToString>(all: &BTreeSet<T>) -> String {
     all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// The ports on which somebody listens for more than its own machine, as `ss -Hltn` says it.
+/// Parses the non-loopback listening ports from `ss -Hltn`.
 fn listening(said: &str) -> BTreeSet<u16> {
     let sockets = said.lines().filter_map(|line| line.split_whitespace().nth(3)?.rsplit_once(':'));
     let outside = sockets.filter(|(address, _)| !address.starts_with("127.") && *address != "[::1]");
     outside.filter_map(|(_, port)| port.parse().ok()).collect()
 }
 
-/// Two pods, because the first address of a cluster may be that of a pod which ended; each reads a line and answers.
+/// Two pods that each read a line and respond. One is not enough: a cluster's first address may belong to a terminated pod.
 fn objects(cluster: &str) -> Value {
     let labels = json!({"app": APART});
     let serve = format!("SYSTEM:read asked; echo {}", answer(cluster));

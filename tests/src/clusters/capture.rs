@@ -1,4 +1,4 @@
-//! What anybody can read who listens on the network between the clusters.
+//! Packet capture on the network between the clusters, to check what is readable in plaintext.
 
 use super::Environment;
 use anyhow::{Context, Result, anyhow};
@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The longest frame: between nodes of one machine the kernel does not cut what an application sent at once.
+/// The maximum frame size. Between nodes of one machine, the kernel does not segment an application's write.
 const FRAME: usize = 128 * 1024;
-/// How much may wait to be looked at, so that nothing is lost while the machine is busy with the clusters.
+/// The socket's receive buffer, large enough to lose nothing while the machine is busy.
 const WAITING: usize = 64 * 1024 * 1024;
-/// How long somebody listens before he looks whether it is over.
+/// The receive timeout, after which the stop flag is checked.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Environment {
-    /// Does something, and listens meanwhile to everything between the clusters: which of these texts are heard. Each has to be
-    /// sent at once, because frames are looked at one by one.
+    /// Runs an action while capturing all traffic between the clusters. Returns the texts that appeared in plaintext. Each
+    /// text must be sent in one write, because frames are searched one by one.
     ///
     /// # Errors
-    /// When nobody can listen, or the deed fails.
+    /// Fails if the capture or the action fails.
     pub async fn overheard(
         &self,
         texts: &[&str],
         deed: impl AsyncFnOnce() -> Result<()>,
     ) -> Result<BTreeSet<String>> {
-        // The socket stays in the network that the thread was in when it made it.
+        // A socket stays in the network namespace in which its thread created it.
         let socket = std::thread::scope(|scope| scope.spawn(|| self.tap()).join());
         let socket = socket.map_err(|_| anyhow!("it panicked"))??;
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
@@ -41,7 +41,7 @@ impl Environment {
         done.map(|()| heard)
     }
 
-    /// A socket that is given a copy of every frame between the clusters.
+    /// Opens a packet socket that receives a copy of every frame between the clusters.
     fn tap(&self) -> Result<OwnedFd> {
         self.enter()?;
         let made = || {
@@ -55,7 +55,7 @@ impl Environment {
     }
 }
 
-/// Says that it is over when it is dropped, whatever became of the deed.
+/// Sets the stop flag on drop, however the action ends.
 #[derive(Debug, Default)]
 struct Over(Arc<AtomicBool>);
 
@@ -65,7 +65,7 @@ impl Drop for Over {
     }
 }
 
-/// Listens until it is over and nothing waits any more.
+/// Captures until the stop flag is set and the buffer is empty.
 fn listen(socket: &OwnedFd, texts: &[String], over: &AtomicBool) -> Result<BTreeSet<String>> {
     let mut frame = vec![0_u8; FRAME];
     let mut heard = BTreeSet::new();

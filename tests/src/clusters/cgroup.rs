@@ -1,5 +1,5 @@
-//! The control groups of an environment, of either version. They are also the list of its processes: whoever was
-//! started here is in one of them, whatever became of who started it.
+//! The cgroups (v1 or v2) of an environment. They also track its processes: each one stays in a cgroup even if its parent
+//! dies.
 
 use super::layout::NodePlan;
 use anyhow::{Context, Result, ensure};
@@ -8,20 +8,20 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The hierarchies of version 1 in which a kubelet wants its group.
+/// The cgroup v1 hierarchies in which a kubelet needs its cgroup.
 const WANTED: [&str; 6] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "name=systemd"];
-/// How long killed processes may take to be gone.
+/// The timeout for killed processes to exit.
 const DYING: Duration = Duration::from_secs(20);
 
-/// Where control groups are mounted.
+/// A mounted cgroup hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
     mount: PathBuf,
-    /// Of version 1; none for version 2.
+    /// The controllers of a v1 hierarchy, or `None` for v2.
     controllers: Option<BTreeSet<String>>,
 }
 
-/// The groups of one environment.
+/// The cgroups of one environment.
 #[derive(Debug, Clone)]
 pub(super) struct Groups {
     name: String,
@@ -29,7 +29,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Those of this name, which need not exist.
+    /// The cgroups with this name, which need not exist.
     pub(super) fn of(name: &str) -> Result<Self> {
         let mounts = std::fs::read_to_string("/proc/self/mounts").context("no list of mounts")?;
         let hierarchies = hierarchies(&mounts);
@@ -37,12 +37,12 @@ impl Groups {
         Ok(Groups { name: name.to_owned(), hierarchies })
     }
 
-    /// The group of a node, as a kubelet is told it.
+    /// A node's cgroup, as the kubelet's `cgroupRoot`.
     pub(super) fn root(&self, node: NodePlan<'_>) -> String {
         format!("/{}/{}/{}", self.name, node.cluster.name, node.name())
     }
 
-    /// Makes the groups of a node; the `cgroup.procs` files that its daemons are to enter.
+    /// Creates a node's cgroups, and returns the `cgroup.procs` files that its daemons must join.
     pub(super) fn make(&self, node: NodePlan<'_>) -> Result<Vec<PathBuf>> {
         let mut enter = Vec::new();
         for hierarchy in self.used() {
@@ -61,7 +61,7 @@ impl Groups {
         Ok(enter)
     }
 
-    /// Kills everything in them, and removes them.
+    /// Kills all processes in the cgroups, and removes the cgroups.
     pub(super) async fn clear(&self) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -81,12 +81,12 @@ impl Groups {
         }
     }
 
-    /// Every process in them.
+    /// The IDs of all processes in the environment's cgroups.
     fn processes(&self) -> BTreeSet<i32> {
         self.below(Path::new(&self.name))
     }
 
-    /// Every process of a cluster.
+    /// The IDs of all processes of a cluster.
     pub(super) fn processes_of(&self, cluster: &str) -> BTreeSet<i32> {
         self.below(&Path::new(&self.name).join(cluster))
     }
@@ -102,7 +102,7 @@ impl Groups {
 
     fn remove(&self) -> bool {
         let all = self.hierarchies.iter().flat_map(|h| tree(&h.mount.join(&self.name)));
-        // One that is not empty yet shall not keep the others.
+        // Try all of them, even if one is not empty yet.
         all.filter(|group| std::fs::remove_dir(group).is_err()).count() == 0
     }
 
@@ -120,8 +120,8 @@ impl Hierarchy {
         }
     }
 
-    /// Gives a group four times the usual claim to the processor. Otherwise all programs of all its clusters together get as much
-    /// as one program of another test.
+    /// Gives a cgroup four times the default CPU weight. Otherwise all processes of its clusters together get as much CPU as
+    /// one process of another test.
     fn prefer(&self, group: &str) -> Result<()> {
         let (file, weight) = match &self.controllers {
             None => ("cpu.weight", "400"),
@@ -135,7 +135,7 @@ impl Hierarchy {
     fn make(&self, above: &Path, group: &Path) -> Result<()> {
         let failed = || format!("can not make the control group {}", group.display());
         if self.controllers.is_none() {
-            // What a group may limit is what the one above it hands down. A kubelet asks for hugetlb where the kernel has it.
+            // Enable the controllers in the parent's `subtree_control`. A kubelet needs hugetlb if the kernel has it.
             let offered = std::fs::read_to_string(above.join("cgroup.controllers")).with_context(failed)?;
             let hugetlb = offered.split_whitespace().filter(|controller| *controller == "hugetlb");
             for wanted in ["cpu", "cpuset", "memory", "pids"].into_iter().chain(hugetlb) {
@@ -148,7 +148,7 @@ impl Hierarchy {
             made => made.with_context(failed)?,
         }
         if self.controllers.as_ref().is_some_and(|c| c.contains("cpuset")) {
-            // Empty in a new group; nobody can enter it so.
+            // These are empty in a new cgroup, which prevents processes from joining it.
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 let value = std::fs::read_to_string(above.join(file)).with_context(failed)?;
                 std::fs::write(group.join(file), value.trim()).with_context(failed)?;
@@ -176,7 +176,7 @@ fn hierarchies(mounts: &str) -> Vec<Hierarchy> {
     found
 }
 
-/// A folder and all below it, the lowest first.
+/// Lists a directory and all its subdirectories, deepest first.
 fn tree(folder: &Path) -> Vec<PathBuf> {
     let mut all = Vec::new();
     if let Ok(entries) = std::fs::read_dir(folder) {

@@ -1,4 +1,4 @@
-//! Commands of the machine: run to their end, with what they said when they fail, and killed with whoever waits.
+//! Runs external commands to completion. Errors include their output, and a dropped future kills the process.
 
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsStr;
@@ -7,11 +7,11 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// What names a proxy to programs.
+/// The HTTP proxy environment variables.
 const PROXIES: [&str; 6] =
     ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy"];
 
-/// How long a command may take that only asks or sets something.
+/// The timeout for short commands.
 pub const QUICK: Duration = Duration::from_secs(60);
 
 /// Arguments of kubectl for a server-side apply. The API server validates the objects. Client-side validation would download the
@@ -20,23 +20,23 @@ pub(super) const APPLY: [&str; 3] = ["apply", "--server-side", "--validate=false
 /// Keeps Helm from downloading the OpenAPI document, for the same reason.
 pub(super) const NO_OPENAPI: &str = "--disable-openapi-validation";
 
-/// Words of a command.
+/// Builds a command with arguments and no stdin.
 pub(super) fn words<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     command
 }
 
-/// For a command that runs in a network of the clusters: from there is no way to the machine's proxy, which does not know these
-/// networks, and programs would ask it for an API server.
+/// Removes the proxy variables, for commands in the clusters' networks. The machine's HTTP proxy is unreachable from there,
+/// but programs would use it for API servers.
 pub(super) fn without_proxy(command: &mut std::process::Command) -> &mut std::process::Command {
     PROXIES.iter().fold(command, |command, name| command.env_remove(name))
 }
 
-/// Runs it, and gives what it printed.
+/// Runs a command and returns its stdout.
 ///
 /// # Errors
-/// When it fails, with what it said, or does not end in time.
+/// Fails on timeout, or with the command's error output.
 pub async fn run(command: &mut Command, limit: Duration) -> Result<String> {
     let said = shown(command);
     let output = output(command, limit).await?;
@@ -46,7 +46,7 @@ pub async fn run(command: &mut Command, limit: Duration) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("`{said}` did not print text"))
 }
 
-/// Runs it, and gives its status and all that it printed.
+/// Runs a command and returns its status and all output.
 pub(super) async fn output(command: &mut Command, limit: Duration) -> Result<Output> {
     let said = shown(command);
     command.kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -63,7 +63,7 @@ fn shown(command: &Command) -> String {
     for word in command.get_args() {
         let _ = write!(text, " {}", word.to_string_lossy());
     }
-    // A script is known by its first words.
+    // The beginning is enough to identify a script.
     text.chars().take(200).collect()
 }
 

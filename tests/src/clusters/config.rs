@@ -1,14 +1,14 @@
-//! The configuration files of a node: values in, text out.
+//! Generates a node's configuration files, without I/O.
 
 use super::layout::{NodePlan, Topology};
 use super::needs::CNI;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// Where a node's containerd listens, seen from inside.
+/// The path of containerd's socket inside a node.
 pub(super) const SOCKET: &str = "/run/containerd/containerd.sock";
 
-/// containerd's.
+/// The containerd configuration.
 pub(super) fn containerd(state: &Path, snapshotter: &str, pause: &str) -> String {
     let state = state.display();
     format!(
@@ -36,7 +36,7 @@ SystemdCgroup = false
     )
 }
 
-/// The pods' network.
+/// The CNI configuration of the pod network.
 pub(super) fn network(node: NodePlan<'_>) -> Value {
     let ranges: Vec<Value> = node.pods().iter().map(|range| json!([{"subnet": range}])).collect();
     let defaults = ["0.0.0.0/0", "::/0"].iter().take(ranges.len());
@@ -49,7 +49,7 @@ pub(super) fn network(node: NodePlan<'_>) -> Value {
                 "bridge": "cni0",
                 "isGateway": true,
                 "hairpinMode": true,
-                // Where another cluster's pods have the same addresses, a pod leaves its cluster as its node.
+                // Where pod addresses overlap between clusters, masquerade pod traffic as the node.
                 "ipMasq": node.cluster.topology == Topology::Networks,
                 "ipam": {
                     "type": "host-local",
@@ -62,7 +62,7 @@ pub(super) fn network(node: NodePlan<'_>) -> Value {
     })
 }
 
-/// kubelet's.
+/// The kubelet configuration.
 pub(super) fn kubelet(state: &Path, pki: &Path, node: NodePlan<'_>, group: &str) -> Value {
     let own = pki.join(certificate(node));
     json!({
@@ -87,19 +87,19 @@ pub(super) fn kubelet(state: &Path, pki: &Path, node: NodePlan<'_>, group: &str)
         "volumePluginDir": state.join("plugins"),
         "serializeImagePulls": false,
         "maxPods": 200,
-        // The machine is shared: its memory and its disk are not this node's to look after.
+        // The machine is shared, so keep eviction and image garbage collection from reacting to its memory and disk.
         "evictionHard": {"memory.available": "50Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
         "imageGCHighThresholdPercent": 100,
         "imageGCLowThresholdPercent": 99,
     })
 }
 
-/// The files of a kubelet's certificate, without their endings.
+/// The base name of a kubelet's certificate files.
 pub(super) fn certificate(node: NodePlan<'_>) -> String {
     format!("kubelet-{}", node.name())
 }
 
-/// kube-proxy's.
+/// The kube-proxy configuration.
 pub(super) fn proxy(state: &Path, node: NodePlan<'_>) -> Value {
     json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
@@ -108,7 +108,7 @@ pub(super) fn proxy(state: &Path, node: NodePlan<'_>) -> Value {
         "clientConnection": {"kubeconfig": state.join("kube-proxy.kubeconfig")},
         "hostnameOverride": node.name(),
         "clusterCIDR": node.cluster.pods().join(","),
-        // The machine's, not a namespace's to change.
+        // The conntrack settings belong to the machine, and a namespace must not change them.
         "conntrack": {
             "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s",
         },

@@ -1,4 +1,4 @@
-//! CoreDNS in a cluster, as people have it, with its multi-cluster zone.
+//! A standard CoreDNS deployment with the multi-cluster zone.
 
 use super::images::COREDNS;
 use super::layout::Plan;
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
 
-/// The zones. Each in a block of its own: that of the cluster answers though nobody has installed the MCS API, which
-/// the other waits for. Names of the world outside are refused: there is no way to it.
+/// Each zone has its own server block, so that `cluster.local` works before the MCS CRDs are installed. External names are
+/// refused, because the clusters have no internet access.
 const COREFILE: &str = "\
 .:53 {
     errors
@@ -30,7 +30,7 @@ clusterset.local:53 {
 }
 ";
 
-/// All its objects.
+/// All CoreDNS objects.
 pub(super) fn objects(plan: &Plan) -> Vec<Value> {
     let labels = json!({"k8s-app": "kube-dns"});
     vec![

@@ -1,4 +1,4 @@
-//! The images that every node has, made here: there is no registry.
+//! Builds the images that every node has. There is no registry.
 
 use super::command::{output, run, words};
 use super::config::SOCKET;
@@ -13,26 +13,26 @@ use std::process::Stdio;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// What holds a pod's namespaces: a program that only waits.
+/// The pause image, which holds a pod's namespaces.
 pub const PAUSE: &str = "registry.k8s.io/pause:3.10";
-/// The DNS server.
+/// The name of the CoreDNS image.
 pub(super) const COREDNS: &str = "registry.k8s.io/coredns/coredns:v1.15.0";
-/// A user land with `socat` as its program, as a conformance suite of the MCS API asks for it.
+/// A userland image with `socat` as its entrypoint, which an MCS API conformance suite requires.
 pub(super) const SOCAT: &str = "docker.io/alpine/socat:1.7.4.4";
-/// The same user land with no program of its own: a pod that gives only arguments states the whole command.
+/// The same userland image without an entrypoint, so a pod's arguments are the whole command.
 const NETSHOOT: &str = "docker.io/nicolaka/netshoot:v0.15";
 
-/// Debian's packages in the user land.
+/// The Debian packages in the userland image.
 const PACKAGES: &str = "dash,grep,mawk,coreutils,socat,netcat-openbsd,bind9-dnsutils,curl,iproute2";
 const SUITE: &str = "bookworm";
-/// Folders of the packages that no test reads. They hold more than half of the files, which every node would unpack.
+/// Package directories that no test reads. They hold more than half of the files, which every node would unpack.
 const UNREAD: [&str; 3] = ["/usr/share/doc", "/usr/share/locale", "/usr/share/man"];
-/// How long making the user land may take: its packages come from a mirror.
+/// The timeout for building the userland image, whose packages come from a mirror.
 const MAKING: Duration = Duration::from_secs(600);
-/// How long the import of one archive may take.
+/// The timeout for importing one image archive.
 const IMPORT: Duration = Duration::from_secs(300);
 
-/// The archives of the images, made where they are missing.
+/// Returns the image archives, and builds any that are missing.
 pub(super) async fn archives(say: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
     let folder = tools::cache()?.join("images");
     std::fs::create_dir_all(&folder).with_context(|| format!("can not make {}", folder.display()))?;
@@ -44,7 +44,7 @@ pub(super) async fn archives(say: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
     Ok(archives)
 }
 
-/// An image of one static program.
+/// Builds an image with one static program.
 async fn program(folder: &Path, name: &str, tool: &'static tools::Tool) -> Result<PathBuf> {
     let binary = tool.ready().await?;
     let archive = folder.join(format!("{}-{}.tar", tool.name(), tools::version()?));
@@ -60,7 +60,7 @@ async fn program(folder: &Path, name: &str, tool: &'static tools::Tool) -> Resul
     Ok(archive)
 }
 
-/// One user land under both names. They share an archive, so that a node reads and hashes it once.
+/// Builds the userland image under both names. They share an archive, so that a node reads and hashes it once.
 async fn user_lands(folder: &Path, say: &dyn Fn(&str)) -> Result<PathBuf> {
     let hash = tools::digits(&sealane_trust::sha256(format!("{SUITE} {PACKAGES} {UNREAD:?}").as_bytes()));
     let archive = folder.join(format!("user-land-{hash}.tar"));
@@ -80,7 +80,7 @@ async fn user_lands(folder: &Path, say: &dyn Fn(&str)) -> Result<PathBuf> {
     Ok(archive)
 }
 
-/// The files of Debian's packages.
+/// Builds the image layer with the files of the Debian packages.
 async fn user_land(folder: &Path) -> Result<Layer> {
     let whole = NamedTempFile::new_in(folder).context("no temporary file")?;
     let (include, path) = (format!("--include={PACKAGES}"), whole.path().display().to_string());
@@ -93,13 +93,13 @@ async fn user_land(folder: &Path) -> Result<Layer> {
     Ok(Layer::Tar(filtered.stdout))
 }
 
-/// What the packages' own scripts would have made.
+/// The links and files that the packages' install scripts would create.
 fn links() -> Layer {
     let tree = Tree::new().symlink("bin/nc", "nc.openbsd").symlink("usr/bin/awk", "mawk");
     tree.directory("tmp", 0o1777).file("etc/passwd", 0o644, "root:x:0:0:root:/root:/bin/sh\n").into()
 }
 
-/// An archive is in its place whole or not at all.
+/// Writes an archive atomically, unless it exists.
 fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<Image>>) -> Result<()> {
     if archive.exists() {
         return Ok(());
@@ -109,10 +109,10 @@ fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<Image>>) -> Result<
     std::fs::rename(&unfinished, archive).with_context(|| format!("can not make {}", archive.display()))
 }
 
-/// Imports an archive into a node; the names of what was in it, as containerd says them.
+/// Imports an archive into a node. Returns the image names that containerd prints.
 pub(super) async fn import(init: Identity, archive: &Path) -> Result<String> {
     let file = File::open(archive).with_context(|| format!("can not open {}", archive.display()))?;
-    // By its bytes: the node may not see the path.
+    // Pipe the archive in, because the node may not see its path.
     let ctr = ["ctr", "--address", SOCKET, "--namespace=k8s.io", "images", "import", "-"];
     let mut command = super::node::enter(init, &ctr);
     command.stdin(Stdio::from(file));

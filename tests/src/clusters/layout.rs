@@ -1,53 +1,53 @@
-//! Names and addresses of an environment: all that is decided before anything is started.
+//! Plans the names and addresses of an environment before anything is started.
 
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-/// How many clusters one machine is asked for at most.
+/// The maximum number of clusters in an environment.
 pub const MOST: usize = 8;
 const NAMES: [&str; MOST] = ["east", "west", "north", "south", "up", "down", "left", "right"];
-/// The zones of a cluster's region. Each node is in one of its own, so that there are no more nodes than these.
+/// The zones of a cluster's region. Each node has its own zone, so this also limits the number of nodes.
 const ZONES: [char; 4] = ['a', 'b', 'c', 'd'];
 
-/// How the clusters' networks lie to each other.
+/// The network topology between clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Topology {
     /// Pods of different clusters have different addresses and reach each other.
     Flat,
-    /// Every cluster has the same pod addresses; of other clusters only the [ports of nodes](NODE_PORTS) are reached.
+    /// Every cluster has the same pod addresses, and can reach only the [node ports](NODE_PORTS) of other clusters.
     Networks,
 }
 
-/// One cluster.
+/// The name, addresses and nodes of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The name of the cluster, of its first node and of its context.
     pub name: String,
-    /// From 1: the last part of its addresses.
+    /// The cluster's number, starting at 1. It is the last part of the cluster's addresses.
     pub number: u8,
-    /// How many nodes it has beside the first one.
+    /// The number of nodes in addition to the first one.
     pub workers: u8,
-    /// Whether it also has IPv6.
+    /// Whether the cluster has IPv6 as well as IPv4.
     pub dual_stack: bool,
-    /// How it lies to the others.
+    /// The network topology between the clusters.
     pub topology: Topology,
 }
 
-/// One node of a cluster.
+/// The plan for one node of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodePlan<'a> {
-    /// Its cluster.
+    /// The node's cluster.
     pub cluster: &'a Plan,
-    /// From 0: the first one has the control plane, the others are workers.
+    /// The node's number. Node 0 runs the control plane; the others are workers.
     pub number: u8,
 }
 
-/// The clusters of an environment, by their number, of one node each.
+/// Plans `count` clusters with one node each.
 ///
 /// # Errors
-/// When there are too many, or one that is to be dual-stack is not among them.
+/// Fails if there are too many clusters, or a dual-stack name is unknown.
 pub fn plan(count: usize, topology: Topology, dual_stack: &[String]) -> Result<Vec<Plan>, String> {
     if !(1..=MOST).contains(&count) {
         return Err(format!("from 1 to {MOST} clusters, not {count}"));
@@ -66,25 +66,24 @@ pub fn plan(count: usize, topology: Topology, dual_stack: &[String]) -> Result<V
     Ok(plans)
 }
 
-/// The clusters that one gets who names none for both families: the second one has them, where there are several on a flat
-/// network.
+/// The default clusters: with several on a flat network, the second one is dual-stack.
 ///
 /// # Errors
-/// When there are too many.
+/// Fails if there are too many clusters.
 pub fn usual(count: usize, topology: Topology) -> Result<Vec<Plan>, String> {
     let second = (topology == Topology::Flat && count > 1).then(|| NAMES[1].to_owned());
     plan(count, topology, second.as_slice())
 }
 
-/// The same clusters with more nodes: a worker for each time that one is named.
+/// Adds one worker node for each mention of a cluster's name.
 ///
 /// # Errors
-/// When one is not among them, has too many nodes, or has a network of its own.
+/// Fails if a cluster is unknown, has too many nodes, or is not on a flat network.
 pub fn with_workers(mut plans: Vec<Plan>, workers: &[String]) -> Result<Vec<Plan>, String> {
     for name in workers {
         let plan = named(&mut plans, name)?;
         if plan.topology == Topology::Networks {
-            // There a pod leaves its node under the node's address, which pods of one cluster must not see.
+            // With separate networks, pod traffic is masqueraded as its node, which must not happen within a cluster.
             return Err("a cluster of more than one node needs a flat network".to_owned());
         }
         plan.workers += 1;
@@ -101,41 +100,41 @@ fn named<'a>(plans: &'a mut [Plan], name: &str) -> Result<&'a mut Plan, String> 
     found.ok_or_else(|| format!("there is no cluster {name}; there are {names}"))
 }
 
-/// Where nodes lead to Services of the type `NodePort`, as every API server has it that is told nothing else.
+/// The API server's default NodePort range.
 pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-/// The network between the clusters, in its own namespace, where people's tools run too.
+/// The address of the bridge between the clusters. Tools such as kubectl run in its network namespace.
 pub const HUB: Ipv4Addr = Ipv4Addr::new(10, 87, 0, 1);
-/// The same, of the other family.
+/// The bridge's IPv6 address.
 pub const HUB_6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0x87, 0, 0, 0, 0, 0, 1);
 
 impl Plan {
-    /// Its nodes.
+    /// The cluster's nodes.
     pub fn nodes(&self) -> impl Iterator<Item = NodePlan<'_>> {
         (0..=self.workers).map(|number| NodePlan { cluster: self, number })
     }
 
-    /// The node of its control plane.
+    /// The cluster's control plane node.
     #[must_use]
     pub fn first(&self) -> NodePlan<'_> {
         NodePlan { cluster: self, number: 0 }
     }
 
-    /// The pods' ranges: one, or one a family. Each node has a part of them.
+    /// The pod CIDRs, one per IP family. Each node gets a part.
     #[must_use]
     pub fn pods(&self) -> Vec<String> {
         let part = self.part();
         self.families(format!("10.{}.0.0/16", 100 + part), format!("fd00:{}::/64", 100 + part))
     }
 
-    /// The Services' ranges: one, or one a family.
+    /// The Service CIDRs, one per IP family.
     #[must_use]
     pub fn services(&self) -> Vec<String> {
         let part = self.part();
         self.families(format!("10.{}.0.0/16", 120 + part), format!("fd00:{}::/112", 120 + part))
     }
 
-    /// The address of the Service `kubernetes`: the first of its range.
+    /// The address of the Service `kubernetes`: the first in the cluster's Service range.
     #[must_use]
     pub fn api_service(&self) -> IpAddr {
         Ipv4Addr::new(10, 120 + self.part(), 0, 1).into()
@@ -147,7 +146,7 @@ impl Plan {
         Ipv4Addr::new(10, 120 + self.part(), 0, 10).into()
     }
 
-    /// Where its API server is.
+    /// The URL of the cluster's API server.
     #[must_use]
     pub fn server(&self) -> String {
         format!("https://{}:{}", self.first().address(), crate::kubernetes::arguments::PORT)
@@ -166,7 +165,7 @@ impl Plan {
 }
 
 impl NodePlan<'_> {
-    /// Its name: the first one is called as its cluster is.
+    /// The node's name. The first node is named after its cluster.
     #[must_use]
     pub fn name(&self) -> String {
         match self.number {
@@ -175,38 +174,38 @@ impl NodePlan<'_> {
         }
     }
 
-    /// Its region, which is its cluster's own.
+    /// The node's region. Each cluster has its own region.
     #[must_use]
     pub fn region(&self) -> &str {
         &self.cluster.name
     }
 
-    /// Its zone in that region.
+    /// The node's zone.
     #[must_use]
     pub fn zone(&self) -> String {
         format!("{}-{}", self.cluster.name, ZONES[usize::from(self.number)])
     }
 
-    /// Its address on the network between the clusters.
+    /// The node's address on the network between the clusters.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 87, 0, 10 * (self.number + 1) + self.cluster.number)
     }
 
-    /// The same, of the other family.
+    /// The node's IPv6 address on that network.
     #[must_use]
     pub fn address_6(&self) -> Ipv6Addr {
         let last = 0x10 * (u16::from(self.number) + 1) + u16::from(self.cluster.number);
         Ipv6Addr::new(0xfd00, 0x87, 0, 0, 0, 0, 0, last)
     }
 
-    /// Its addresses: one, or one a family.
+    /// The node's addresses, one per IP family.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.cluster.families(self.address().to_string(), self.address_6().to_string())
     }
 
-    /// Its pods' ranges, parts of the cluster's: one, or one a family.
+    /// The node's pod CIDRs, one per IP family.
     #[must_use]
     pub fn pods(&self) -> Vec<String> {
         let (part, number) = (100 + self.cluster.part(), self.number);

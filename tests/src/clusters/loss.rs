@@ -1,4 +1,4 @@
-//! A whole cluster is lost: two clusters on one flat network, of which `west` serves and `east` calls.
+//! A fixture for losing a whole cluster: two clusters on a flat network, where `west` serves and `east` calls.
 
 use super::{Environment, Place, Product, export, shop, two};
 use crate::{PATIENCE, TTL};
@@ -7,10 +7,10 @@ use rustix::process::Signal;
 use sealane_demo::harness::wait::{until, until_true};
 use std::time::{Duration, Instant};
 
-/// How long all of a cluster may take to work, or to work again.
+/// The timeout for a whole cluster to become ready, or ready again.
 const WORKING: Duration = Duration::from_secs(90);
 
-/// Two clusters without gateways, one of which can be lost. The servers of the federation run in `east`.
+/// A fixture of two clusters without gateways, one of which can be lost. The federation servers run in `east`.
 #[derive(Debug)]
 pub struct Losing {
     environment: Environment,
@@ -18,17 +18,17 @@ pub struct Losing {
 }
 
 impl Losing {
-    /// Brings them up; `west` exports `shop/echo`, `east` has its endpoints and an answer of `west`: without one it bears
-    /// no witness.
+    /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has its endpoints and a successful probe of
+    /// `west`, without which it is not a witness.
     ///
     /// # Errors
-    /// When a part does not work in time.
+    /// Fails if a step times out.
     pub async fn begin(place: Place, product: &Product) -> Result<Self> {
         let environment = Environment::prepared(place, &two(), product).await?;
         for cluster in ["east", "west"] {
             environment.apply(cluster, &shop(cluster).to_string()).await?;
         }
-        // The local endpoints would come first.
+        // Remove the local Service, because its endpoints would be preferred.
         environment.kubectl("east", &["delete", "service/echo", "--namespace=shop"]).await?;
         environment.apply("west", &export("echo").to_string()).await?;
         environment.install(product).await?;
@@ -43,16 +43,16 @@ impl Losing {
         Ok(losing)
     }
 
-    /// The clusters.
+    /// The environment with both clusters.
     #[must_use]
     pub fn environment(&self) -> &Environment {
         &self.environment
     }
 
-    /// How long after this signal to all of west (`STOP`, `KILL`) the last of its endpoints was gone from east.
+    /// Signals all of west (`STOP` or `KILL`), and returns the time until east has none of its endpoints.
     ///
     /// # Errors
-    /// When it is not withdrawn in time.
+    /// Fails on timeout.
     pub async fn withdrawn(&self, signal: Signal) -> Result<Duration> {
         let sent = Instant::now();
         self.environment.signal("west", signal)?;
@@ -67,10 +67,10 @@ impl Losing {
         Ok(took)
     }
 
-    /// Lets a stopped west go on, and waits until everything is as it was; how long that took.
+    /// Resumes a frozen west and waits for full recovery. Returns the time until its endpoints were back.
     ///
     /// # Errors
-    /// When it does not come back in time.
+    /// Fails on timeout.
     pub async fn back(&self) -> Result<Duration> {
         let sent = Instant::now();
         self.environment.signal("west", Signal::CONT)?;
@@ -84,20 +84,20 @@ impl Losing {
         Ok(took)
     }
 
-    /// Refuses when east has other endpoints of west than in the beginning.
+    /// Checks that east has the same endpoints of west as at the start.
     ///
     /// # Errors
-    /// With what it has.
+    /// Fails with the current endpoints.
     pub async fn unchanged(&self) -> Result<()> {
         let found = of_west(&self.environment).await?;
         ensure!(found == self.known, "east has {found:?} of west, where it had {:?}", self.known);
         Ok(())
     }
 
-    /// The same for three times the life of a lease, in which pods of west answer whoever asks in east.
+    /// Checks for three lease TTLs that the endpoints stay unchanged and that calls from east to west succeed.
     ///
     /// # Errors
-    /// As [`Losing::unchanged`], and when one request fails.
+    /// Fails like [`Losing::unchanged`], and if a request fails.
     pub async fn stays_unchanged(&self) -> Result<()> {
         let since = Instant::now();
         while since.elapsed() < 3 * TTL {
@@ -108,7 +108,7 @@ impl Losing {
         Ok(())
     }
 
-    /// Asks the import of `shop/echo` from a pod in east.
+    /// Calls the import `shop/echo` from a pod in east.
     async fn reached(&self) -> Result<()> {
         let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
         let words = [&["exec", "--namespace=shop", "client", "--"][..], &ask].concat();
@@ -117,10 +117,10 @@ impl Losing {
         Ok(())
     }
 
-    /// Waits until the store has this verdict on west.
+    /// Waits until west has this standing.
     ///
     /// # Errors
-    /// When it has another one.
+    /// Fails on timeout.
     pub async fn standing(&self, wanted: &str) -> Result<()> {
         until_true(&format!("west is {wanted}"), PATIENCE, async || {
             let west = self.environment.member("east", "west").await?;
@@ -142,7 +142,7 @@ impl Losing {
     }
 }
 
-/// The endpoints of west that kube-proxy of east is shown.
+/// West's endpoints in the EndpointSlices that east's kube-proxy reads.
 async fn of_west(environment: &Environment) -> Result<String> {
     let chosen = "multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name";
     let addresses = "--output=jsonpath={.items[*].endpoints[*].addresses[0]}";

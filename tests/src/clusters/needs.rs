@@ -1,14 +1,14 @@
-//! What an environment needs of the machine, and getting it where that can be done.
+//! Checks the machine's requirements for test clusters, and installs missing packages.
 
 use super::command::{run, words};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a package installation may take.
+/// The timeout for a package installation.
 const INSTALLATION: Duration = Duration::from_secs(900);
 
-/// What is looked for, and the Debian package that brings it.
+/// The required programs and their Debian packages.
 const PROGRAMS: [(&str, &str); 13] = [
     ("containerd", "containerd"),
     ("ctr", "containerd"),
@@ -24,10 +24,10 @@ const PROGRAMS: [(&str, &str); 13] = [
     ("unshare", "util-linux"),
     ("mount", "mount"),
 ];
-/// Where Debian's CNI plugins are.
+/// The directory of Debian's CNI plugins.
 pub(super) const CNI: &str = "/usr/lib/cni";
 
-/// Makes sure that all of it is there.
+/// Checks all requirements, installing missing packages.
 pub(super) async fn meet(say: &dyn Fn(&str)) -> Result<()> {
     ensure!(cfg!(target_os = "linux"), "clusters need Linux: their nodes are made of its namespaces");
     ensure!(
@@ -56,7 +56,7 @@ pub(super) async fn install(say: &dyn Fn(&str)) -> Result<()> {
     let mut arguments = vec!["install", "--yes", "--no-install-recommends"];
     arguments.extend(missing.iter().copied());
     if run(&mut get(&arguments), INSTALLATION).await.is_err() {
-        // The lists may be missing or old.
+        // The package lists may be missing or stale.
         run(&mut get(&["update"]), INSTALLATION).await?;
         run(&mut get(&arguments), INSTALLATION).await?;
     }
@@ -78,12 +78,12 @@ fn missing() -> Vec<&'static str> {
 
 fn found(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    // Where root's programs are, though a user's PATH may not name it.
+    // Also search root's program directories, which may be missing from a user's PATH.
     let more = ["/usr/sbin", "/sbin"].map(Into::into);
     std::env::split_paths(&path).chain(more).any(|folder| folder.join(program).is_file())
 }
 
-/// Packets between pods of one node pass a bridge; the kernel shows them to the packet filter only with this.
+/// Loads `br_netfilter`, without which bridged traffic between pods of one node bypasses the packet filter.
 async fn bridges(say: &dyn Fn(&str)) -> Result<()> {
     let switch = Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables");
     if !switch.exists() {

@@ -1,4 +1,4 @@
-//! The nodes of a cluster: their certificates and files, and their daemons, which outlive who started them.
+//! Starts a cluster's nodes: their certificates, files and daemons. The daemons outlive this process.
 
 pub(super) mod daemon;
 
@@ -18,12 +18,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a daemon may take to be ready, on a machine that is busy.
+/// The timeout for a daemon to become ready on a busy machine.
 const READY: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(200);
-/// etcd is asked by its API server alone.
+/// Only the local API server connects to etcd.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The users of a cluster's own programs: file, name, group.
+/// The client identities of a cluster's own components: file, name, group.
 const USERS: [(&str, &str, &str); 5] = [
     ("admin", "admin", MASTERS),
     ("front-proxy", "front-proxy-client", ""),
@@ -36,7 +36,7 @@ const USERS: [(&str, &str, &str); 5] = [
 pub(super) struct Node<'a> {
     pub(super) plan: NodePlan<'a>,
     state: PathBuf,
-    /// The folder of its cluster's certificates.
+    /// The directory with the cluster's certificates.
     pki: PathBuf,
     group: String,
     enter: Vec<PathBuf>,
@@ -45,8 +45,8 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// The nodes of a cluster, the first one first: makes the cluster's certificates, and each node's folder and control
-    /// groups. Their networks must be there.
+    /// Creates the cluster's certificates, and each node's folder and cgroups. Returns the nodes in order. Their network
+    /// namespaces must exist.
     pub(super) fn prepare(place: &Place, groups: &Groups, plan: &'a Plan) -> Result<Vec<Self>> {
         let pki = place.cluster(&plan.name).join("pki");
         certificates(&pki, plan)?;
@@ -90,7 +90,7 @@ impl<'a> Node<'a> {
         self.state.join(format!("{client}.kubeconfig"))
     }
 
-    /// Starts the node's first process, the container runtime, and waits until it answers.
+    /// Starts the node's init process, the container runtime, and waits until it responds.
     pub(super) async fn boot(&mut self) -> Result<Identity> {
         let ipv6 = if self.plan.cluster.dual_stack { "1" } else { "0" };
         let command: Vec<String> = [
@@ -127,7 +127,7 @@ impl<'a> Node<'a> {
         Ok(init)
     }
 
-    /// Starts etcd and the API server, and waits until it is ready.
+    /// Starts etcd and the API server, and waits until the API server is ready.
     pub(super) async fn serve(&mut self, hub: &Path) -> Result<()> {
         self.daemon(&tools::ETCD, arguments::etcd(&self.state.join("etcd"), LOOPBACK)).await?;
         let server = ApiServer {
@@ -144,7 +144,7 @@ impl<'a> Node<'a> {
         let admin = self.kubeconfig("admin").display().to_string();
         let what = format!("the API server of {} is ready", self.plan.cluster.name);
         self.ready(&what, async || {
-            // A kubectl is not cheap, and the server needs the processor more.
+            // Poll slowly: kubectl is expensive, and the API server needs the CPU.
             tokio::time::sleep(PAUSE).await;
             let mut ask =
                 super::space::inside(hub, &kubectl, &["--kubeconfig", &admin, "get", "--raw", "/readyz"]);
@@ -154,7 +154,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Starts what makes an API server a control plane.
+    /// Starts the controller manager and the scheduler.
     pub(super) async fn control(&mut self) -> Result<()> {
         let config = self.kubeconfig("controllers");
         let words = arguments::controllers(&self.pki, &config, LOOPBACK, &ranges(self.plan.cluster));
@@ -168,7 +168,7 @@ impl<'a> Node<'a> {
         self.daemon(&tools::SCHEDULER, words).await
     }
 
-    /// Starts what lets pods run on the node, and reach Services.
+    /// Starts the kubelet and kube-proxy.
     pub(super) async fn work(&mut self) -> Result<()> {
         let (region, zone) = (self.plan.region(), self.plan.zone());
         let words = vec![
@@ -185,7 +185,7 @@ impl<'a> Node<'a> {
         self.daemon(&tools::KUBE_PROXY, words).await
     }
 
-    /// Waits until something is so, as long as every daemon runs.
+    /// Waits for a condition. Fails early if a daemon exits.
     pub(super) async fn ready<T>(
         &mut self,
         what: &str,
@@ -222,13 +222,13 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The words before a command that is to run in a node.
+/// The `nsenter` prefix that runs a command in a node.
 fn entering(init: Identity) -> [String; 6] {
     let pid = init.pid.to_string();
     ["nsenter", "--target", &pid, "--mount", "--pid", "--net"].map(str::to_owned)
 }
 
-/// A command in a node: it sees the node's processes, mounts and network.
+/// Builds a command that runs in a node's process, mount and network namespaces.
 pub(super) fn enter<S: AsRef<std::ffi::OsStr>>(init: Identity, command: &[S]) -> tokio::process::Command {
     let [program, arguments @ ..] = entering(init);
     let mut entered = words(program, &arguments);
@@ -237,7 +237,7 @@ pub(super) fn enter<S: AsRef<std::ffi::OsStr>>(init: Identity, command: &[S]) ->
     entered
 }
 
-/// The process that this one started, if it has.
+/// The first child of a process, if any.
 fn first_child(parent: u32) -> Result<Option<Identity>> {
     let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
     let children =
@@ -265,7 +265,7 @@ fn certificates(folder: &Path, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// What the controllers are told of the cluster's addresses. The nodes' parts of the pods' range are planned, not given out.
+/// The controller manager's address arguments. The nodes' pod CIDRs come from the plan, so it allocates none.
 fn ranges(plan: &Plan) -> Vec<String> {
     vec![
         format!("--cluster-name={}", plan.name),
@@ -274,7 +274,7 @@ fn ranges(plan: &Plan) -> Vec<String> {
     ]
 }
 
-/// How containerd stacks layers: an overlay can not lie on an overlay, as the root of a container is one.
+/// Picks containerd's snapshotter. overlayfs cannot be stacked on overlayfs, which is a container's root.
 fn snapshotter(folder: &Path) -> Result<&'static str> {
     const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
     let kind =

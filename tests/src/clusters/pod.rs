@@ -1,5 +1,5 @@
-//! Pods as the machine sees them on which they run: their processes and their networks. So a benchmark can load and measure
-//! them from outside, and a test can ask from inside as often as it likes.
+//! Pods as seen from the host: their processes and network namespaces. Benchmarks use this to load and measure pods, and
+//! tests to send requests from inside them cheaply.
 
 use super::Environment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -11,34 +11,34 @@ use std::os::fd::AsFd;
 use std::process::Command;
 use std::sync::Arc;
 
-/// A pod that runs.
+/// A running pod, with its processes on the host.
 #[derive(Debug, Clone)]
 pub struct Pod {
     object: Value,
     processes: Vec<Process>,
 }
 
-/// A process, by the machine's number of it.
+/// A process, identified by its host PID.
 #[derive(Debug, Clone)]
 struct Process {
     pid: u32,
-    /// Its control groups, as `/proc/PID/cgroup` lists them.
+    /// The process's cgroups, as listed in `/proc/PID/cgroup`.
     groups: String,
 }
 
 impl Process {
-    /// None of one that has ended.
+    /// Returns `None` if the process has exited.
     fn of(pid: i32) -> Option<Self> {
         let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         Some(Process { pid: pid.try_into().ok()?, groups })
     }
 
-    /// Whether a control group of this name is its own, or above its own.
+    /// Whether the process is in this cgroup or below it.
     fn is_in(&self, group: &str) -> bool {
         self.groups.split(['/', '\n']).any(|name| name == group)
     }
 
-    /// Whether it is the first one of its container, which ends with it.
+    /// Whether the process is PID 1 of its container.
     fn is_first(&self) -> bool {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
         let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
@@ -47,10 +47,10 @@ impl Process {
 }
 
 impl Environment {
-    /// The pods of a namespace with these labels (`app=echo`), without those that are being deleted.
+    /// Lists the pods in a namespace that match `labels` (`app=echo`). Skips pods that are being deleted.
     ///
     /// # Errors
-    /// When there are none.
+    /// Fails if there are none.
     pub async fn pods(&self, cluster: &str, namespace: &str, labels: &str) -> Result<Vec<Pod>> {
         let words = ["get", "pods", "--namespace", namespace, "--selector", labels, "--output=json"];
         let said = self.kubectl(cluster, &words).await?;
@@ -63,10 +63,10 @@ impl Environment {
         Ok(pods)
     }
 
-    /// The pod of which the API server of a cluster says this.
+    /// Finds the processes of this Pod object.
     ///
     /// # Errors
-    /// When it is no pod.
+    /// Fails if the object is not a pod.
     pub fn pod(&self, cluster: &str, object: &Value) -> Result<Pod> {
         Pod::of(object, &self.with_groups(cluster)?)
     }
@@ -75,10 +75,11 @@ impl Environment {
         Ok(self.processes(cluster)?.into_iter().filter_map(Process::of).collect())
     }
 
-    /// What would become of a new pod of a namespace that asks for a sidecar, as its annotation says; empty where nobody is asked.
+    /// Dry-runs the creation of a pod that asks for a sidecar, and returns its `inject-status` annotation. Empty if no
+    /// webhook ran.
     ///
     /// # Errors
-    /// When there would be no such pod.
+    /// Fails if the pod would be rejected.
     pub async fn injection(&self, cluster: &str, namespace: &str) -> Result<String> {
         let label = "--labels=sealane.dev/inject=enabled";
         let path = r"--output=jsonpath={.metadata.annotations.sealane\.dev/inject-status}";
@@ -96,25 +97,25 @@ impl Pod {
         Ok(Pod { object: object.clone(), processes })
     }
 
-    /// What the API server says of it.
+    /// The Pod object from the API server.
     #[must_use]
     pub fn object(&self) -> &Value {
         &self.object
     }
 
-    /// Its address.
+    /// The pod's IP address.
     ///
     /// # Errors
-    /// When it has none yet.
+    /// Fails if the pod has no address yet.
     pub fn address(&self) -> Result<IpAddr> {
         let address = self.object["status"]["podIP"].as_str().and_then(|address| address.parse().ok());
         address.with_context(|| format!("the pod {} has no address", self.name()))
     }
 
-    /// The only process of one of its containers.
+    /// The PID of the only process in one of the pod's containers.
     ///
     /// # Errors
-    /// When the container does not run, or has several.
+    /// Fails if the container is not running or has several processes.
     pub fn process(&self, container: &str) -> Result<u32> {
         let id = self.container(container)?;
         let found: Vec<u32> =
@@ -125,11 +126,11 @@ impl Pod {
         }
     }
 
-    /// A shell in one of its containers: it has the files, the network and the processes that are there, and ends with them.
-    /// Unlike `kubectl exec` it needs neither a kubectl nor the API server.
+    /// A shell command in a container's namespaces, which ends with the container. Unlike `kubectl exec`, it does not need
+    /// the API server.
     ///
     /// # Errors
-    /// When the container does not run.
+    /// Fails if the container is not running.
     pub fn shell(&self, container: &str, script: &str) -> Result<Command> {
         let id = self.container(container)?;
         let first = self.processes.iter().find(|process| process.is_in(id) && process.is_first());
@@ -141,7 +142,7 @@ impl Pod {
         Ok(command)
     }
 
-    /// The id of one of its containers.
+    /// The ID of one of the pod's containers.
     fn container(&self, name: &str) -> Result<&str> {
         let lists = ["initContainerStatuses", "containerStatuses"].map(|list| &self.object["status"][list]);
         let mut statuses = lists.into_iter().filter_map(Value::as_array).flatten();
@@ -150,10 +151,10 @@ impl Pod {
         id.with_context(|| format!("{name} of the pod {} has not started", self.name()))
     }
 
-    /// Its network.
+    /// The pod's network namespace.
     ///
     /// # Errors
-    /// When nothing runs in the pod.
+    /// Fails if no process runs in the pod.
     pub fn network(&self) -> Result<Network> {
         let process = self.processes.first().with_context(|| format!("nothing runs in {}", self.name()))?;
         let path = format!("/proc/{}/ns/net", process.pid);
@@ -166,15 +167,15 @@ impl Pod {
     }
 }
 
-/// The network of a pod. It stays as long as this does, even when the pod ends.
+/// A handle to a pod's network namespace. It keeps the namespace alive after the pod ends.
 #[derive(Debug, Clone)]
 pub struct Network(Arc<File>);
 
 impl Network {
-    /// Does something in it, on a thread of its own. Sockets that are made there stay there, whoever uses them later.
+    /// Runs a closure in the namespace on a separate thread. Sockets that it creates stay in the namespace.
     ///
     /// # Errors
-    /// Without root, and when the work fails.
+    /// Fails without root, or if the closure fails.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         std::thread::scope(|scope| {
             let inside = scope.spawn(|| {
@@ -186,12 +187,12 @@ impl Network {
         })
     }
 
-    /// Sets a value of `/proc/sys/net/ipv4` for it alone. Gives the former one.
+    /// Sets a sysctl under `/proc/sys/net/ipv4` in this namespace. Returns the previous value.
     ///
     /// # Errors
-    /// When the kernel refuses it.
+    /// Fails if the kernel rejects the value.
     pub fn set(&self, name: &str, value: &str) -> Result<String> {
-        // The kernel shows a thread the values of the network that the thread is in.
+        // A thread sees the sysctl values of its own network namespace.
         self.within(|| {
             let path = format!("/proc/sys/net/ipv4/{name}");
             let former = std::fs::read_to_string(&path).with_context(|| format!("can not read {path}"))?;

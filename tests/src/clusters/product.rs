@@ -1,8 +1,8 @@
-//! Sealane in the clusters, as its documentation tells people to install it: by the charts of this checkout, with an
-//! image of this build's binary, in a namespace that enforces the Pod Security standard `restricted`.
+//! Installs Sealane in the clusters as the documentation describes: from this checkout's charts, with an image of this
+//! build, in a namespace that enforces the Pod Security standard `restricted`.
 //!
-//! The federation is in the first cluster. Its servers are dialled at ports of that cluster's node, which pods of every
-//! cluster reach, whatever their network.
+//! The federation servers run in the first cluster. They are exposed on node ports, which the pods of every cluster can
+//! reach from any network.
 
 mod pods;
 mod rollout;
@@ -25,62 +25,62 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// How long an answer of Helm may take; an uninstall waits for a Job.
+/// The timeout for a Helm command. An uninstall waits for a Job.
 const HELM: Duration = Duration::from_secs(360);
 
-/// The charts' releases bear their names.
+/// Each release is named after its chart.
 const CRDS: &str = "sealane-crds";
 const FEDERATION: &str = "sealane-federation";
 const CLUSTER: &str = "sealane-cluster";
 
-/// Sealane as it is to be installed.
+/// The Sealane build and settings to install.
 #[derive(Debug, Clone)]
 pub struct Product {
-    /// The binary in the image.
+    /// The `sealane` binary to put in the image.
     pub binary: PathBuf,
-    /// How many federation servers: 1, 3 or 5.
+    /// The number of federation servers: 1, 3 or 5.
     pub servers: u8,
-    /// The clusters that have gateways though the others reach their pods.
+    /// The clusters that get gateways even though their pods are directly reachable.
     pub gateways: &'static [&'static str],
-    /// More values, by chart; the last wins.
+    /// Additional values files, by chart. The last one wins.
     pub values: Vec<(String, PathBuf)>,
-    /// The packed charts, whose version is the image's tag too; none for the charts of this checkout as they lie there.
+    /// The packaged charts, whose version is also the image tag. `None` uses this checkout's chart directories.
     pub packages: Option<Packages>,
 }
 
 impl Product {
-    /// One server, default values, and the binary of `SEALANE_BIN` or of this build, which is built where it is missing
-    /// or old.
+    /// The default installation: one server, default values, and the binary from `SEALANE_BIN` or from this build. Rebuilds
+    /// a missing or outdated binary.
     ///
     /// # Errors
-    /// When it can not be built.
+    /// Fails if the binary cannot be built.
     pub async fn of_this_build() -> Result<Self> {
         let binary = tokio::task::spawn_blocking(binary::path).await.context("nobody waited")??;
         Ok(Product { binary, servers: 1, gateways: &[], values: Vec::new(), packages: None })
     }
 
-    /// Its version.
+    /// The version of Sealane to install.
     #[must_use]
     pub fn version(&self) -> &str {
         self.packages.as_ref().map_or(env!("CARGO_PKG_VERSION"), Packages::version)
     }
 
-    /// What the chart of the agents is told in a cluster.
+    /// The values of the chart `sealane-cluster` for a cluster.
     fn values_of(&self, plan: &Plan) -> Value {
         let has_gateways = plan.topology == Topology::Networks || self.gateways.contains(&plan.name.as_str());
         values::cluster(plan, has_gateways)
     }
 
-    /// What Helm installs a chart from.
+    /// The path of a chart's package or directory.
     fn chart(&self, chart: &str) -> String {
         let path = self.packages.as_ref().map_or_else(|| charts::path(chart), |packed| packed.path(chart));
         path.display().to_string()
     }
 
-    /// The archive of its image, which is removed with what is returned.
+    /// Builds the image archive as a temporary file.
     ///
     /// # Errors
-    /// When the binary can not be packed.
+    /// Fails if the binary cannot be packed.
     pub async fn image(&self) -> Result<NamedTempFile> {
         let (binary, name) = (self.binary.clone(), image::name(self.version()));
         let pack = move || -> Result<NamedTempFile> {
@@ -98,7 +98,7 @@ impl Product {
     }
 }
 
-/// The CRDs, in a cluster whose API server runs and whose DNS does not yet: CoreDNS looks for them when it starts.
+/// Installs the CRDs. Call this before CoreDNS starts, because it looks for them at startup.
 pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Result<()> {
     let config = kubeconfig.display().to_string();
     let namespace = json!({
@@ -121,10 +121,10 @@ pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Re
 }
 
 impl Environment {
-    /// Installs the federation in the first cluster and lets every cluster join it, until all is ready.
+    /// Installs the federation in the first cluster, joins every cluster to it, and waits until all are ready.
     ///
     /// # Errors
-    /// When a part does not become ready; with the pods, their events and their logs.
+    /// Fails if a component does not become ready, with its pods' events and logs.
     pub async fn install(&self, product: &Product) -> Result<()> {
         let first = self.plans().next().context("no clusters")?.clone();
         self.found(&first.name, product).await?;
@@ -132,10 +132,10 @@ impl Environment {
         Ok(())
     }
 
-    /// Installs the federation in a cluster, until its servers are ready.
+    /// Installs the federation in a cluster, and waits until its servers are ready.
     ///
     /// # Errors
-    /// When they do not become so.
+    /// Fails if the servers do not become ready.
     pub async fn found(&self, cluster: &str, product: &Product) -> Result<()> {
         let plan = &self.cluster(cluster)?.plan;
         let values = values::federation(plan, product.servers);
@@ -146,11 +146,11 @@ impl Environment {
         Ok(())
     }
 
-    /// Lets a cluster join the federation of another, or of its own, until its agents are ready, and its gateways where it has
-    /// a network of its own.
+    /// Joins a cluster to the federation hosted in the cluster `federation`. Waits for its agents, and for its gateways if
+    /// it has its own network.
     ///
     /// # Errors
-    /// When they do not become so.
+    /// Fails if they do not become ready.
     pub async fn join(&self, federation: &str, plan: &Plan, product: &Product) -> Result<()> {
         let cluster = &plan.name;
         self.invite(federation, cluster).await?;
@@ -165,19 +165,19 @@ impl Environment {
         Ok(())
     }
 
-    /// Makes a join token at the federation, and hands it over to a cluster as the Secret that its agent reads.
+    /// Creates a join token, and stores it in a cluster as the Secret that its agent reads.
     ///
     /// # Errors
-    /// When the federation gives none, or the cluster has one.
+    /// Fails if the token cannot be created, or the Secret exists.
     pub async fn invite(&self, federation: &str, cluster: &str) -> Result<()> {
         let token = self.sealane(federation, &["token", "create", "--cluster", cluster]).await?;
         self.secret(cluster, "sealane-join-token", &token).await
     }
 
-    /// Makes a Secret with a token, as people do: from a file.
+    /// Creates a Secret with a token from a file, as users do.
     ///
     /// # Errors
-    /// When there is one of that name.
+    /// Fails if the Secret exists.
     pub async fn secret(&self, cluster: &str, name: &str, token: &str) -> Result<()> {
         let file = self.place.cluster(cluster).join(name);
         write_secret(&file, token)?;
@@ -188,10 +188,10 @@ impl Environment {
         created.map(drop)
     }
 
-    /// What `sealane` says to these arguments, run where the federation's administrator is: in its first server.
+    /// Runs the `sealane` CLI as administrator in the first federation server's pod, and returns its output.
     ///
     /// # Errors
-    /// When it fails.
+    /// Fails if the command fails.
     pub async fn sealane(&self, cluster: &str, arguments: &[&str]) -> Result<String> {
         let exec =
             ["--namespace", NAMESPACE, "exec", "sealane-federation-0", "-c", "server", "--", "/sealane"];
@@ -199,10 +199,10 @@ impl Environment {
         self.kubectl(cluster, &words).await
     }
 
-    /// The same, with a text on its standard input.
+    /// Runs the `sealane` CLI in the first server's pod with this text on stdin.
     ///
     /// # Errors
-    /// When it fails.
+    /// Fails if the command fails.
     pub async fn sealane_reading(&self, cluster: &str, arguments: &[&str], input: &str) -> Result<String> {
         let mut file = tempfile::tempfile().context("no temporary file")?;
         file.write_all(input.as_bytes()).and_then(|()| file.rewind()).context("can not keep the input")?;
@@ -212,10 +212,10 @@ impl Environment {
         run(&mut command.into(), HELM).await
     }
 
-    /// What the federation of a cluster says of one of its members.
+    /// A member's row in `sealane clusters`, from the federation hosted in `cluster`.
     ///
     /// # Errors
-    /// When it says nothing, or knows no such member.
+    /// Fails if the command fails or there is no such member.
     pub async fn member(&self, cluster: &str, name: &str) -> Result<Value> {
         let said: Value =
             serde_json::from_str(&self.sealane(cluster, &["clusters", "--output=json"]).await?)?;
@@ -223,10 +223,10 @@ impl Environment {
         rows.iter().find(|row| row["name"] == name).cloned().with_context(|| format!("no {name} in {said}"))
     }
 
-    /// What Helm says to these arguments, in the context of a cluster.
+    /// Runs Helm in a cluster's context and returns its output.
     ///
     /// # Errors
-    /// When it refuses.
+    /// Fails if Helm fails.
     pub async fn helm(&self, cluster: &str, arguments: &[&str]) -> Result<String> {
         tools::HELM.ready().await?;
         let mut command = self.command("helm")?;
@@ -235,7 +235,7 @@ impl Environment {
         run(&mut command.into(), HELM).await
     }
 
-    /// Installs or upgrades the release of a chart: with these values, and then those of the product's files.
+    /// Installs or upgrades a chart's release. The product's values files override `values`.
     async fn release(
         &self,
         verb: &str,
@@ -259,7 +259,7 @@ impl Environment {
     }
 }
 
-/// A file that only its owner reads.
+/// Writes a file that only its owner can read.
 fn write_secret(path: &Path, text: &str) -> Result<()> {
     use std::io::Write;
     ensure!(!text.trim().is_empty(), "there is no token");

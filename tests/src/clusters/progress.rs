@@ -1,8 +1,8 @@
-//! What a long command says while it works: on standard error, each line with the seconds since it began.
+//! Progress output of a long command: on stderr, each line with the elapsed seconds.
 
 use std::time::Instant;
 
-/// Of one command.
+/// The progress output of one command.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Progress {
     begun: Instant,

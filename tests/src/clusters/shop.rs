@@ -1,8 +1,8 @@
-//! What the tests run in clusters: a namespace with a server, its Services and a client.
+//! The test workload: a namespace with a server, its Services and a client.
 
 use serde_json::{Value, json};
 
-/// All of it, for one cluster: `shop/echo` answers with the cluster's name; in `east` a dual-stack Service stands beside it.
+/// The workload for one cluster. `shop/echo` answers with the cluster's name. `east` also gets a dual-stack Service.
 #[must_use]
 pub fn shop(cluster: &str) -> Value {
     let pod = |name: &str, image: &str, args: &[&str]| {
@@ -35,7 +35,7 @@ pub fn shop(cluster: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": items})
 }
 
-/// An export of one of its Services.
+/// A ServiceExport in the namespace `shop`.
 #[must_use]
 pub fn export(service: &str) -> Value {
     json!({

@@ -1,4 +1,4 @@
-//! The namespaces of an environment: the network between the clusters, and each node's own.
+//! The network namespaces of an environment: one for the bridge between the clusters, and one per node.
 
 use super::command::{QUICK, run, without_proxy, words};
 use super::layout::{HUB, HUB_6, NODE_PORTS, NodePlan, Plan, Topology};
@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use tokio::process::Command;
 
-/// A command in a network namespace, otherwise like any of the machine: but for its proxy.
+/// A command that runs in a network namespace, without the machine's HTTP proxy settings.
 pub(super) fn inside<S: AsRef<OsStr>>(
     network: &Path,
     program: impl AsRef<OsStr>,
@@ -20,7 +20,7 @@ pub(super) fn inside<S: AsRef<OsStr>>(
     command
 }
 
-/// Makes the network between the clusters: a bridge in a namespace of its own.
+/// Creates the network between the clusters: a bridge in its own namespace.
 pub(super) async fn hub(place: &Place) -> Result<()> {
     make(&place.hub()).await?;
     let script = format!(
@@ -33,7 +33,7 @@ pub(super) async fn hub(place: &Place) -> Result<()> {
     sh(&place.hub(), &script).await
 }
 
-/// Makes a node's network, with a cable to that between the clusters.
+/// Creates a node's network namespace, with a veth pair to the bridge.
 pub(super) async fn node(place: &Place, node: NodePlan<'_>) -> Result<()> {
     let network = place.network(node);
     make(&network).await?;
@@ -51,8 +51,8 @@ pub(super) async fn node(place: &Place, node: NodePlan<'_>) -> Result<()> {
     }
 }
 
-/// Routes to the pods of every node: from the other nodes of its cluster, and on a flat network from all nodes and from
-/// where people's tools run.
+/// Adds routes to each node's pods: from the other nodes of its cluster, and on a flat network from all nodes and the
+/// bridge's namespace.
 pub(super) async fn routes(place: &Place, plans: &[Plan]) -> Result<()> {
     let nodes: Vec<NodePlan<'_>> = plans.iter().flat_map(Plan::nodes).collect();
     let flat = nodes.iter().filter(|node| node.cluster.topology == Topology::Flat);
@@ -80,15 +80,15 @@ fn own(node: NodePlan<'_>) -> String {
     script
 }
 
-/// Of what comes from other clusters a node takes only answers, and what is for a port that leads to a Service. It looks once
-/// connections are told apart and before kube-proxy resolves the port.
+/// The nftables rules that accept only replies and NodePort traffic from other clusters. They run after conntrack and before
+/// kube-proxy's DNAT.
 fn fence(node: NodePlan<'_>) -> String {
     let (mut own, mut own_6) = (HUB.to_string(), HUB_6.to_string());
     for node in node.cluster.nodes() {
         own.push_str(&format!(", {}", node.address()));
         own_6.push_str(&format!(", {}", node.address_6()));
     }
-    // Protocol 58 is ICMPv6, by which neighbours find each other.
+    // Protocol 58 is ICMPv6, which neighbour discovery needs.
     format!(
         "nft -f - <<'END'\n\
          table inet fence {{\n\
@@ -109,21 +109,21 @@ fn fence(node: NodePlan<'_>) -> String {
     )
 }
 
-/// The ways from a node to the pods of others.
+/// The routes from a node to other nodes' pods.
 fn roads(from: NodePlan<'_>, nodes: &[NodePlan<'_>]) -> String {
     let flat = from.cluster.topology == Topology::Flat;
     let others = nodes.iter().filter(|to| **to != from && (flat || to.cluster == from.cluster));
     others.map(|to| road(*to, from.cluster.dual_stack)).collect()
 }
 
-/// The way to a node's pods, for somebody of one family or both.
+/// The routes to a node's pods, for IPv4 or both families.
 fn road(to: NodePlan<'_>, both: bool) -> String {
     let families = if both { 2 } else { 1 };
     let ways = to.pods().into_iter().zip(to.addresses()).take(families);
     ways.map(|(pods, node)| format!("ip route add {pods} via {node}\n")).collect()
 }
 
-/// A network namespace that lives as long as this file is mounted, whoever is in it.
+/// Creates a network namespace that persists while this file is mounted.
 async fn make(network: &Path) -> Result<()> {
     std::fs::write(network, "").with_context(|| format!("can not make {}", network.display()))?;
     let arguments = [format!("--net={}", network.display()), "true".to_owned()];
@@ -137,7 +137,7 @@ async fn sh(network: &Path, script: &str) -> Result<()> {
     run(&mut inside(network, "sh", &["-ec", script]), QUICK).await.map(|_| ())
 }
 
-/// Unmounts all that is mounted below a folder.
+/// Unmounts all mounts below a directory.
 pub(super) async fn unmount(folder: &Path) -> Result<()> {
     let below =
         mounts_below(&std::fs::read_to_string("/proc/self/mountinfo").context("no list of mounts")?, folder);
@@ -150,7 +150,7 @@ pub(super) async fn unmount(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The last that was mounted first.
+/// The mounts below a folder, newest first.
 fn mounts_below(mountinfo: &str, folder: &Path) -> Vec<String> {
     let points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4));
     let mut below: Vec<String> =

@@ -1,4 +1,4 @@
-//! The folder of an environment: what is kept in it, and who may change it.
+//! An environment's state directory: its layout and its lock.
 
 use super::layout::{NodePlan, Plan};
 use anyhow::{Context, Result, bail};
@@ -9,13 +9,13 @@ use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Where environments are kept; without it `/var/lib/sealane-clusters`.
+/// The environment variable that names the state directory. The default is `/var/lib/sealane-clusters`.
 pub const STATE: &str = "SEALANE_CLUSTERS";
 
-/// The file by which a folder is known to be an environment's, and which is locked while it is changed.
+/// The marker file of an environment's directory, which is also its lock.
 pub(super) const MARK: &str = ".sealane-clusters";
 
-/// What is written down of an environment when all of it runs.
+/// The content of `environment.json`, written once everything runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) clusters: Vec<Running>,
@@ -25,18 +25,18 @@ pub(super) struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) plan: Plan,
-    /// The first processes of its nodes, in their order.
+    /// The init processes of the cluster's nodes, in node order.
     pub(super) inits: Vec<Identity>,
 }
 
 impl Running {
-    /// Its nodes with their first processes.
+    /// The cluster's nodes with their init processes.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, Identity)> {
         self.plan.nodes().zip(self.inits.iter().copied())
     }
 }
 
-/// A process, not to be mistaken for a later one of the same number.
+/// A PID with its start time, to detect PID reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) pid: u32,
@@ -44,7 +44,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Of a process that runs.
+    /// Identifies a running process.
     pub(super) fn of(pid: u32) -> Result<Self> {
         Ok(Identity { pid, start: started(pid).with_context(|| format!("process {pid} is gone"))? })
     }
@@ -54,51 +54,51 @@ impl Identity {
     }
 }
 
-/// When a process started, in ticks since the machine did; none for one that is dead.
+/// A process's start time in ticks since boot, or `None` if it is dead.
 fn started(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything, spaces and parentheses too.
+    // The process name in parentheses may contain any character, including spaces and parentheses.
     let mut after = stat.get(stat.rfind(')')? + 2..)?.split(' ');
     let state = after.next()?;
     if state == "Z" { None } else { after.nth(18)?.parse().ok() }
 }
 
-/// The folder of an environment. Environments in different folders know nothing of each other.
+/// The state directory of an environment. Environments in different directories are independent.
 #[derive(Debug, Clone)]
 pub struct Place(PathBuf);
 
 impl Place {
-    /// That of the environment variable, or the usual one.
+    /// The directory in `SEALANE_CLUSTERS`, or the default.
     ///
     /// # Errors
-    /// As [`Place::at`].
+    /// Fails in the same cases as [`Place::at`].
     pub fn usual() -> Result<Self> {
         let folder = std::env::var_os(STATE).unwrap_or_else(|| "/var/lib/sealane-clusters".into());
         Self::at(Path::new(&folder))
     }
 
-    /// This folder, which need not exist.
+    /// Uses `folder` as the state directory. It need not exist yet.
     ///
     /// # Errors
-    /// When its path has characters that mean something to a shell or to a configuration file.
+    /// Fails if the path has characters that are special in a shell or a configuration file.
     pub fn at(folder: &Path) -> Result<Self> {
-        // Without a slash at the end, which would make another name of its control groups.
+        // Normalize the path: a trailing slash would change the cgroup name.
         let folder: PathBuf =
             std::path::absolute(folder).context("no working directory")?.components().collect();
         let text = folder.to_str().with_context(|| format!("{} is no text", folder.display()))?;
-        // It gets into shell words, TOML strings and unix socket paths.
+        // The path is used in shell words, TOML strings and Unix socket paths.
         let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
         anyhow::ensure!(text.chars().all(plain), "the path {text} may have letters, digits and /-_. only");
         Ok(Place(folder))
     }
 
-    /// Its path.
+    /// The path of the state directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// A cluster's folder, which is that of its first node too.
+    /// A cluster's directory, which is also the directory of its first node.
     pub(super) fn cluster(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
@@ -107,12 +107,12 @@ impl Place {
         self.0.join(node.name())
     }
 
-    /// The network of a node.
+    /// The file of a node's network namespace.
     pub(super) fn network(&self, node: NodePlan<'_>) -> PathBuf {
         self.node(node).join("net")
     }
 
-    /// The network between the clusters.
+    /// The file of the network namespace between the clusters.
     pub(super) fn hub(&self) -> PathBuf {
         self.0.join("hub.net")
     }
@@ -121,14 +121,14 @@ impl Place {
         self.0.join("kubeconfig")
     }
 
-    /// The name of its control groups: another folder's are others.
+    /// The environment's cgroup name, derived from its path.
     pub(super) fn group(&self) -> String {
         let hash = sealane_trust::sha256(self.0.as_os_str().as_encoded_bytes());
         format!("sealane-clusters-{:02x}{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2], hash[3])
     }
 
-    /// Held while clusters are brought up or taken down. A folder with anything in it that is no environment's is
-    /// refused: what is in an environment's folder gets removed.
+    /// Takes the lock for starting or stopping clusters. Rejects a non-empty directory without the marker file, because an
+    /// environment's directory gets deleted.
     pub(super) fn lock(&self) -> Result<File> {
         let mut folder = std::fs::DirBuilder::new();
         folder.recursive(true).mode(0o700).create(&self.0).with_context(|| self.0.display().to_string())?;
@@ -149,7 +149,7 @@ impl Place {
         }
     }
 
-    /// Whether somebody holds the lock.
+    /// Whether another process holds the lock.
     pub(super) fn is_worked_on(&self) -> Result<bool> {
         let path = self.0.join(MARK);
         let file = match File::open(&path) {
@@ -166,7 +166,7 @@ impl Place {
         }
     }
 
-    /// What runs, if an environment was brought up whole.
+    /// Reads the record, which exists only after a complete start.
     pub(super) fn record(&self) -> Result<Option<Record>> {
         let path = self.0.join("environment.json");
         match std::fs::read(&path) {
@@ -186,12 +186,12 @@ impl Place {
 }
 
 impl Record {
-    /// Every node with its first process.
+    /// All nodes with their init processes.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (NodePlan<'_>, Identity)> {
         self.clusters.iter().flat_map(Running::nodes)
     }
 
-    /// Whether every node runs.
+    /// Whether all nodes are running.
     pub(super) fn lives(&self) -> bool {
         self.nodes().all(|(_, init)| init.lives())
     }
@@ -229,7 +229,7 @@ mod tests {
         assert!(folders[0].is_worked_on().unwrap() && !folders[1].is_worked_on().unwrap());
         folders[1].lock().unwrap();
         drop(held);
-        // A process that another test starts has copies of our files, and so the lock, until its program begins.
+        // A process forked by another test holds copies of our descriptors, and so the lock, until it execs.
         soon(|| !folders[0].is_worked_on().unwrap());
         soon(|| folders[0].lock().is_ok());
         assert_eq!(folders[0].record().unwrap(), None);

@@ -1,4 +1,4 @@
-//! Clusters for one test, which are taken down when it ends, whether well or not.
+//! Runs a test with its own clusters, and removes them whether it passes or fails.
 
 use super::layout::{Plan, Topology, plan};
 use super::{Environment, Place, down};
@@ -9,46 +9,47 @@ use std::sync::{Mutex, PoisonError};
 /// Two clusters on one flat network: `east` with both address families, `west` with IPv4 alone.
 ///
 /// # Panics
-/// Never: there are two of that name.
+/// Never: the plan is constant.
 #[must_use]
 pub fn two() -> Vec<Plan> {
     plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
 }
 
-/// Held by the one test of this process that has clusters. `./test` decides which tests run in another process meanwhile.
+/// Ensures that only one test in this process has clusters at a time. `./test` decides which tests run in other processes
+/// meanwhile.
 static CLUSTERS: Mutex<()> = Mutex::new(());
 
-/// Runs one test [`beside_no_clusters`], with a place for its own. What it brought up there is taken down after it; where it
-/// failed, what the pods of Sealane said is printed before. Skipped, loudly, where clusters can not run.
+/// Runs a test [`beside_no_clusters`] with its own state directory, and removes its clusters afterwards. On failure, first
+/// prints the logs of Sealane's pods. Skips with a warning if clusters cannot run here.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn in_clusters(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
     if can_run(name) {
         beside_no_clusters(async || with_place(test).await);
     }
 }
 
-/// Runs one test while no other of this process has clusters. It brings up its own, and takes them down.
+/// Runs a test while no other test of this process has clusters. The test starts and removes its own.
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn beside_no_clusters(test: impl AsyncFnOnce() -> Result<()>) {
     let _clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
     beside_others(test);
 }
 
-/// The same, [`alone`].
+/// Like `in_clusters`, but runs the test [`alone`].
 ///
 /// # Panics
-/// When the test fails.
+/// Panics if the test fails.
 pub fn in_clusters_alone(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
     if can_run(name) {
         alone(async || with_place(test).await);
     }
 }
 
-/// Whether clusters can run here; else the test is skipped.
+/// Whether this machine can run test clusters. If not, the test is skipped.
 fn can_run(name: &str) -> bool {
     let needed = [&tools::API_SERVER, &tools::KUBELET, &tools::COREDNS, &tools::HELM];
     let reason = match rustix::process::geteuid().is_root() {

@@ -1,4 +1,4 @@
-//! Bringing clusters up, all of them at the same time.
+//! Starts all clusters concurrently.
 
 use super::cgroup::Groups;
 use super::command::{APPLY, QUICK, run};
@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// What a cluster can not be without.
+/// The tools that every cluster needs.
 const TOOLS: [&tools::Tool; 9] = [
     &tools::ETCD,
     &tools::API_SERVER,
@@ -28,24 +28,24 @@ const TOOLS: [&tools::Tool; 9] = [
     &tools::PAUSE,
 ];
 
-/// The condition Ready of a node or a pod, as kubectl is asked for it.
+/// The kubectl output format for the Ready condition of a node or pod.
 pub const READY: &str = r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}"#;
 
-/// What is to be brought up, and where.
+/// The clusters to start, and their state directory.
 #[derive(Clone, Copy)]
 pub(super) struct Order<'a> {
     pub(super) place: &'a Place,
     pub(super) groups: &'a Groups,
     pub(super) plans: &'a [Plan],
-    /// Whose image and CRDs the clusters get; none for clusters without Sealane.
+    /// The source of the image and CRDs. `None` for clusters without Sealane.
     pub(super) product: Option<&'a Product>,
     pub(super) progress: Progress,
 }
 
-/// Everything, from the tools to pods that run and names that are answered.
+/// Builds the tools and starts the clusters, until nodes and DNS are ready.
 pub(super) async fn up(order: &Order<'_>) -> Result<Record> {
     let Order { place, plans, product, progress, .. } = *order;
-    // With Sealane also Helm, which installs it.
+    // Installing Sealane also needs Helm.
     let needed: &[_] = if product.is_some() { &tools::ALL } else { &TOOLS };
     tools::ready(needed).await?;
     let mut archives = images::archives(&|what| progress.say(what)).await?;
@@ -122,7 +122,7 @@ async fn cluster(order: &Order<'_>, plan: &Plan, archives: &[PathBuf]) -> Result
     Ok(Running { plan: plan.clone(), inits })
 }
 
-/// What every cluster has, as one list.
+/// The base objects of every cluster, as one list.
 fn objects(plan: &Plan) -> Value {
     let mut items = dns::objects(plan);
     items.push(volumes::class());
@@ -134,7 +134,7 @@ fn objects(plan: &Plan) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": items})
 }
 
-/// One file with a context for each cluster; the first is the current one.
+/// Writes one kubeconfig with a context for each cluster. The first is current.
 fn merge(place: &Place, plans: &[Plan]) -> Result<()> {
     let folders: Vec<PathBuf> = plans.iter().map(|plan| place.cluster(&plan.name).join("pki")).collect();
     let access = plans.iter().zip(&folders).map(|(plan, pki)| Access {

@@ -1,5 +1,5 @@
-//! Volumes for claims, as people's clusters give them: a default StorageClass, and a program that makes folders of the
-//! node into volumes. They are `local` ones, whose owner the kubelet sets as it does on a disk.
+//! Dynamic volume provisioning: a default StorageClass, and a script that creates `local` volumes from folders of the node.
+//! The kubelet sets their owner as it does on a disk.
 
 use super::layout::Plan;
 use super::node::Node;
@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// What runs beside the kubelet.
+/// The provisioner script, which runs on the node.
 const SCRIPT: &str = include_str!("../../clusters/volumes.sh");
 
-/// The StorageClass that claims get which name none.
+/// The default StorageClass.
 pub(super) fn class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
@@ -25,7 +25,7 @@ pub(super) fn class() -> Value {
     })
 }
 
-/// Starts it.
+/// Starts the provisioner.
 pub(super) fn serve(node: &mut Node<'_>, state: &Path, plan: &Plan, kubectl: &Path) -> Result<()> {
     let script = state.join("volumes.sh");
     std::fs::write(&script, SCRIPT).context("can not write volumes.sh")?;

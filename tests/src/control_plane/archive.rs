@@ -1,7 +1,7 @@
-//! What happened in a cluster, also before its API server was started anew.
+//! Reads a cluster's watch history, including events from before an API server restart.
 //!
-//! An API server answers watches from a cache that begins with itself, as in every cluster of the field: it can not say what
-//! was before. etcd can, and a second API server without that cache asks it. Nobody but a test's own questions meets that one.
+//! An API server serves watches from a cache that starts when it does, as in real clusters. A second API server without that
+//! cache reads the history from etcd. Only the test's own queries use it.
 
 use super::{ControlPlane, READY, server_words};
 use crate::control_plane::program::Program;
@@ -14,10 +14,10 @@ use sealane_demo::harness::wait::until;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Its port, beside that of the API server.
+/// The second API server's port.
 const PORT: u16 = 6444;
 
-/// The second API server, while it runs.
+/// A second API server, used to read the watch history.
 #[derive(Debug)]
 pub struct Archive<'a> {
     plane: &'a ControlPlane,
@@ -26,10 +26,10 @@ pub struct Archive<'a> {
 }
 
 impl ControlPlane {
-    /// Opens the archive, whether or not the API server runs.
+    /// Starts the second API server, whether or not the first one runs.
     ///
     /// # Errors
-    /// When it does not become ready, with the end of its log.
+    /// Fails with the log tail if it does not become ready.
     pub async fn archive(&self, lab: &Lab) -> Result<Archive<'_>> {
         let name = format!("{}-archive", self.shape.name);
         let address = SocketAddr::new(self.address, PORT);
@@ -51,10 +51,10 @@ impl ControlPlane {
 }
 
 impl Archive<'_> {
-    /// What kubectl prints of it, as an admin.
+    /// Runs kubectl against it as admin and returns the output.
     ///
     /// # Errors
-    /// When it fails, with what it said.
+    /// Fails with kubectl's stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let kubeconfig = self.kubeconfig.display().to_string();
         self.plane.kubectl(&[&["--kubeconfig", &kubeconfig], arguments].concat()).await

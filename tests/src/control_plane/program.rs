@@ -1,11 +1,11 @@
-//! A program that is not ours, started and started again; it dies with who started it.
+//! A restartable third-party program that is killed when this process dies.
 
 use crate::kubernetes::GARBAGE;
 use anyhow::Result;
 use sealane_demo::harness::{Launcher, Process};
 use std::path::{Path, PathBuf};
 
-/// One program with its arguments, running or not.
+/// A program with its arguments, and its process while it runs.
 #[derive(Debug)]
 pub(super) struct Program {
     name: String,
@@ -16,7 +16,7 @@ pub(super) struct Program {
 
 impl Program {
     pub(super) fn new(logs: &Path, name: String, binary: PathBuf, words: Vec<String>) -> Self {
-        // Others' programs do not know our environment variable: setpriv (of util-linux) binds them to this process.
+        // Third-party programs do not exit with their parent, so `setpriv` (from util-linux) sets a parent-death signal.
         let launcher = Launcher::new("setpriv".into(), logs.to_owned(), "off");
         let garbage = format!("{}={}", GARBAGE.0, GARBAGE.1);
         let bound = ["--pdeathsig", "KILL", "--", "env", &garbage].map(str::to_owned).into_iter();
@@ -37,13 +37,13 @@ impl Program {
         self.running = None;
     }
 
-    /// What is to be said of it if it ended by itself.
+    /// The exit status and log tail, if the program has exited.
     pub(super) fn end(&mut self) -> Option<String> {
         let status = self.running.as_mut()?.ended()?;
         Some(format!("{} ended ({status}):\n{}", self.name, self.tail()))
     }
 
-    /// The last that it said.
+    /// The last lines of its output.
     pub(super) fn tail(&self) -> String {
         let said = self.running.as_ref().map(Process::said).unwrap_or_default();
         let lines: Vec<&str> = said.lines().collect();

@@ -1,11 +1,12 @@
-//! Commands, flags, their fixed values and environment variables, from `--help`. Problem codes are the values of `sealane problem`.
+//! Collects commands, flags, their possible values and environment variables from `--help`. Problem codes are the values of
+//! `sealane problem`.
 
 use super::Interfaces;
 use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// What the program's help shows, and the entries of `released` that it hides but still accepts.
+/// Collects the entries in the program's help, and the entries of `released` that are hidden but still accepted.
 pub(super) fn collect(program: &Path, released: &Interfaces) -> Result<Interfaces> {
     let mut found = Interfaces::new();
     let mut pending = vec!["sealane".to_owned()];
@@ -24,7 +25,8 @@ pub(super) fn collect(program: &Path, released: &Interfaces) -> Result<Interface
     Ok(found)
 }
 
-/// Runs a command line with `--help`. Twice, because a flag at the end of the line may take the first as its value.
+/// Runs a command line with `--help`. Passes it twice, because a flag at the end of the line may take the first as its
+/// value.
 fn help(program: &Path, line: &str) -> Result<Output> {
     let mut command = Command::new(program);
     command.args(line.split(' ').skip(1)).args(["--help", "--help"]);
@@ -39,7 +41,7 @@ fn is_accepted(error: &str) -> bool {
 /// The entries in the help of one command.
 fn parse_help(command: &str, help: &str) -> Interfaces {
     let mut found = Interfaces::new();
-    // What stands before a value of the current argument: `--flag=`, or nothing for a positional one.
+    // The prefix of the current argument's values: `--flag=`, or empty for a positional one.
     let (mut section, mut prefix) = ("", String::new());
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
         let text = line.trim_start();

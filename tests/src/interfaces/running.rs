@@ -1,4 +1,4 @@
-//! Routes, JSON keys and metrics, from a running federation.
+//! Collects routes, JSON keys and metrics from a running federation.
 
 use super::{Interfaces, keys};
 use crate::{Pair, call};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Longer than the interval of the reports from proxies to agents to servers.
+/// The wait for periodic reports. It is longer than the report interval from proxies to agents to servers.
 const SETTLE_TIME: Duration = Duration::from_secs(25);
 
 /// Commands that print JSON with `--output=json`. Words in capitals are paths. An older version may lack a command.
@@ -40,7 +40,7 @@ const COMMANDS: [&str; 21] = [
 const ADMIN_PATHS: [&str; 8] =
     ["/config", "/connections", "/drain", "/livez", "/metrics", "/proxies", "/readyz", "/status"];
 
-/// Two clusters, with one service that answers and one that fails.
+/// Two clusters, with one working and one failing service.
 pub(super) struct Scenario {
     lab: Lab,
     pair: Pair,
@@ -55,18 +55,18 @@ impl Scenario {
         Ok(Scenario { lab: lab.clone(), pair })
     }
 
-    /// A sample after every periodic report has arrived.
+    /// Samples the interfaces after every periodic report has arrived.
     pub(super) async fn settled(&self) -> Result<Interfaces> {
         self.sample().await?;
         tokio::time::sleep(SETTLE_TIME).await;
         self.sample().await
     }
 
-    /// What the programs show now.
+    /// Collects the interfaces that the running programs show now.
     pub(super) async fn sample(&self) -> Result<Interfaces> {
         let Pair { federation, east, west } = &self.pair;
         call(east, "echo").await?;
-        // It has no endpoints. The metrics of failures exist only after one.
+        // `cart` has no endpoints, so this call fails. Failure metrics exist only after a failure.
         let _refused = call(east, "cart").await;
         let client = federation.client()?;
         let server = client.context().servers().first().context("the context has no server")?;
@@ -92,7 +92,7 @@ impl Scenario {
         Ok(found)
     }
 
-    /// What a command prints, whatever its exit code; null if that is no JSON.
+    /// Runs a command and parses its JSON output, whatever the exit code. Returns null if the output is not JSON.
     async fn run(&self, command: &str) -> Result<Value> {
         let folder = tempfile::tempdir_in(self.lab.path())?;
         let words = command.split(' ').map(|word| match word {
@@ -136,7 +136,7 @@ fn of_metrics(text: &str) -> Interfaces {
     found
 }
 
-/// Every operation with its query parameters, and the keys of its requests and answers.
+/// Every OpenAPI operation with its query parameters, and the keys of its requests and responses.
 fn of_openapi(document: &Value) -> Interfaces {
     let members = |value: &Value| value.as_object().cloned().unwrap_or_default();
     let mut found = Interfaces::new();

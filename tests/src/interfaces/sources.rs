@@ -1,5 +1,5 @@
-//! Interfaces that a source tree states: chart values, CRD fields, Terraform variables and outputs, labels, gRPC methods, and what
-//! a federation on loopback does not show.
+//! Collects interfaces from a source tree: chart values, CRD fields, Terraform variables and outputs, labels, gRPC methods,
+//! and others that a federation on loopback does not expose.
 
 use super::{Interfaces, keys};
 use crate::terraform::tables;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// The folders that hold no part of the product.
+/// The directories that contain no product code.
 const SKIPPED_FOLDERS: [&str; 3] = ["target", "tests", "examples"];
 /// The commands whose JSON output needs a Kubernetes cluster.
 const KUBERNETES_COMMANDS: [&str; 3] = ["cli/src/install", "cli/src/dns", "cli/src/commands/proxies"];
@@ -102,7 +102,7 @@ fn grpc_methods(proto: &str) -> Vec<String> {
     found
 }
 
-/// The names of labels and annotations, without `sealane.dev/`. Not the audiences of tokens, which end in a trust domain.
+/// The names of labels and annotations, without `sealane.dev/`. Excludes token audiences, which end in a trust domain.
 fn labels(text: &str) -> impl Iterator<Item = &str> {
     let is_end = |c: char| !matches!(c, 'a'..='z' | '0'..='9' | '-' | '.');
     let names = text.split("sealane.dev/").skip(1).filter_map(move |rest| rest.split(is_end).next());
@@ -114,7 +114,8 @@ fn first_arguments<'a>(text: &'a str, function: &'a str) -> impl Iterator<Item =
     text.split(function).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
 }
 
-/// A metric without a series is left out of a scrape, so the names in the code count too. They have no prefix and no unit.
+/// The metric names registered in the code, without prefix and unit. A scrape omits metrics that have no series, so it is
+/// not enough.
 fn registered_metrics(text: &str) -> impl Iterator<Item = &str> {
     first_arguments(text, ".register(").chain(first_arguments(text, ".register_with_unit("))
 }

@@ -1,36 +1,36 @@
-//! The arguments of the programs of a control plane: values in, words out.
+//! Builds the command-line arguments of control plane programs.
 
 use std::net::IpAddr;
 use std::path::Path;
 
-/// Who signs ServiceAccount tokens.
+/// The issuer of ServiceAccount tokens.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// The port of every API server.
 pub const PORT: u16 = 6443;
-/// The port on which etcd is asked.
+/// etcd's client port.
 pub const ETCD_PORT: u16 = 2379;
 
-/// What an API server is told.
+/// The settings of an API server.
 #[derive(Debug, Clone)]
 pub struct ApiServer<'a> {
-    /// Whom its tokens name as their issuer.
+    /// The issuer of its ServiceAccount tokens.
     pub issuer: &'a str,
-    /// Where it listens.
+    /// The API server's listen address.
     pub bind: IpAddr,
-    /// Under which address the Service `kubernetes` reaches it.
+    /// The address at which the Service `kubernetes` reaches the API server.
     pub advertise: IpAddr,
-    /// Where its etcd is.
+    /// The address of etcd.
     pub etcd: IpAddr,
     /// The folder of the cluster's certificates.
     pub pki: &'a Path,
-    /// The addresses of Services: one range, or one a family with a comma between them.
+    /// The Service CIDRs, one per IP family, separated by a comma.
     pub services: &'a str,
-    /// Further arguments, `--name=value`.
+    /// Additional arguments, as `--name=value`.
     pub more: &'a [String],
 }
 
 impl ApiServer<'_> {
-    /// The words.
+    /// The command-line arguments.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let ApiServer { issuer, bind, advertise, etcd, services, .. } = self;
@@ -50,17 +50,17 @@ impl ApiServer<'_> {
             format!("--kubelet-client-certificate={pki}/admin.pem"),
             format!("--kubelet-client-key={pki}/admin.key"),
             format!("--kubelet-certificate-authority={pki}/ca.pem"),
-            // Else exec and logs hang on looking the node's name up.
+            // Otherwise `exec` and `logs` hang while resolving the node's name.
             "--kubelet-preferred-address-types=InternalIP".to_owned(),
             format!("--requestheader-client-ca-file={pki}/ca.pem"),
-            // Without it the server refuses to start where this authority is also that of the clients.
+            // Without this flag, the API server refuses to start if the front proxy CA is also the client CA.
             "--requestheader-allowed-names=front-proxy-client".to_owned(),
             "--requestheader-username-headers=X-Remote-User".to_owned(),
             "--requestheader-group-headers=X-Remote-Group".to_owned(),
             "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             format!("--proxy-client-cert-file={pki}/front-proxy.pem"),
             format!("--proxy-client-key-file={pki}/front-proxy.key"),
-            // Webhooks that are named by a Service go to its pods.
+            // Route webhook calls directly to the pods of the webhook's Service.
             "--enable-aggregator-routing=true".to_owned(),
             "--authorization-mode=Node,RBAC".to_owned(),
             "--enable-admission-plugins=NodeRestriction".to_owned(),
@@ -71,7 +71,7 @@ impl ApiServer<'_> {
     }
 }
 
-/// Of an etcd of one member, whose disk nobody needs after a power cut.
+/// The arguments of a single-member etcd without fsync.
 #[must_use]
 pub fn etcd(directory: &Path, address: IpAddr) -> Vec<String> {
     let (client, peer) = (format!("http://{address}:{ETCD_PORT}"), format!("http://{address}:2380"));
@@ -87,7 +87,7 @@ pub fn etcd(directory: &Path, address: IpAddr) -> Vec<String> {
     ]
 }
 
-/// Of a controller manager that listens on `bind`.
+/// The arguments of a controller manager that listens on `bind`.
 #[must_use]
 pub fn controllers(pki: &Path, kubeconfig: &Path, bind: IpAddr, more: &[String]) -> Vec<String> {
     let pki = pki.display();
@@ -100,7 +100,7 @@ pub fn controllers(pki: &Path, kubeconfig: &Path, bind: IpAddr, more: &[String])
         format!("--cluster-signing-cert-file={pki}/ca.pem"),
         format!("--cluster-signing-key-file={pki}/ca.key"),
         "--use-service-account-credentials=true".to_owned(),
-        // Of an endpoint's change nobody wants to wait for the next one.
+        // Do not batch EndpointSlice updates.
         "--endpointslice-updates-batch-period=0s".to_owned(),
     ];
     words.extend_from_slice(more);

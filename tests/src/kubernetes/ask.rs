@@ -1,4 +1,4 @@
-//! Whether an API server answers: one request over TLS, nothing that a client library would hide.
+//! Checks whether an API server responds, with one raw HTTPS request so that no client library hides errors.
 
 use anyhow::{Context, Result};
 use std::net::SocketAddr;
@@ -11,15 +11,15 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// How long one request may take.
+/// The timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest answer that is read.
+/// The maximum response size, in bytes.
 const MAX_ANSWER: u64 = 64 * 1024;
 
-/// The status of a GET without a client's certificate, and what came with it.
+/// Sends a GET without a client certificate. Returns the status and body.
 ///
 /// # Errors
-/// When there is no answer, or not from who bears a certificate of this authority.
+/// Fails without a response, or if the server's certificate is not from this CA.
 pub async fn get(server: SocketAddr, authority: &Path, path: &str) -> Result<(u16, String)> {
     tokio::time::timeout(TIMEOUT, exchange(server, authority, path))
         .await
@@ -27,10 +27,10 @@ pub async fn get(server: SocketAddr, authority: &Path, path: &str) -> Result<(u1
         .with_context(|| format!("no answer from {server}{path}"))
 }
 
-/// An error unless the API server says that it is ready.
+/// Fails unless the API server reports that it is ready.
 ///
 /// # Errors
-/// When it is not, with what it said.
+/// Fails with the response if the server is not ready.
 pub async fn ready(server: SocketAddr, authority: &Path) -> Result<()> {
     let (status, said) = get(server, authority, "/readyz").await?;
     anyhow::ensure!(status == 200, "{server} answered {status}: {said}");
@@ -41,7 +41,7 @@ async fn exchange(server: SocketAddr, authority: &Path, path: &str) -> Result<(u
     let connector = TlsConnector::from(Arc::new(trusting(authority)?));
     let stream = TcpStream::connect(server).await?;
     let mut stream = connector.connect(ServerName::from(server.ip()), stream).await?;
-    // Of this version, the end of the answer is the end of the connection.
+    // With HTTP/1.0, the response ends when the connection closes.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();

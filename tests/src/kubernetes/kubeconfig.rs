@@ -1,4 +1,4 @@
-//! Kubeconfig files, written as JSON, which is YAML too. Keys and certificates are inside: a file can be moved.
+//! Writes kubeconfig files as JSON, which is also valid YAML. Keys and certificates are embedded, so the files can be moved.
 
 use anyhow::{Context, Result};
 use data_encoding::BASE64;
@@ -8,26 +8,26 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// One cluster and who asks it.
+/// One cluster with its client credentials.
 #[derive(Debug, Clone)]
 pub struct Access<'a> {
     /// The name of the context, the cluster and the user.
     pub name: &'a str,
-    /// `https://ADDRESS:PORT`.
+    /// The API server's URL, as `https://ADDRESS:PORT`.
     pub server: String,
     /// The folder of the cluster's certificates.
     pub pki: &'a Path,
-    /// The client's files in it, without their endings.
+    /// The base name of the client's certificate and key files.
     pub client: &'a str,
 }
 
-/// Writes a file of one context or more; the first is the current one.
+/// Writes a kubeconfig with one or more contexts. The first is the current context.
 ///
 /// # Errors
-/// When a certificate can not be read, or the file can not be written.
+/// Fails if a certificate cannot be read or the file cannot be written.
 pub fn write(path: &Path, access: &[Access<'_>]) -> Result<()> {
     let text = serde_json::to_string_pretty(&document(access)?)?;
-    // Whoever reads it while it is written again sees the old one or the new one.
+    // Replace the file atomically.
     let unfinished = path.with_extension("new");
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(&unfinished);

@@ -1,18 +1,18 @@
-//! The pace at which tests look whether something has come to pass.
+//! Backoff for tests that poll with kubectl.
 //!
-//! They ask again as soon as they are answered, and each kubectl takes the processor from what they wait for. So who asks the same
-//! again waits a moment first, and longer each time. Nobody waits before another question.
+//! Tests poll in tight loops, and each kubectl takes CPU from what they wait for. So a repeated query is delayed, longer
+//! each time. A different query is not delayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between the first answer and the same question. Each further pause is longer by as much.
+/// The delay before the first repeat. Each further delay is longer by this much.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The longest pause.
+/// The maximum delay.
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// When each question was answered that was asked a moment ago, and the pause before it is asked again.
+/// For each recent query: when it finished, and the delay before a repeat.
 type Answered = BTreeMap<String, (Instant, Duration)>;
 
 static ANSWERED: Mutex<Answered> = Mutex::new(BTreeMap::new());
@@ -21,7 +21,7 @@ fn answered() -> MutexGuard<'static, Answered> {
     ANSWERED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Asks a question, which also says whom it is for.
+/// Runs a query after its backoff. `query` identifies both the cluster and the command.
 pub(crate) async fn ask<T>(question: String, asking: impl Future<Output = T>) -> T {
     let last = answered().get(&question).copied().filter(|(at, _)| at.elapsed() < LONGEST);
     if let Some((at, pause)) = last {

@@ -1,4 +1,4 @@
-//! The certificates of one cluster: an authority of its own, and what it signs, as PEM files in one folder.
+//! The PKI of one cluster: its own CA and the certificates that it signs, as PEM files in one directory.
 
 use anyhow::{Context, Result};
 use rcgen::{
@@ -10,23 +10,23 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Whoever has a certificate of this organization may do everything.
+/// The group with full access to the cluster.
 pub const MASTERS: &str = "system:masters";
-/// That of the nodes' kubelets.
+/// The kubelets' group.
 pub const NODES: &str = "system:nodes";
 
-/// Who a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
-    /// The user's name, or the server's.
+    /// The name of the user or server.
     pub name: &'a str,
-    /// The group; empty for none.
+    /// The user's group, or empty for none.
     pub group: &'a str,
-    /// Names and addresses under which it is reached; none for a client.
+    /// The server's DNS names and IP addresses. Empty for a client.
     pub reached: &'a [String],
 }
 
-/// A cluster's authority, and the folder of its files.
+/// A cluster's CA, and the directory of its files.
 #[derive(Debug)]
 pub struct Pki {
     folder: PathBuf,
@@ -34,10 +34,10 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Makes an authority (`ca.pem`, `ca.key`) and the pair that signs ServiceAccount tokens (`sa.pub`, `sa.key`).
+    /// Creates a CA (`ca.pem`, `ca.key`) and the key pair that signs ServiceAccount tokens (`sa.pub`, `sa.key`).
     ///
     /// # Errors
-    /// When a file can not be written.
+    /// Fails if a file cannot be written.
     pub fn create(folder: &Path) -> Result<Self> {
         std::fs::create_dir_all(folder).with_context(|| format!("can not make {}", folder.display()))?;
         let key = KeyPair::generate()?;
@@ -53,17 +53,17 @@ impl Pki {
         Ok(Pki { folder: folder.to_owned(), issuer: Issuer::new(params, key) })
     }
 
-    /// Opens one that was made before.
+    /// Opens an existing CA.
     ///
     /// # Errors
-    /// When its files can not be read.
+    /// Fails if its files cannot be read.
     pub fn open(folder: &Path) -> Result<Self> {
         let read = |name: &str| std::fs::read_to_string(folder.join(name)).with_context(|| name.to_owned());
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         Ok(Pki { folder: folder.to_owned(), issuer })
     }
 
-    /// Where its files are.
+    /// The directory of the certificate and key files.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
@@ -72,7 +72,7 @@ impl Pki {
     /// Signs a certificate and writes it and its key: `<file>.pem`, `<file>.key`.
     ///
     /// # Errors
-    /// When a name is refused, or a file can not be written.
+    /// Fails if a name is invalid or a file cannot be written.
     pub fn issue(&self, file: &str, subject: Subject<'_>) -> Result<()> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(subject.reached)?;

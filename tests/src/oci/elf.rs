@@ -1,7 +1,7 @@
-//! What a program needs beside itself: its loader and its shared objects, read from its ELF header.
+//! Reads a program's loader and shared libraries from its ELF header.
 //!
-//! Only what 64-bit little-endian Linux programs have is read. Objects are looked for where the build machine's loader
-//! looks by default, and nowhere that its environment names.
+//! Supports only 64-bit little-endian Linux programs. Searches for shared objects in the default paths of the build
+//! machine's loader, and ignores environment variables.
 
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::{BTreeMap, VecDeque};
@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// Where the loader looks when nobody tells it anything.
+/// The loader's default search path.
 const PLACES: [&str; 6] = [
     "/lib/x86_64-linux-gnu",
     "/usr/lib/x86_64-linux-gnu",
@@ -18,21 +18,22 @@ const PLACES: [&str; 6] = [
     "/lib64",
     "/lib",
 ];
-/// How long the header of a 64-bit ELF file is.
+/// The size of a 64-bit ELF header, in bytes.
 const HEADER: u64 = 64;
-/// More than a program of ours could ever need; a bound for what a damaged file may say.
+/// Limits what a corrupt file can request. Far above what our programs need.
 const MAX_OBJECTS: usize = 64;
 
-/// What one file names.
+/// The direct dependencies of one ELF file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
-    /// The loader, by its absolute path; none for a static program and for a shared object.
+    /// The absolute path of the loader. `None` for a static program or a shared object.
     pub(super) loader: Option<String>,
-    /// Shared objects, by name.
+    /// The names of the required shared objects.
     pub(super) objects: Vec<String>,
 }
 
-/// The files that a program needs: absolute path in the image to file on this machine. Empty for a static program.
+/// The files that a program needs, as a map from the absolute path in the image to the file on this machine. Empty for a
+/// static program.
 pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
     let mut found = BTreeMap::new();
     let first = read(program)?;
@@ -41,7 +42,7 @@ pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
         found.insert(loader.clone(), PathBuf::from(loader));
     }
     while let Some(name) = waiting.pop_front() {
-        // The loader is named by libc as an object too, and is where the program says.
+        // libc lists the loader as a dependency too. Use the path from the program.
         if found.keys().any(|path| path.rsplit('/').next() == Some(name.as_str())) {
             continue;
         }
@@ -63,7 +64,7 @@ fn read(path: &Path) -> Result<Needs> {
     needs(&bytes).with_context(|| format!("{} is no program for this kind of machine", path.display()))
 }
 
-/// For which kind of machine a program is, as images name it.
+/// A program's CPU architecture in OCI terms.
 pub(super) fn architecture(program: &Path) -> Result<&'static str> {
     let mut header = Vec::new();
     File::open(program)
@@ -89,7 +90,7 @@ const INTERPRETER: u32 = 3;
 const NEEDED: u64 = 1;
 const STRINGS: u64 = 5;
 
-/// One program header: its kind, and where it is in the file and in memory.
+/// An ELF program header: the segment's type, file offset, address and size.
 struct Segment {
     kind: u32,
     offset: u64,
@@ -97,7 +98,7 @@ struct Segment {
     size: u64,
 }
 
-/// What the bytes of a program or of a shared object name.
+/// Parses the dependencies of a program or shared object.
 fn needs(bytes: &[u8]) -> Result<Needs> {
     ensure!(
         bytes.get(..6) == Some(b"\x7fELF\x02\x01"),
@@ -156,7 +157,7 @@ fn half(bytes: &[u8], at: u64) -> Result<u16> {
     Ok(u16::from_le_bytes(take(bytes, at)?))
 }
 
-/// Text up to its zero byte.
+/// Reads a NUL-terminated string at an offset.
 fn text(bytes: &[u8], at: u64) -> Result<String> {
     let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..)).context("it points behind its end")?;
     match rest.iter().take(4096).position(|b| *b == 0) {

@@ -5,17 +5,16 @@ use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What an image holds more than the layers below.
+/// One layer of an image.
 #[derive(Debug, Clone)]
 pub enum Layer {
-    /// Files of ours.
+    /// A tree of files built here.
     Tree(Tree),
-    /// A tar archive as it is, such as a user land that `mmdebstrap` made. Whether it is always the same is up to the
-    /// tool that made it.
+    /// An existing tar archive, such as a userland from `mmdebstrap`. It is reproducible only if the tool that made it is.
     Tar(Vec<u8>),
 }
 
-/// Files by their paths, without a leading slash. The directories above them need not be named.
+/// A tree of files, by path without a leading slash. Parent directories are implicit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tree {
     entries: BTreeMap<String, Entry>,
@@ -45,36 +44,36 @@ impl From<Tree> for Layer {
 }
 
 impl Tree {
-    /// Nothing.
+    /// An empty tree.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A file with these bytes.
+    /// Adds a file with the given contents.
     #[must_use]
     pub fn file(mut self, path: &str, mode: u32, bytes: impl Into<Vec<u8>>) -> Self {
         self.put(path, Entry::File { mode, bytes: bytes.into() });
         self
     }
 
-    /// A file of this machine, under another path.
+    /// Adds a copy of a local file at `path`.
     ///
     /// # Errors
-    /// When it can not be read.
+    /// Fails if the file cannot be read.
     pub fn copy(self, path: &str, mode: u32, from: &Path) -> Result<Self> {
         let bytes = std::fs::read(from).with_context(|| format!("can not read {}", from.display()))?;
         Ok(self.file(path, mode, bytes))
     }
 
-    /// A directory of its own mode.
+    /// Adds a directory with an explicit mode.
     #[must_use]
     pub fn directory(mut self, path: &str, mode: u32) -> Self {
         self.put(path, Entry::Directory { mode });
         self
     }
 
-    /// A symbolic link.
+    /// Adds a symbolic link.
     #[must_use]
     pub fn symlink(mut self, path: &str, target: &str) -> Self {
         self.put(path, Entry::Symlink { target: target.to_owned() });
@@ -83,7 +82,7 @@ impl Tree {
 
     fn put(&mut self, path: &str, entry: Entry) {
         let path = path.trim_matches('/').to_owned();
-        // What was said of a directory stays said when a file is put into it.
+        // Create missing parent directories, keeping the mode of existing ones.
         for above in path.match_indices('/').map(|(at, _)| path[..at].to_owned()) {
             self.entries.entry(above).or_insert(Entry::Directory { mode: 0o755 });
         }

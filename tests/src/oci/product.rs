@@ -1,8 +1,8 @@
-//! The image of Sealane: one program, the user that it runs as, an empty /tmp, and the public certificate authorities.
+//! Sealane's container image: one program, its user, an empty /tmp, and the public CA certificates.
 //!
-//! There is no shell and no package manager. The authorities are for the issuers of clusters and for buckets alone: among its
-//! own parts Sealane trusts its own roots only. A static program comes alone; one that is linked to the C library comes with the
-//! loader and the shared objects of the machine that it was built on, because only these are known to fit it.
+//! The image has no shell or package manager. The CA certificates are only for cluster token issuers and backup buckets:
+//! Sealane's components trust only their own roots. A dynamically linked program gets the loader and shared libraries of its
+//! build machine, because only those are known to match.
 
 use super::layer::Tree;
 use super::{Image, elf, write_platforms};
@@ -10,28 +10,28 @@ use anyhow::{Context, Result, ensure};
 use sealane_trust::pem;
 use std::path::{Path, PathBuf};
 
-/// The user and group of every Sealane process in a pod; charts and image build file say the same.
+/// The UID and GID of every Sealane process in a pod. The charts and the image build file use the same value.
 pub const USER: u32 = 65532;
 
-/// Where programs look for the public authorities.
+/// The standard path of the public CA bundle.
 const AUTHORITIES: &str = "etc/ssl/certs/ca-certificates.crt";
 
-/// The name of the image of a version, as a pod that asks for `sealane:VERSION` is understood.
+/// The full image name that a pod's `sealane:VERSION` resolves to.
 #[must_use]
 pub fn name(version: &str) -> String {
     format!("docker.io/library/sealane:{version}")
 }
 
-/// That of this version.
+/// The image name of this version.
 #[must_use]
 pub fn default_name() -> String {
     name(env!("CARGO_PKG_VERSION"))
 }
 
-/// The image of a binary.
+/// Builds Sealane's container image from a binary.
 ///
 /// # Errors
-/// When the binary is none for this kind of machine, or needs what is not here.
+/// Fails if the binary is not a supported ELF program, or needs a missing library.
 pub fn image(binary: &Path, names: Vec<String>) -> Result<Image> {
     let labels = [
         ("org.opencontainers.image.title", "sealane"),
@@ -41,16 +41,16 @@ pub fn image(binary: &Path, names: Vec<String>) -> Result<Image> {
     ];
     let mut image = program("sealane", binary, names)?;
     let authorities = pem::encode_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS);
-    // Above the C library and below the program: it changes with this checkout only.
+    // Put this layer between the C library and the program, because it changes only with this checkout.
     let at = image.layers.len().saturating_sub(1);
     image.layers.insert(at, Tree::new().file(AUTHORITIES, 0o644, authorities).into());
     Ok(Image { labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(), ..image })
 }
 
-/// The image of the same program for several kinds of machine, as one archive; gives its digest.
+/// Writes one archive with an image per architecture, and returns its digest.
 ///
 /// # Errors
-/// As [`image`], and when two binaries are for the same kind of machine or the archive can not be written.
+/// Fails like [`image`], if two binaries have the same architecture, or if the archive cannot be written.
 pub fn write(binaries: &[PathBuf], names: &[String], out: &Path) -> Result<String> {
     let images = binaries.iter().map(|binary| image(binary, names.to_vec())).collect::<Result<Vec<_>>>()?;
     match images.as_slice() {
@@ -59,10 +59,10 @@ pub fn write(binaries: &[PathBuf], names: &[String], out: &Path) -> Result<Strin
     }
 }
 
-/// An image of any program, with what it needs, as that of Sealane is made.
+/// Builds an image of any program with its libraries, in the same way as Sealane's.
 ///
 /// # Errors
-/// When the binary is none for this kind of machine, or needs what is not here.
+/// Fails if the binary is not a supported ELF program, or needs a missing library.
 pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
     let architecture = elf::architecture(binary)?;
     let needed = elf::closure(binary)?;
@@ -79,7 +79,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
             format!("root:x:0:0:root:/:/nologin\nsealane:x:{USER}:{USER}:sealane:/:/nologin\n"),
         )
         .file("etc/group", 0o644, format!("root:x:0:\nsealane:x:{USER}:\n"))
-        // The C library's own default would ask DNS before /etc/hosts is read.
+        // By default, the C library would query DNS before it reads /etc/hosts.
         .file("etc/nsswitch.conf", 0o644, "hosts: files dns\n")
         .directory("tmp", 0o1777);
     for (path, from) in &needed {
@@ -92,7 +92,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<Image> {
         user: format!("{USER}:{USER}"),
         directory: "/".to_owned(),
         architecture: architecture.to_owned(),
-        // What seldom changes is below, so that an upgrade fetches the program alone.
+        // Rarely changing files go in the lower layer, so that an upgrade pulls only the program.
         layers: vec![base.into(), program.into()],
         ..Image::default()
     })

@@ -1,18 +1,18 @@
-//! Tar archives of the POSIX kind (ustar), with nothing in them of the machine or of the time they were written at.
+//! Writes reproducible POSIX (ustar) tar archives, without owners or timestamps.
 
 use anyhow::{Context, Result, ensure};
 use std::io::Write;
 
 const BLOCK: usize = 512;
-/// The largest size that eleven octal digits say.
+/// The largest size that fits in eleven octal digits.
 const MAX_SIZE: usize = 0o777_7777_7777;
 
-/// Writes one archive.
+/// A writer for one tar archive.
 pub(super) struct Writer<W> {
     out: W,
 }
 
-/// What an entry is.
+/// The type of a tar entry.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     File,
@@ -59,8 +59,8 @@ impl<W: Write> Writer<W> {
         put(108, "0000000"); // Owner and group are root.
         put(116, "0000000");
         put(124, &format!("{size:011o}"));
-        put(136, "00000000000"); // Everything is of 1970.
-        put(148, "        "); // The checksum counts as blanks in itself.
+        put(136, "00000000000"); // The mtime is the epoch.
+        put(148, "        "); // The checksum field counts as spaces.
         put(
             156,
             match kind {
@@ -78,7 +78,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// A path as prefix (155 bytes) and name (100 bytes), parted at a slash.
+/// Splits a path at a slash into prefix (155 bytes) and name (100 bytes).
 fn split(path: &str) -> Option<(&str, &str)> {
     if path.len() <= 100 {
         return Some(("", path));

@@ -1,4 +1,4 @@
-//! Whole archives, read back.
+//! Tests that write whole OCI archives and read them back.
 
 use super::layer::Tree;
 use super::*;
@@ -25,7 +25,7 @@ fn archive(image: &Image) -> (Vec<u8>, String) {
     (bytes, digest)
 }
 
-/// The files of an archive, by a foreign tar.
+/// Unpacks an archive with the system's `tar`.
 fn unpacked(bytes: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("image.tar");
@@ -55,7 +55,7 @@ fn the_same_content_is_the_same_bytes_in_whatever_order_it_was_put_in() {
     assert_eq!(archive(&pause(name)), archive(&other));
     let changed = Image { user: "0:0".to_owned(), ..pause(name) };
     assert_ne!(archive(&pause(name)).1, archive(&changed).1);
-    // A name is not content.
+    // The name does not affect the digest.
     assert_eq!(archive(&pause(name)).1, archive(&pause("example.org/pause:2")).1);
 }
 
@@ -117,7 +117,7 @@ fn an_image_for_two_kinds_of_machine_is_one_name_for_both() {
         (bytes, digest)
     };
     let (bytes, digest) = written(&[of("amd64"), of("arm64")]);
-    // The order in which they are given is no content.
+    // The order of the images does not affect the archive.
     assert_eq!((bytes.clone(), digest.clone()), written(&[of("arm64"), of("amd64")]));
     let files = unpacked(&bytes);
     let read = |name: &str| serde_json::from_slice::<Value>(&files[name]).unwrap();

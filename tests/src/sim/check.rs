@@ -1,6 +1,6 @@
-//! What must hold of every history, one property a file.
+//! The properties that every history must satisfy, one per file.
 //!
-//! A property sees everything that happens and is asked nothing else; it says in a sentence what did not hold.
+//! A property only observes events, and reports a violation as a message.
 
 mod acknowledged;
 mod agreement;
@@ -17,12 +17,12 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::fmt;
 use std::sync::Arc;
 
-/// What did not hold.
+/// A violated property.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The property.
+    /// The name of the violated property.
     pub property: &'static str,
-    /// The sentence.
+    /// The message.
     pub what: String,
 }
 
@@ -32,45 +32,45 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A server at the end.
+/// A server's state at the end of a history.
 pub(super) struct Final {
     pub(super) server: u64,
     pub(super) state: Arc<(u64, Observed)>,
 }
 
-/// What happened.
+/// An event that properties observe.
 pub(super) enum Seen<'a> {
-    /// A process began with the state of this index.
+    /// A server process started with the state at this log index.
     Started { server: u64, index: u64 },
     /// A server applied a command.
     Applied { server: u64, noted: &'a Noted },
     /// A server's state after a round.
     State { server: u64, index: u64 },
-    /// A message left a server.
+    /// A server sent a raft message.
     Sent { from: u64, message: &'a RaftMessage },
-    /// A client learned that its command is in effect.
+    /// A client received the acknowledgement of its command.
     Acknowledged { op: Op, index: u64 },
-    /// A client read, having asked when this was acknowledged already.
+    /// A client's read returned `server_state`. `floor` was the highest acknowledged revision when it started.
     Read { server_state: u64, floor: u64 },
-    /// The federation had time to converge; every client's last matter was begun after the network healed, or not.
+    /// The end of the history, after time to converge. `healed` is when the network healed.
     End { finals: &'a [Final], clients: &'a [Client], healed: u64 },
 }
 
-/// A property.
+/// A safety or liveness property.
 pub(super) trait Property {
-    /// Its name.
+    /// The property's name.
     fn name(&self) -> &'static str;
-    /// Sees something, and says what does not hold.
+    /// Observes an event. Returns a message if the property is violated.
     fn see(&mut self, seen: &Seen<'_>) -> Result<(), String>;
 }
 
-/// All of them.
+/// All properties.
 pub(super) struct Properties(Vec<Box<dyn Property>>);
 
 impl Properties {
     pub(super) fn all() -> Self {
         Properties(vec![
-            // First: a replica that lags at the end has lost nothing yet.
+            // Check this first, so that a lagging replica is not reported as data loss.
             Box::new(convergence::Convergence),
             Box::new(acknowledged::AcknowledgedNeverLost::default()),
             Box::new(agreement::ReplicasAgree::default()),

@@ -1,7 +1,8 @@
-//! Clients: each has one thing in hand, sends it until it is answered, and keeps in mind what it was promised.
+//! Simulated clients. Each has one request in flight, retries it until it is answered, and remembers what was acknowledged.
 //!
-//! Agents write their catalog in sessions with sequence numbers, and resync in a new session as the real ones do; the
-//! administrator makes tokens under idempotency keys; the reader asks for what all others were acknowledged.
+//! Agents write their catalog in sessions with sequence numbers, and resync in a new session like real ones. The
+//! administrator creates tokens with idempotency keys. The reader reads revisions, which must include all acknowledged
+//! writes.
 
 use super::genesis;
 use super::machine::Op;
@@ -19,17 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
 
-/// What a cluster exports, as its agent wants it.
+/// The exports that an agent wants to publish.
 pub(super) type Catalog = BTreeMap<ServiceKey, (Millis, BTreeMap<EndpointId, Endpoint>)>;
 
-/// What is asked of a server.
+/// A request to a server.
 #[derive(Debug, Clone)]
 pub(super) enum Body {
     Command(Option<Principal>, Action),
     Read,
 }
 
-/// What a client has in hand.
+/// A client's request in flight.
 #[derive(Debug, Clone)]
 pub(super) struct Pending {
     pub(super) number: u64,
@@ -39,7 +40,7 @@ pub(super) struct Pending {
     pub(super) since: u64,
 }
 
-/// What a server said.
+/// A server's reply.
 #[derive(Debug, Clone)]
 pub(super) enum Said {
     Applied(u64, Reply),
@@ -48,16 +49,16 @@ pub(super) enum Said {
     Unknown,
 }
 
-/// What follows from an answer.
+/// What a client does with a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reaction {
-    /// It is done, at this index.
+    /// The request succeeded at this index.
     Done(u64),
-    /// It is given up, and something else follows.
+    /// The request is abandoned.
     GivenUp,
-    /// It is tried again.
+    /// The request is retried.
     Again,
-    /// It must not be.
+    /// The reply violates the protocol.
     Wrong(String),
 }
 
@@ -75,25 +76,25 @@ pub(super) struct Agent {
 #[derive(Debug)]
 pub(super) enum Role {
     Agent(Agent),
-    /// With the tokens made and acknowledged.
+    /// Holds the tokens whose creation was acknowledged.
     Admin(BTreeSet<Hash>),
     Reader,
 }
 
-/// A client.
+/// A simulated client.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) role: Role,
     pub(super) pending: Option<Pending>,
-    /// Where it tries next.
+    /// The server to try next.
     pub(super) server: u64,
-    /// When the last thing that it finished was begun.
+    /// The start time of its last completed request.
     pub(super) finished_since: Option<u64>,
     numbers: u64,
     random: Random,
 }
 
-/// All of them.
+/// Creates all clients.
 pub(super) fn all(random: &mut Random) -> Vec<Client> {
     let agents = (1..).zip(genesis::CLUSTERS).map(|(id, name)| {
         Role::Agent(Agent {
@@ -119,7 +120,7 @@ pub(super) fn all(random: &mut Random) -> Vec<Client> {
 }
 
 impl Client {
-    /// Takes something in hand.
+    /// Starts a new request.
     pub(super) fn begin(&mut self, now: u64) -> anyhow::Result<()> {
         let body = match &mut self.role {
             Role::Agent(agent) => agent.next(&mut self.random)?,
@@ -144,7 +145,7 @@ impl Client {
         Ok(())
     }
 
-    /// Takes an answer to what it has in hand.
+    /// Handles a reply to the pending request.
     pub(super) fn hear(&mut self, said: &Said) -> Reaction {
         let Some(pending) = &self.pending else { return Reaction::Again };
         let reaction = match said {
@@ -180,7 +181,7 @@ impl Role {
                     (agent.session, agent.resync) = (Some((session, sequence)), false);
                     Reaction::Done(index)
                 }
-                // An old request for an older session of ours came late and took over: a new one, and all of it again.
+                // A delayed request for an older session fenced this one. Open a new session and resync.
                 Err(CatalogError::Fenced) => {
                     agent.session = None;
                     Reaction::GivenUp
@@ -219,11 +220,11 @@ impl Agent {
     }
 
     fn export(created: Millis) -> Export {
-        // What the export says is the domain's subject; here it has to be told apart.
+        // The export's content does not matter here. `created` makes it distinguishable.
         Export { spec: Err(Invalid::InvalidServiceType), importers: None, created }
     }
 
-    /// The whole catalog, as at the start of a session.
+    /// The changes that publish the whole catalog, as at the start of a session.
     fn all(&self) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
         for (service, (created, endpoints)) in &self.wants {

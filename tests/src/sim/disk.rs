@@ -1,7 +1,7 @@
-//! A server's disk: what was synced stays, what was only written may be gone after a crash.
+//! A simulated disk. Synced data survives a crash, and unsynced data may not.
 //!
-//! The log keeps a prefix of its unsynced writes, as a file with torn tails cut does; the restart image, which nobody
-//! syncs, a prefix of its batches; snapshots are durable when they get their name.
+//! A crash keeps a prefix of the log's unsynced writes, like a file with its torn tail cut off, and a prefix of the batches
+//! of the restart image, which is never synced. A snapshot is durable once it is renamed into place.
 
 mod image;
 mod log;
@@ -20,41 +20,41 @@ use sealane_federation_consensus::state_machine::Record;
 use snapshots::Shelf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What is on a disk, and the process that uses it.
+/// The disk's content and the crash state of its process.
 #[derive(Debug)]
 pub(super) struct Inner {
     log: Log,
     image: Image,
     shelf: Shelf,
-    /// Operations left until the process crashes.
+    /// The number of disk operations left until the process crashes.
     fuse: Option<u32>,
-    /// The process crashed: nothing it still does has any effect.
+    /// Whether the process has crashed. Its further disk operations have no effect.
     dead: bool,
-    /// How often something was synced since it was asked last.
+    /// The number of syncs since the last `take_syncs`.
     syncs: u64,
-    /// What finds no space now.
+    /// Which operations fail because the disk is full.
     full: Option<Full>,
 }
 
-/// What finds no space on a full disk.
+/// Which operations fail on a full disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
-    /// Whatever is written to the log.
+    /// Writes to the log.
     Writes,
-    /// What was written to the log already, when it is synced.
+    /// Syncs of the log, after the writes succeeded.
     Syncs,
 }
 
-/// A handle on a disk. One thread uses it; the lock is there because the seams are made for several.
+/// A handle to a disk. Only one thread uses it; the lock exists because the storage traits support several.
 #[derive(Debug, Clone)]
 pub(super) struct Disk(Arc<Mutex<Inner>>);
 
-/// The process is gone.
+/// The error for an operation after the process crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Dead;
 
 impl Inner {
-    /// One operation: it happens, or the process crashes before it.
+    /// Counts one operation, or crashes the process if the countdown is over.
     fn burn(&mut self) -> Result<(), Dead> {
         match &mut self.fuse {
             Some(0) => self.dead = true,
@@ -66,7 +66,7 @@ impl Inner {
 }
 
 impl Disk {
-    /// The disk of a founding server, whose restart image is so many rounds behind.
+    /// The disk of a founding server, whose restart image lags by `behind` rounds.
     pub(super) fn new(
         metadata: &SnapshotMetadata,
         hard_state: &HardState,
@@ -83,22 +83,22 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One effect that is not on the disk.
+    /// Counts one effect other than a disk operation.
     pub(super) fn burn(&self) -> Result<(), Dead> {
         self.lock().burn()
     }
 
-    /// The process crashes after so many operations.
+    /// Makes the process crash after this many operations.
     pub(super) fn set_fuse(&self, operations: u32) {
         self.lock().fuse = Some(operations);
     }
 
-    /// The process goes on.
+    /// Cancels a scheduled crash.
     pub(super) fn no_fuse(&self) {
         self.lock().fuse = None;
     }
 
-    /// The disk is full from now on, or is not.
+    /// Makes the disk full, or frees it.
     pub(super) fn set_full(&self, full: Option<Full>) {
         self.lock().full = full;
     }
@@ -108,12 +108,12 @@ impl Disk {
         self.lock().dead
     }
 
-    /// How often something was synced since this was asked last.
+    /// Returns and resets the number of syncs.
     pub(super) fn take_syncs(&self) -> u64 {
         std::mem::take(&mut self.lock().syncs)
     }
 
-    /// The power is cut: what was not synced is decided on now.
+    /// Cuts the power, and randomly decides which unsynced writes survive.
     pub(super) fn crash(&self, random: &mut Random) {
         let mut inner = self.lock();
         inner.log.crash(random);

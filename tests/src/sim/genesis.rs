@@ -1,4 +1,4 @@
-//! The state that every history begins with: a founded federation whose members have joined.
+//! The initial state of every simulation: a federation whose members have joined.
 
 use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::identity::{FederationId, Principal};
@@ -7,18 +7,18 @@ use sealane_core::name::{ClusterName, NameError, ServiceAccount, TrustDomain};
 use sealane_core::state::{Grant, Limits, State, TokenScope};
 use sealane_core::time::Millis;
 
-/// The federation.
+/// The ID of the simulated federation.
 pub(super) const FEDERATION: FederationId = FederationId([7; 16]);
-/// The members.
+/// The names of the member clusters.
 pub(super) const CLUSTERS: [&str; 3] = ["east", "west", "edge"];
-/// Far beyond every history.
+/// A time after the end of every history.
 pub(super) const FAR: Millis = Millis(1 << 40);
 
 fn domain(cluster: &str) -> Result<TrustDomain, NameError> {
     TrustDomain::parse(&format!("{cluster}.fed"))
 }
 
-/// The administrator.
+/// The simulated administrator's principal.
 pub(super) fn admin() -> Result<Principal, NameError> {
     Ok(Principal::Admin(ServiceAccount::parse("ada")?))
 }
@@ -33,12 +33,12 @@ fn scope(cluster: &str) -> Result<TokenScope, NameError> {
     })
 }
 
-/// The scope of a token that the administrator makes; its cluster never joins.
+/// The scope of a join token that the administrator creates. Its cluster never joins.
 pub(super) fn token_scope(number: u64) -> Result<TokenScope, NameError> {
     scope(&format!("guest-{number}"))
 }
 
-/// An endpoint of a cluster's own.
+/// Builds an endpoint that belongs to a cluster.
 pub(super) fn endpoint(cluster: &str, number: u8, port: u16) -> Result<Endpoint, NameError> {
     let letter = char::from(b'a' + number % 26);
     Ok(Endpoint {
@@ -58,7 +58,7 @@ pub(super) fn endpoint(cluster: &str, number: u8, port: u16) -> Result<Endpoint,
     })
 }
 
-/// The state, which has applied as many commands as its revision says.
+/// Builds the initial state. Its revision equals the number of commands applied.
 pub(super) fn state() -> anyhow::Result<State> {
     let mut state = State::empty();
     let mut index = 0;

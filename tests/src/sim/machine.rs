@@ -1,5 +1,4 @@
-//! The domain's machine as the simulator watches it: what every command was and did, and a hash of the whole state
-//! that costs no more than what changed.
+//! Wraps the state machine for the simulator: records each applied command, and keeps an incremental hash of the state.
 
 use super::trace::{digest, mix};
 use sealane_core::command::{Action, AdminAction, Command};
@@ -13,26 +12,26 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Commands between two looks at the whole state.
+/// The number of commands between full invariant checks.
 const LOOK_EVERY: u64 = 64;
-/// The record of the revision and the clock, which every command changes.
+/// The key of the metadata record. It holds the revision and the clock, so every command changes it.
 const META: &[u8] = &[1];
 
-/// What a client asked for, however often it was sent.
+/// Identifies a client's request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Op {
-    /// A write in a session.
+    /// A catalog write, by session and sequence number.
     Write(SessionId, u64),
-    /// A session.
+    /// Opening a session.
     Open(SessionId),
-    /// An administrator's command.
+    /// An admin command, by idempotency key.
     Admin([u8; 16]),
-    /// Anything else.
+    /// Any other command.
     Other,
 }
 
 impl Op {
-    /// What an action is.
+    /// Classifies an action.
     pub(super) fn of(action: &Action) -> Op {
         match action {
             Action::Catalog { session, sequence, .. } => Op::Write(*session, *sequence),
@@ -50,15 +49,15 @@ pub(super) struct Noted {
     pub(super) term: u64,
     pub(super) op: Op,
     pub(super) digest: u64,
-    /// Whether it changed more than the revision.
+    /// Whether the command changed more than the revision.
     pub(super) effect: bool,
-    /// The state after it.
+    /// The hash of the state after the command.
     pub(super) hash: u64,
-    /// What `core::check` has to say.
+    /// The invariant violations that the domain's checker found.
     pub(super) notes: Vec<String>,
 }
 
-/// What a server applied in this round.
+/// The commands that a server applied in the current round.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Journal(Arc<Mutex<Vec<Noted>>>);
 
@@ -73,16 +72,16 @@ impl Journal {
 }
 
 thread_local! {
-    /// The journal of the server whose round it is: a machine is made where nothing can be handed to it.
+    /// The journal of the server that is running. It is thread-local because `restore` takes no extra argument.
     static CURRENT: RefCell<Journal> = RefCell::default();
 }
 
-/// The next machines are this server's.
+/// Makes new machines use this server's journal.
 pub(super) fn enter(journal: &Journal) {
     CURRENT.with_borrow_mut(|current| *current = journal.clone());
 }
 
-/// The watched machine. A clone is for readers and is not watched.
+/// The instrumented state machine. Clones are for readers and record nothing.
 #[derive(Debug)]
 pub(super) struct Observed {
     machine: Machine,
@@ -113,7 +112,7 @@ impl Clone for Observed {
     }
 }
 
-/// The hash of a state from all of its records.
+/// Hashes a state from all of its records.
 pub(super) fn hash_of(records: impl Iterator<Item = Record>) -> u64 {
     let mut watch = Watch { journal: Journal::default(), sums: BTreeMap::new(), sum: 0 };
     records.for_each(|(key, value)| watch.set(&key, Some(&value)));
@@ -121,7 +120,7 @@ pub(super) fn hash_of(records: impl Iterator<Item = Record>) -> u64 {
 }
 
 impl Observed {
-    /// The state.
+    /// The state machine's current state.
     pub(super) fn state(&self) -> &State {
         &self.machine.state
     }

@@ -1,28 +1,28 @@
-//! What goes wrong, and when: one named fault after another.
+//! The nemesis: picks the faults to inject.
 
 use super::profile::Profile;
 use super::random::Random;
 
-/// A fault.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// Every process ends, and every disk forgets.
+    /// Every process crashes, and every disk loses unsynced data.
     PowerCut,
-    /// A process ends.
+    /// A process crashes.
     Crash(u64),
-    /// A process ends after so many effects, in the middle of a round.
+    /// A process crashes after this many effects, in the middle of a round.
     Fuse(u64, u32),
-    /// A server hears nobody and nobody hears it.
+    /// A server is partitioned in both directions.
     Isolate(u64),
-    /// Nothing passes from one to the other; all else does.
+    /// Messages from one server to another are dropped.
     OneWay(u64, u64),
-    /// A server hears nobody, and all hear it.
+    /// A server can send but receives nothing.
     Deaf(u64),
-    /// A process stands still for so many microseconds.
+    /// A process pauses for this many microseconds.
     Pause(u64, u64),
-    /// A sync takes so many microseconds from now on.
+    /// Each sync takes this many microseconds from now on.
     SlowDisk(u64, u64),
-    /// The leader is asked to hand over.
+    /// The leader is asked to transfer leadership.
     Transfer(u64),
 }
 

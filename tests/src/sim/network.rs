@@ -1,4 +1,4 @@
-//! The network: it may lose, delay, reorder and repeat, and it can be cut in either direction.
+//! The simulated network. It may drop, delay, reorder and duplicate messages, and can be partitioned in either direction.
 
 use super::disk::Snapshot;
 use super::profile::Weather;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A message that left a server.
+/// A raft message that a server sent.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) to: u64,
@@ -18,7 +18,7 @@ pub(super) struct Outgoing {
     pub(super) snapshot: Option<Snapshot>,
 }
 
-/// What a server sent in this round.
+/// The messages that a server sent in the current round.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Outbox(Arc<Mutex<Vec<Outgoing>>>);
 
@@ -38,14 +38,14 @@ impl Transport for Outbox {
         self.push(to, message, None);
     }
 
-    /// Snapshots leave by their own seam, which knows what they hold.
+    /// Unused: the snapshot store sends snapshots itself, because it has their content.
     fn send_snapshot(&self, _: ServerId, _: RaftMessage, _: File) {}
 }
 
-/// What becomes of one message: the delays of its copies, in microseconds; none when it is lost.
+/// The delay of each delivered copy of a message, in microseconds. Empty if the message is lost.
 pub(super) type Copies = Vec<u64>;
 
-/// The links between servers.
+/// The simulated network links between servers.
 #[derive(Debug)]
 pub(super) struct Network {
     pub(super) weather: Weather,
@@ -57,12 +57,12 @@ impl Network {
         Network { weather, cut: BTreeSet::new() }
     }
 
-    /// Nothing passes from one to the other.
+    /// Drops all messages from one server to another.
     pub(super) fn cut(&mut self, from: u64, to: u64) {
         self.cut.insert((from, to));
     }
 
-    /// Everything passes again.
+    /// Removes all partitions.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
     }
@@ -79,12 +79,12 @@ impl Network {
         }
     }
 
-    /// What becomes of a message between servers.
+    /// Draws the delivery delays of a message between servers.
     pub(super) fn carry(&self, from: u64, to: u64, random: &mut Random) -> Copies {
         if self.is_cut(from, to) { Vec::new() } else { self.carry_client(random) }
     }
 
-    /// What becomes of a message between a client and a server.
+    /// Draws the delivery delays of a message between a client and a server.
     pub(super) fn carry_client(&self, random: &mut Random) -> Copies {
         if random.permille(self.weather.lose) {
             return Vec::new();

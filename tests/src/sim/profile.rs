@@ -1,37 +1,37 @@
-//! What a seed makes of the world: its weather, and how often and how badly things go wrong.
+//! The parameters that a seed draws: network conditions, and the rate and severity of faults.
 
 use super::random::Random;
 use sealane_federation_consensus::sim::NodeConfig;
 
-/// How the network is; parts of a thousand, and microseconds.
+/// Network conditions. Rates are per thousand, and delays in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Weather {
-    /// Messages lost.
+    /// The rate of lost messages.
     pub(super) lose: u64,
-    /// Messages repeated.
+    /// The rate of duplicated messages.
     pub(super) repeat: u64,
-    /// Messages that come much later, after many others.
+    /// The rate of messages that arrive much later, after many others.
     pub(super) late: u64,
-    /// The usual delay.
+    /// The typical message delay.
     pub(super) delay: u64,
 }
 
 impl Weather {
-    /// A network as it should be.
+    /// A healthy network.
     pub(super) const FAIR: Weather = Weather { lose: 0, repeat: 0, late: 0, delay: 500 };
 }
 
-/// What a seed draws once.
+/// The parameters of one history.
 #[derive(Debug, Clone)]
 pub(super) struct Profile {
     pub(super) weather: Weather,
-    /// Microseconds between faults.
+    /// The time between faults, in microseconds.
     pub(super) faults_every: u64,
-    /// The most microseconds that a crashed server stays away.
+    /// The maximum downtime of a crashed server, in microseconds.
     pub(super) away: u64,
-    /// How often each kind of fault is chosen, in the order of the nemesis' list.
+    /// The weight of each kind of fault, in the order of the nemesis's list.
     pub(super) weights: [u64; 9],
-    /// How many rounds the restart image is behind, of which a crash leaves out what it likes.
+    /// How many rounds the restart image lags. A crash loses a random suffix of them.
     pub(super) image_behind: usize,
     pub(super) node: NodeConfig,
 }
@@ -48,7 +48,7 @@ impl Profile {
         for weight in &mut weights {
             *weight = random.pick(&[0, 1, 4]);
         }
-        // Crashes are always among them.
+        // Always include crashes.
         weights[1] += 2;
         let node = NodeConfig {
             snapshot_entries: random.pick(&[8, 25, 120]),

@@ -1,6 +1,6 @@
-//! All randomness of a history: one sequence that the seed determines (splitmix64).
+//! The simulation's only source of randomness: a splitmix64 sequence that the seed determines.
 
-/// The sequence.
+/// A seeded splitmix64 generator.
 #[derive(Debug, Clone)]
 pub(super) struct Random(u64);
 
@@ -17,48 +17,48 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A sequence of its own, so that one part's draws do not shift another's.
+    /// Forks an independent generator, so that one component's draws do not shift another's.
     pub(super) fn fork(&mut self) -> Random {
         Random(self.next())
     }
 
-    /// Below `of`, which is not 0.
+    /// A number below `of`, which must not be 0.
     pub(super) fn below(&mut self, of: u64) -> u64 {
         self.next() % of
     }
 
-    /// From `low` to below `high`.
+    /// A random number from `low` (inclusive) to `high` (exclusive).
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low)
     }
 
-    /// True in so many of a thousand.
+    /// True with a probability of `of` in a thousand.
     pub(super) fn permille(&mut self, of: u64) -> bool {
         self.below(1000) < of
     }
 
-    /// One of these.
+    /// Picks a random element.
     pub(super) fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.below(of.len() as u64) as usize]
     }
 
-    /// Around `mean`, now and then several times it: as times between independent events are.
+    /// An approximately exponentially distributed number with this mean.
     pub(super) fn around(&mut self, mean: u64) -> u64 {
-        // The logarithm in integers: 53 bits of a uniform draw, so that every machine has the same.
+        // Compute the logarithm in integers from 53 uniform bits, so that every machine gets the same result.
         let bits = (self.next() >> 11) | 1;
         let leading = u64::from(bits.leading_zeros() - 11);
         let rest = (bits << (leading + 11)) >> 32 & 0x7fff_ffff;
-        // -ln(u) = leading * ln 2 + about what is left between two powers of two.
+        // Approximates -ln(u) as leading * ln 2 plus a linear term between two powers of two.
         let thousandths = leading * 693 + (0x7fff_ffff - rest) * 693 / 0x7fff_ffff;
         (mean * thousandths / 1000).max(1)
     }
 
-    /// Eight bytes.
+    /// Eight random bytes.
     pub(super) fn bytes8(&mut self) -> [u8; 8] {
         self.next().to_be_bytes()
     }
 
-    /// Sixteen bytes.
+    /// Sixteen random bytes.
     pub(super) fn bytes16(&mut self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.next().to_be_bytes());

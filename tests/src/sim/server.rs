@@ -1,4 +1,4 @@
-//! A server: a disk that stays, and a process that comes and goes.
+//! A simulated server: a persistent disk, and a process that can crash and restart.
 
 use super::client::Said;
 use super::disk::{Disk, Job, SimImage, SimLog, SimSnapshots};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot::error::TryRecvError;
 
-/// Whom an answer is for: a client, the number of its matter, and what was known to be acknowledged when it asked.
+/// Identifies a request: its client, its number, and the highest acknowledged revision when it was sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ticket {
     pub(super) client: usize,
@@ -27,29 +27,29 @@ pub(super) struct Ticket {
     pub(super) floor: u64,
 }
 
-/// How a round ended.
+/// The outcome of a server's round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ended {
     Well,
-    /// Where its fuse said.
+    /// The process crashed at the scheduled point.
     Crashed,
-    /// By itself, which no correct replica does here.
+    /// The replica stopped by itself, which is always a bug here.
     Stopped(String),
 }
 
-/// What a process began with.
+/// The state that a process started with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Begun {
-    /// How far its state had come.
+    /// The applied index.
     pub(super) index: u64,
-    /// Whether that was made anew from a snapshot: the restart image was too old, or did not open.
+    /// Whether the state was rebuilt from a snapshot, because the restart image was too old or unreadable.
     pub(super) anew: bool,
 }
 
-/// A server.
+/// A simulated federation server.
 pub(super) struct Server {
     pub(super) id: u64,
-    /// Counts its processes.
+    /// The number of times its process has started.
     pub(super) run: u64,
     pub(super) disk: Disk,
     pub(super) station: Option<Station<Observed, SimLog>>,
@@ -57,10 +57,10 @@ pub(super) struct Server {
     pub(super) journal: Journal,
     pub(super) paused_until: u64,
     pub(super) busy_until: u64,
-    /// Microseconds that a sync takes.
+    /// The duration of an fsync, in microseconds.
     pub(super) sync_takes: u64,
     pub(super) wake_at: Option<u64>,
-    /// What it was last seen as: role, term, leader.
+    /// Its last observed role, term and leader.
     pub(super) seen: (bool, u64, Option<u64>),
     waiting: Vec<(Ticket, Proposed<sealane_core::reply::Reply>)>,
     reading: Vec<(Ticket, Asked)>,
@@ -89,12 +89,12 @@ impl Server {
             seen: (false, 0, None),
             waiting: Vec::new(),
             reading: Vec::new(),
-            // Clocks drift.
+            // Vary the tick to simulate clock drift.
             tick: Duration::from_micros(random.between(24_000, 26_000)),
         }
     }
 
-    /// Starts a process on what the disk holds, as `open` does.
+    /// Starts the server's process from the data on its disk, as `open` does.
     pub(super) fn start(
         &mut self,
         now: Instant,
@@ -187,7 +187,7 @@ impl Server {
         }
     }
 
-    /// One round.
+    /// Runs one round of the server.
     pub(super) fn step(&mut self, now: Instant) -> Ended {
         let Some(station) = &mut self.station else { return Ended::Well };
         machine::enter(&self.journal);
@@ -202,13 +202,13 @@ impl Server {
         }
     }
 
-    /// Does a job beside the loop.
+    /// Runs a background job.
     pub(super) fn work(&mut self, job: Job) {
         machine::enter(&self.journal);
         (job.0)();
     }
 
-    /// The process ends without notice, and the disk forgets what it may.
+    /// Crashes the process. The disk may lose unsynced data.
     pub(super) fn crash(&mut self, random: &mut Random) {
         self.station = None;
         self.waiting.clear();
@@ -217,7 +217,7 @@ impl Server {
         (self.wake_at, self.paused_until, self.busy_until) = (None, 0, 0);
     }
 
-    /// Takes a command of a client; an answer if there is one at once.
+    /// Proposes a client's command. Returns a reply if there is one at once.
     pub(super) fn propose(&mut self, ticket: Ticket, command: Vec<u8>) -> Option<Said> {
         match self.station.as_ref()?.propose(command.into()) {
             Ok(answer) => {
@@ -228,14 +228,14 @@ impl Server {
         }
     }
 
-    /// Takes a read of a client.
+    /// Starts a client's read.
     pub(super) fn read(&mut self, ticket: Ticket) {
         if let Some(Ok(answer)) = self.station.as_ref().map(Station::read) {
             self.reading.push((ticket, answer));
         }
     }
 
-    /// What was answered in this round. A read is answered with the state as it is now.
+    /// The replies that became ready in this round. A read returns the current state.
     pub(super) fn answers(&mut self) -> Vec<(Ticket, Said)> {
         let mut said = Vec::new();
         self.waiting.retain_mut(|(ticket, answer)| {

@@ -1,4 +1,4 @@
-//! What the simulation itself must show: one seed is one history, enough happens in them, and every defect is caught.
+//! Tests of the simulator itself: determinism, enough activity, and detection of every injected defect.
 
 use super::*;
 use std::ops::ControlFlow::{Break, Continue};
@@ -8,11 +8,11 @@ use std::thread;
 const SHORT_RUN_SEEDS: u64 = 20;
 /// Seeds of the nightly tier. The binary runs more.
 const SEEDS: u64 = 200;
-/// Seeds among these within which every defect is caught.
+/// Every defect must be caught within this many seeds.
 const CAUGHT_WITHIN: u64 = 200;
 const THREADS: usize = 2;
 
-/// For every defect the property that must say so; others may speak as well.
+/// For each defect, the property that must catch it. Others may fail too.
 const DEFECTS: [(&str, &str); 7] = [
     ("no-fsync", "acknowledged-never-lost"),
     ("vote-not-persisted", "one-vote-a-term"),
@@ -48,7 +48,7 @@ fn every_property_holds_of_two_hundred_histories() {
         Continue(())
     });
     assert_eq!(seen, SEEDS);
-    // Otherwise it proves little.
+    // The histories must have enough activity to prove anything.
     let Counts {
         simulated_ms,
         acknowledged,
@@ -81,7 +81,7 @@ fn a_seed_has_one_history() {
     let first = run(7, None);
     let other = run(8, None);
     assert_ne!(first.hash, other.hash);
-    // Again after others ran here, and beside others.
+    // The same result after other seeds ran, and concurrently with others.
     assert_eq!(run(7, None), first);
     let beside = thread::scope(|scope| {
         let threads = [8, 7].map(|seed| scope.spawn(move || run(seed, None)));

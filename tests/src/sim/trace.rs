@@ -1,13 +1,13 @@
-//! What happened: a hash of all of it, and the last of it as text.
+//! The trace of a history: a hash of all events, and the last events as text.
 
 use super::random::Random;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// How much text is kept.
+/// The number of trace lines that are kept.
 const TAIL: usize = 80;
 
-/// The record of a history.
+/// The event trace of one simulation run.
 #[derive(Debug)]
 pub(super) struct Trace {
     hash: u64,
@@ -19,7 +19,7 @@ pub(super) fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, byte| (h ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// A hash whose bits all depend on all of the input's.
+/// Mixes a value so that every output bit depends on every input bit.
 pub(super) fn mix(value: u64) -> u64 {
     Random::new(value).next()
 }
@@ -29,14 +29,14 @@ impl Trace {
         Trace { hash: 0, tail: VecDeque::new() }
     }
 
-    /// Takes note in numbers.
+    /// Adds numbers to the hash.
     pub(super) fn count(&mut self, numbers: &[u64]) {
         for number in numbers {
             self.hash = mix(self.hash ^ number);
         }
     }
 
-    /// Takes note in words; `now` in microseconds.
+    /// Adds a line of text. `now` is in microseconds.
     pub(super) fn say(&mut self, now: u64, what: fmt::Arguments<'_>) {
         let line = format!("{:>6}.{:03} ms  {what}", now / 1000, now % 1000);
         self.count(&[digest(line.as_bytes())]);

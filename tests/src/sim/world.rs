@@ -1,4 +1,4 @@
-//! The world: one queue of events by time, and what each does.
+//! The simulation's event loop: one queue of events ordered by time, and their handlers.
 
 mod clients;
 mod faults;
@@ -23,51 +23,51 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Faults happen until now, in microseconds.
+/// Faults stop at this time, in microseconds.
 const HEALED: u64 = 9_000_000;
-/// Clients begin nothing new from now on.
+/// Clients start no new requests after this time.
 const QUIET: u64 = 13_000_000;
-/// The federation must have converged.
+/// The federation must have converged by this time.
 const END: u64 = 15_000_000;
 const SERVERS: [u64; 3] = [1, 2, 3];
-/// The longest that a snapshot is on its way.
+/// The maximum transfer time of a snapshot.
 const SNAPSHOT_MOST: u64 = 2_000_000;
 
-/// What is to happen.
+/// A scheduled event.
 enum Event {
     /// A server's round is due.
     Wake(u64),
-    /// A message arrives.
+    /// A raft message arrives at a server.
     Message { from: u64, to: u64, message: Box<RaftMessage>, snapshot: Option<Snapshot> },
-    /// The sender of a snapshot learns what became of it.
+    /// The sender of a snapshot learns whether it was delivered.
     Delivered { at: u64, to: u64, delivered: bool },
-    /// A message was lost where the sender could notice.
+    /// A message was lost, and the sender detects it.
     Unreachable { at: u64, to: u64 },
-    /// A job beside the loop is done, unless its process is gone.
+    /// A background job runs, unless its process has crashed.
     Job { server: u64, run: u64, job: Job },
-    /// A client acts: it begins something, or waited long enough.
+    /// A client starts a request, or its attempt times out.
     Client { client: usize, number: u64, attempt: u64 },
     /// A request arrives at a server.
     Request(Box<Request>),
-    /// An answer arrives at a client.
+    /// A response arrives at a client.
     Answer(Ticket, Box<Said>),
-    /// Something goes wrong.
+    /// The next fault is injected.
     Trouble,
-    /// A crashed server starts.
+    /// A crashed server restarts.
     Restart(u64),
-    /// A disk is full from now on, or has space again.
+    /// A server's disk becomes full, or has space again.
     Full(u64, Option<Full>),
-    /// The cuts of the network are mended.
+    /// The network partitions are healed.
     Mend,
-    /// All faults are over.
+    /// All faults end.
     Heal,
 }
 
-/// The world of one history.
+/// The state of one simulated history.
 pub(super) struct World {
     seed: u64,
     now: u64,
-    /// What the servers take for the beginning of time.
+    /// The `Instant` that corresponds to simulated time 0.
     base: Instant,
     count: u64,
     events: BTreeMap<(u64, u64), Event>,
@@ -75,7 +75,7 @@ pub(super) struct World {
     profile: Profile,
     servers: BTreeMap<u64, Server>,
     network: Network,
-    /// How long a snapshot is on its way, about.
+    /// The mean transfer time of a snapshot.
     snapshot_takes: u64,
     clients: Vec<Client>,
     /// The highest revision that any client knows of.
@@ -87,7 +87,7 @@ pub(super) struct World {
     violation: Option<Violation>,
 }
 
-/// What every server's disk holds at the beginning.
+/// Creates the servers with their initial disk contents.
 fn founders(profile: &Profile, random: &mut Random) -> anyhow::Result<BTreeMap<u64, Server>> {
     let state = genesis::state()?;
     let voters: BTreeSet<ServerId> = SERVERS.into_iter().map(ServerId).collect();
@@ -132,7 +132,7 @@ impl World {
         world
     }
 
-    /// Runs the history to its end, or to where something does not hold.
+    /// Runs the history to its end or to the first violation.
     pub(super) fn run(mut self) -> Outcome {
         SERVERS.into_iter().for_each(|id| self.start(id));
         for client in 0..self.clients.len() {
@@ -227,7 +227,7 @@ impl World {
         }
     }
 
-    /// Lets a server have its round as soon as it can.
+    /// Schedules a server's next round as early as possible.
     fn rouse(&mut self, id: u64) {
         let now = self.now;
         let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) else { return };
@@ -254,7 +254,7 @@ impl World {
         }
     }
 
-    /// Takes up what a round left: what was applied, sent, answered and begun.
+    /// Processes a round's output: applied commands, messages, replies and jobs.
     fn settle(&mut self, id: u64) {
         let now = self.now;
         let Some(server) = self.servers.get_mut(&id) else { return };

@@ -1,4 +1,4 @@
-//! Terraform or OpenTofu at work, on a copy of the modules.
+//! Runs Terraform or OpenTofu on a copy of the modules.
 
 use super::provider::Providers;
 use super::{modules, packages};
@@ -11,27 +11,27 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// The first version whose language the modules need.
+/// The oldest Terraform version that the modules support.
 const OLDEST: (u32, u32) = (1, 11);
 
-/// A program and the providers that it asks.
+/// A Terraform binary and the fake providers that it uses.
 #[derive(Debug)]
 pub struct Bench {
     program: PathBuf,
     providers: Providers,
 }
 
-/// The modules and charts, where Terraform may write.
+/// A writable copy of the modules and charts.
 #[derive(Debug)]
 pub struct Trial<'a> {
     bench: &'a Bench,
     folder: TempDir,
 }
 
-/// What a run said.
+/// The exit code and output of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ran {
-    /// The exit code; `None` where a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
     /// Standard output.
     pub said: String,
@@ -39,17 +39,17 @@ pub struct Ran {
     pub complained: String,
 }
 
-/// What is missing here for that, if anything is.
+/// Names what this machine lacks to run Terraform tests, if anything.
 #[must_use]
 pub fn missing() -> Option<String> {
     let no_tool = || if installed().is_none() { tools::missing(&[&TOFU]) } else { None };
     packages::missing().map(str::to_owned).or_else(no_tool)
 }
 
-/// Terraform or OpenTofu. Where neither is in PATH, this builds OpenTofu first.
+/// The path of Terraform or OpenTofu. Builds OpenTofu first if neither is in PATH.
 ///
 /// # Errors
-/// When it can not be built.
+/// Fails if OpenTofu cannot be built.
 pub fn program() -> Result<PathBuf> {
     installed().map_or_else(|| TOFU.path(), Ok)
 }
@@ -67,25 +67,25 @@ fn installed() -> Option<PathBuf> {
     })
 }
 
-/// The first two numbers of a version.
+/// Parses the major and minor number of a version.
 fn version(text: &str) -> Option<(u32, u32)> {
     let mut numbers = text.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 impl Bench {
-    /// Starts the providers. Where neither program is in PATH, this builds OpenTofu first.
+    /// Starts the fake providers. Builds OpenTofu first if neither it nor Terraform is in PATH.
     ///
     /// # Errors
-    /// When a schema or the program can not be had.
+    /// Fails if a schema or the program is unavailable.
     pub fn new() -> Result<Self> {
         Ok(Bench { program: program()?, providers: Providers::start(&modules())? })
     }
 
-    /// A copy of the modules.
+    /// Creates a workspace with a copy of the modules.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails if the copy cannot be written.
     pub fn trial(&self) -> Result<Trial<'_>> {
         let folder = tempfile::tempdir().context("no temporary folder")?;
         for part in ["terraform", "charts"] {
@@ -95,10 +95,10 @@ impl Bench {
         Ok(Trial { bench: self, folder })
     }
 
-    /// The modules of an earlier commit.
+    /// Creates a workspace with the modules of an earlier commit.
     ///
     /// # Errors
-    /// When the git history lacks it.
+    /// Fails if the commit is not in the Git history.
     pub fn trial_at(&self, commit: &str) -> Result<Trial<'_>> {
         let folder = tempfile::tempdir().context("no temporary folder")?;
         crate::former::unpack(commit, folder.path())?;
@@ -117,15 +117,15 @@ impl Trial<'_> {
     /// Runs Terraform in a module's folder.
     ///
     /// # Errors
-    /// When it can not be started.
+    /// Fails if Terraform cannot be started.
     pub fn terraform(&self, module: &str, words: &[&str]) -> Result<Ran> {
         self.run(module, self.bench.program.as_os_str(), words)
     }
 
-    /// Runs a program in a module's folder, where it finds Terraform, the providers, and nobody's credentials.
+    /// Runs a program in a module's folder, with Terraform and the fake providers but without credentials.
     ///
     /// # Errors
-    /// When it can not be started.
+    /// Fails if the program cannot be started.
     pub fn run(&self, module: &str, program: &OsStr, words: &[&str]) -> Result<Ran> {
         let out = Command::new(program)
             .args(words)
@@ -147,10 +147,10 @@ impl Trial<'_> {
         Ok(Ran { code: out.status.code(), said: text(&out.stdout), complained: text(&out.stderr) })
     }
 
-    /// Changes a file, in which the text is there once.
+    /// Replaces text that occurs exactly once in a file.
     ///
     /// # Errors
-    /// When it is not.
+    /// Fails unless the text occurs exactly once.
     pub fn change(&self, file: &str, from: &str, to: &str) -> Result<()> {
         let path = self.path(file);
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {file}"))?;
@@ -160,17 +160,17 @@ impl Trial<'_> {
 }
 
 impl Ran {
-    /// What it said on standard output, if it went well.
+    /// Returns stdout if the run succeeded.
     ///
     /// # Errors
-    /// With all that it said, if not.
+    /// Fails with all output otherwise.
     pub fn good(self) -> Result<String> {
         ensure!(self.code == Some(0), "{}\n{}", self.said.trim(), self.complained.trim());
         Ok(self.said)
     }
 }
 
-/// Copies a folder, without what Terraform wrote there for whoever works in it.
+/// Copies a folder without Terraform's working files and state.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to).with_context(|| format!("cannot make {}", to.display()))?;
     for entry in std::fs::read_dir(from).with_context(|| format!("there is no {}", from.display()))? {

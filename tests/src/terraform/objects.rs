@@ -1,21 +1,21 @@
-//! The objects that modules make in clusters by themselves, as the provider of Kubernetes would send them: Services, and the
-//! Secret with a root key.
+//! The Kubernetes objects that modules create directly, as the Kubernetes provider would send them: Services, and the Secret
+//! with a root key.
 //!
-//! Not here: what Helm installs (`rules::releases`), and how a cluster's DNS server is configured.
+//! Helm releases and the configuration of a cluster's DNS server are not covered here.
 
 use super::rules::resources;
 use serde_json::{Value, json};
 
-/// An object, and where it is stated.
+/// A Kubernetes object and its Terraform resource.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Object {
     /// The resource's address in Terraform.
     pub address: String,
-    /// What the cluster is told. No state has the content of a Secret.
+    /// The object's manifest. A Secret's content is never in the state.
     pub manifest: Value,
 }
 
-/// The objects of a state, as `terraform show -json` prints it.
+/// Extracts the Kubernetes objects from a Terraform state, as printed by `terraform show -json`.
 #[must_use]
 pub fn objects(state: &Value) -> Vec<Object> {
     let object = |resource: &&Value| {
@@ -61,7 +61,7 @@ fn service(spec: &Value) -> Value {
     }))
 }
 
-/// An object without the members that nobody stated.
+/// Removes an object's null members.
 fn stated(object: Value) -> Value {
     match object {
         Value::Object(members) => members.into_iter().filter(|(_, value)| !value.is_null()).collect(),

@@ -1,7 +1,7 @@
-//! The packages that tell the schemas of providers, and the part of them that is read.
+//! Downloads and unpacks the packages that contain the providers' schemas.
 //!
-//! Law: each is of one version, is downloaded once, and is kept beside the tools that the tests need. The schemas themselves
-//! are read anew each time, and never committed.
+//! Invariant: each package has a pinned version, is downloaded once, and is cached with the test tools. The schemas are
+//! parsed on each run and never committed.
 
 use crate::tools;
 use anyhow::{Context, Result, bail, ensure};
@@ -9,23 +9,23 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A provider, and the package of CDK Terrain that is made from its schema.
+/// A provider, and the CDK Terrain package that is generated from its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Package {
-    /// The provider's name, with which its types begin.
+    /// The provider's name, which prefixes its type names.
     pub provider: &'static str,
     registry: Registry,
     version: &'static str,
 }
 
-/// Who has a package.
+/// The registry that hosts a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Registry {
     Npm,
     PyPi,
 }
 
-/// The providers of the modules.
+/// The schema packages of the providers that the modules use.
 pub const PACKAGES: [Package; 5] = [
     // AWS 6.66.0
     Package { provider: "aws", registry: Registry::Npm, version: "25.7.0" },
@@ -39,20 +39,20 @@ pub const PACKAGES: [Package; 5] = [
     Package { provider: "helm", registry: Registry::PyPi, version: "15.1.0" },
 ];
 
-/// The package as it was downloaded, in its folder.
+/// The file name of the downloaded package in its cache directory.
 const ARCHIVE: &str = "package.tgz";
 
-/// Takes the JavaScript's archive out of a wheel, which also has it in Python, several times as long.
+/// Extracts the JavaScript archive from a wheel. The wheel's Python version is several times larger.
 const UNZIP: &str = "import sys, zipfile
 with zipfile.ZipFile(sys.argv[1]) as wheel:
     wheel.extract(next(name for name in wheel.namelist() if name.endswith('.jsii.tgz')))";
 
 impl Package {
-    /// The JavaScript of these folders of the package, each with its name; a folder that it does not have is left out. The first
-    /// time, this downloads the package.
+    /// Reads the JavaScript of these package directories, and returns it with each directory's name. Skips missing
+    /// directories. Downloads the package on first use.
     ///
     /// # Errors
-    /// When it can be neither found nor downloaded.
+    /// Fails if the package is not cached and cannot be downloaded.
     pub fn read(&self, folders: &[String]) -> Result<Vec<(String, String)>> {
         let unpacked = self.folder()?;
         let missing: Vec<&String> = folders.iter().filter(|folder| !unpacked.join(folder).exists()).collect();
@@ -70,12 +70,12 @@ impl Package {
         Ok(read)
     }
 
-    /// Where it is in the cache.
+    /// The package's directory in the cache.
     fn folder(&self) -> Result<PathBuf> {
         Ok(tools::cache()?.join("providers").join(format!("{}-{}", self.provider, self.version)))
     }
 
-    /// Puts folders of the package into the cache, whole or not at all. One that the package does not have is empty there.
+    /// Unpacks folders of the package into the cache, each atomically. A folder that the package lacks is created empty.
     fn unpack(&self, folders: &[&String], unpacked: &Path) -> Result<()> {
         std::fs::create_dir_all(unpacked).with_context(|| format!("cannot make {}", unpacked.display()))?;
         let archive = unpacked.join(ARCHIVE);
@@ -100,7 +100,7 @@ impl Package {
         for folder in folders {
             let (from, to) = (unfinished.path().join("package/lib").join(folder), unpacked.join(folder));
             std::fs::create_dir_all(&from)?;
-            // Another test may have put it there meanwhile.
+            // Another test may have created the directory meanwhile.
             if let Err(error) = std::fs::rename(&from, &to)
                 && !to.exists()
             {
@@ -137,7 +137,7 @@ impl Package {
     }
 }
 
-/// What is missing here to download packages, if anything is.
+/// The reason why this machine cannot download the packages, if any.
 #[must_use]
 pub fn missing() -> Option<&'static str> {
     let kept = |package: &Package| package.folder().is_ok_and(|folder| folder.join(ARCHIVE).exists());
@@ -145,7 +145,7 @@ pub fn missing() -> Option<&'static str> {
         .then_some("npm and python3 with pip are needed to download the schemas of the providers, once")
 }
 
-/// Whether a program can be run here.
+/// Whether a program can run on this machine.
 pub(crate) fn there(program: &str) -> bool {
     let asked = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     asked.is_ok_and(|status| status.success())
@@ -161,7 +161,7 @@ pub(crate) fn run(program: &str, words: &[&str], folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The one file of a folder whose name ends so.
+/// The only file in a folder with this extension.
 fn only(folder: &Path, extension: &str) -> Result<PathBuf> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("there is no {}", folder.display()))?;
     let files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
@@ -169,7 +169,7 @@ fn only(folder: &Path, extension: &str) -> Result<PathBuf> {
     found.next().with_context(|| format!("the package has no file that ends with .{extension}"))
 }
 
-/// All JavaScript below a folder: of a large type, each part has a file.
+/// Concatenates all JavaScript below a directory. Large types are split over several files.
 fn javascript(folder: &Path) -> Result<String> {
     let mut text = String::new();
     for path in tools::files(folder, &["js"])? {

@@ -1,7 +1,7 @@
-//! Stands in for the providers of AWS, Google Cloud, Azure, Kubernetes and Helm: Terraform asks it by a Unix socket.
+//! Fake Terraform providers for AWS, Google Cloud, Azure, Kubernetes and Helm, served on Unix sockets.
 //!
-//! Law: it knows what each type takes, and of a cloud's behaviour only what `platform` lists. A plan is what was asked for, and
-//! what a provider would say by itself is made up when the plan is applied. Nobody is called.
+//! Invariant: a fake knows each type's schema, and only the cloud behaviour listed in `platform`. A plan repeats the
+//! configuration, and computed values are generated on apply. It makes no network calls.
 
 mod platform;
 mod stage;
@@ -29,23 +29,23 @@ mod wire {
     tonic::include_proto!("tfplugin6");
 }
 
-/// The hosts that Terraform and OpenTofu think of when a module names a provider without one.
+/// The default registry hosts of Terraform and OpenTofu.
 const HOSTS: [&str; 2] = ["registry.terraform.io", "registry.opentofu.org"];
 
-/// The providers, while they answer.
+/// The running fake providers.
 #[derive(Debug)]
 pub struct Providers {
     reattach: String,
-    /// There until this is dropped.
+    /// `Some` until drop.
     runtime: Option<Runtime>,
     _sockets: TempDir,
 }
 
 impl Providers {
-    /// Starts them, with the types that the modules below a folder use.
+    /// Starts the fake providers, with the types that the modules below a directory use.
     ///
     /// # Errors
-    /// When a schema can not be had.
+    /// Fails if a schema is unavailable.
     pub fn start(modules: &Path) -> Result<Self> {
         let used = used(modules)?;
         let sockets = tempfile::tempdir().context("no temporary folder")?;
@@ -76,7 +76,7 @@ impl Providers {
         Ok(Providers { reattach, runtime: Some(runtime), _sockets: sockets })
     }
 
-    /// What `TF_REATTACH_PROVIDERS` has to say, for Terraform to find them.
+    /// The value of `TF_REATTACH_PROVIDERS` that points Terraform at the fakes.
     #[must_use]
     pub fn reattach(&self) -> &str {
         &self.reattach
@@ -84,7 +84,7 @@ impl Providers {
 }
 
 impl Drop for Providers {
-    /// Waits for nothing: that is forbidden where a test is asynchronous.
+    /// Shuts down without blocking, which would panic in an async test.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -102,10 +102,10 @@ async fn serve(provider: Arc<Provider>, listener: UnixListener) {
     }
 }
 
-/// `resource` or `data`, and a type.
+/// A Terraform block kind (`resource` or `data`) and a type name.
 type Used = (String, String);
 
-/// The types that the files below a folder name.
+/// The types that the `.tf` files below a directory use.
 fn used(folder: &Path) -> Result<BTreeSet<Used>> {
     let mut used = BTreeSet::new();
     for path in tools::files(folder, &["tf"])? {
@@ -116,14 +116,14 @@ fn used(folder: &Path) -> Result<BTreeSet<Used>> {
     Ok(used)
 }
 
-/// The type in `resource "aws_s3_bucket" "kept" {`.
+/// Parses the kind and type from a line such as `resource "aws_s3_bucket" "kept" {`.
 fn named(line: &str) -> Option<Used> {
     let (kind, rest) = line.split_once(" \"")?;
     let (name, _) = rest.split_once('"')?;
     matches!(kind, "resource" | "data").then(|| (kind.to_owned(), name.to_owned()))
 }
 
-/// One provider.
+/// The schemas of one provider.
 #[derive(Debug)]
 struct Provider {
     configuration: Block,
@@ -168,7 +168,7 @@ impl Provider {
 
 type Answered = Result<Response<wire::Answer>, Status>;
 
-/// The answer to a question about a value.
+/// Wraps an encoded value as a gRPC response.
 fn answer(value: Result<Vec<u8>>) -> Answered {
     let msgpack = value.map_err(invalid_argument)?;
     Ok(Response::new(wire::Answer { value: Some(wire::Encoded { msgpack, json: Vec::new() }) }))
@@ -191,7 +191,7 @@ fn msgpack(value: Option<wire::Encoded>) -> Vec<u8> {
     value.unwrap_or_default().msgpack
 }
 
-/// The type that a question is about.
+/// Looks up the schema of a type.
 fn known<'a>(types: &'a BTreeMap<String, Block>, name: &str) -> Result<&'a Block, Status> {
     types.get(name).ok_or_else(|| Status::not_found(format!("there is no type {name}")))
 }

@@ -1,13 +1,13 @@
-//! What no state of a federation may have, whatever module made it: ports open to strangers, and secrets.
+//! Security rules for the Terraform state of any module: no ports open to everyone, and no secrets.
 
 use serde_json::Value;
 
-/// The gateways' port, the servers', and that of the webhook, which API servers call.
+/// The ports that may be open: those of the gateways, the servers, and the webhook that API servers call.
 const OPEN: [u64; 3] = [15_443, 7443, 7452];
-/// The port by which Cloud DNS asks the agents.
+/// The port on which Cloud DNS queries the agents.
 const DNS: u64 = 53;
 
-/// What a name ends with that says of a value that it is secret.
+/// The name suffixes of secret attributes.
 const SECRET: [&str; 9] = [
     "password",
     "secret_string",
@@ -20,23 +20,23 @@ const SECRET: [&str; 9] = [
     "token",
 ];
 
-/// The annotations by which a load balancer has no public address.
+/// The annotations that make a load balancer internal.
 const INTERNAL: [(&str, &str); 3] = [
     ("service.beta.kubernetes.io/aws-load-balancer-scheme", "internal"),
     ("networking.gke.io/load-balancer-type", "Internal"),
     ("service.beta.kubernetes.io/azure-load-balancer-internal", "true"),
 ];
 
-/// Who may be called from the internet.
+/// What may be reachable from the internet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Nobody.
+    /// Nothing.
     Private,
-    /// Load balancers, by those that they let in.
+    /// Load balancers, from their allowed source ranges.
     Public,
 }
 
-/// What is wrong with a state, as `terraform show -json` prints it; one sentence each.
+/// The rule violations in the output of `terraform show -json`, one sentence each.
 #[must_use]
 pub fn broken(state: &Value, reach: Reach) -> Vec<String> {
     let mut broken = Vec::new();
@@ -52,7 +52,7 @@ pub fn broken(state: &Value, reach: Reach) -> Vec<String> {
     broken
 }
 
-/// The resources of a state.
+/// All resources in a Terraform state.
 #[must_use]
 pub fn resources(state: &Value) -> Vec<&Value> {
     let mut resources = Vec::new();
@@ -60,7 +60,7 @@ pub fn resources(state: &Value) -> Vec<&Value> {
     resources
 }
 
-/// The resources of a module and of those in it.
+/// Collects the resources of a module and its child modules.
 fn collect<'a>(module: &'a Value, resources: &mut Vec<&'a Value>) {
     resources.extend(module["resources"].as_array().into_iter().flatten());
     for child in module["child_modules"].as_array().into_iter().flatten() {
@@ -68,7 +68,7 @@ fn collect<'a>(module: &'a Value, resources: &mut Vec<&'a Value>) {
     }
 }
 
-/// What a resource opens, and to whom, if that is wrong.
+/// A resource's violations of the rules on ports, source ranges and public addresses.
 fn open(resource: &Value, reach: Reach) -> Vec<String> {
     let values = &resource["values"];
     let (ports, sources, internal) = match resource["type"].as_str() {
@@ -108,7 +108,7 @@ fn open(resource: &Value, reach: Reach) -> Vec<String> {
     wrong
 }
 
-/// Which of these ports may not be open.
+/// Returns the ports that must not be open.
 fn ports_of<'a>(ports: impl Iterator<Item = &'a Value>) -> Vec<String> {
     let closed = ports.filter(|port| number(port).is_none_or(|port| !OPEN.contains(&port)));
     closed.map(|port| format!("opens port {port}")).collect()
@@ -118,16 +118,16 @@ fn number(port: &Value) -> Option<u64> {
     port.as_u64().or_else(|| port.as_str()?.parse().ok())
 }
 
-/// Whether a network is one that somebody chose: no wider than /8, or /32 of IPv6.
+/// Whether a CIDR is specific enough: no wider than /8, or /32 for IPv6.
 fn is_narrow(network: &str) -> bool {
     let bits = network.split_once('/').and_then(|(_, bits)| bits.parse::<u8>().ok());
     bits.is_some_and(|bits| bits >= if network.contains(':') { 32 } else { 8 })
 }
 
-/// The secrets that a resource has in the state.
+/// The secrets that a resource stores in the Terraform state.
 fn secrets(resource: &Value) -> Vec<String> {
     let values = &resource["values"];
-    // Its keys open nothing where only identities may come in.
+    // The account's keys are useless if shared key access is disabled.
     let locked =
         resource["type"] == "azurerm_storage_account" && values["shared_access_key_enabled"] == false;
     let kept = matches!(resource["type"].as_str(), Some("kubernetes_secret_v1" | "azurerm_key_vault_secret"));
@@ -143,7 +143,7 @@ fn secrets(resource: &Value) -> Vec<String> {
     found.filter(|_| !locked).map(|(name, _)| format!("has the secret `{name}` in the state")).collect()
 }
 
-/// Whether a value is there and not empty.
+/// Whether a value is set and not empty.
 fn is_said(value: &Value) -> bool {
     match value {
         Value::String(text) => !text.is_empty(),
@@ -153,20 +153,20 @@ fn is_said(value: &Value) -> bool {
     }
 }
 
-/// What Helm installs.
+/// A Helm release in the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
     /// The resource's address in Terraform.
     pub address: String,
-    /// Its name.
+    /// The Helm release's name.
     pub name: String,
-    /// The chart's folder, from that of the example.
+    /// The chart's folder, relative to the example's.
     pub chart: String,
-    /// The values, as YAML.
+    /// The release's values, as YAML.
     pub values: String,
 }
 
-/// The releases of a state.
+/// The Helm releases in a Terraform state.
 #[must_use]
 pub fn releases(state: &Value) -> Vec<Release> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -183,7 +183,7 @@ pub fn releases(state: &Value) -> Vec<Release> {
     all.iter().filter(|resource| resource["type"] == "helm_release").map(release).collect()
 }
 
-/// Whether a release of the servers writes backups.
+/// Whether a release of the federation servers writes backups.
 fn has_backups(release: &Release) -> bool {
     let values = serde_saphyr::from_str::<Value>(&release.values).unwrap_or_default();
     let backup = &values["backup"];

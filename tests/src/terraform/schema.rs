@@ -1,7 +1,7 @@
-//! What a provider's types take: their arguments and blocks, read from a package for another language.
+//! The schemas of a provider's types (arguments and blocks), read from CDK Terrain packages.
 //!
-//! The packages of CDK Terrain are made from the providers' own schemas. Each type is a JavaScript class, whose comments and
-//! calls tell all that Terraform checks.
+//! These packages are generated from the providers' own schemas. Each type is a JavaScript class whose comments and calls
+//! have everything that Terraform checks.
 
 mod source;
 
@@ -9,83 +9,83 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use source::{Field, Input, Kind, Source};
 
-/// How deep blocks are followed: some schemas contain themselves.
+/// The maximum nesting depth of blocks. Some schemas are recursive.
 const DEPTH: usize = 8;
 
-/// What may stand between braces.
+/// The schema of a block's body.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Block {
-    /// `name = value`.
+    /// The block's attributes, written `name = value`.
     pub attributes: Vec<Attribute>,
-    /// `name { … }`.
+    /// The nested blocks, written `name { … }`.
     pub blocks: Vec<Nested>,
 }
 
-/// An argument, or what the provider says by itself.
+/// An argument or a computed attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attribute {
-    /// Its name.
+    /// The attribute's name.
     pub name: String,
-    /// Whether it must be stated.
+    /// Whether the attribute must be set.
     pub required: bool,
-    /// Whether it may be stated.
+    /// Whether the attribute may be set.
     pub optional: bool,
-    /// Whether the provider says it where nobody else does.
+    /// Whether the provider computes it if it is not set.
     pub computed: bool,
-    /// Whether it gets into no state.
+    /// Whether it is never stored in the state.
     pub write_only: bool,
-    /// What it takes.
+    /// The attribute's type.
     pub shape: Shape,
 }
 
-/// What an argument takes.
+/// The type of an attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Shape {
-    /// A value of a type, as Terraform writes types in JSON.
+    /// A plain value, with its type in Terraform's JSON notation.
     Plain(Value),
-    /// Objects with arguments of their own.
+    /// Nested objects with their own attributes.
     Nested(Mode, Vec<Attribute>),
 }
 
-/// A block in a block.
+/// A nested block of a schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Nested {
-    /// Its name.
+    /// The nested block's name.
     pub name: String,
-    /// How several of them are kept.
+    /// The nesting mode.
     pub mode: Mode,
-    /// How many there are at least.
+    /// The minimum number of blocks.
     pub least: i64,
-    /// How many there are at most; 0 for any number.
+    /// The maximum number of blocks, or 0 for no limit.
     pub most: i64,
-    /// What is in it.
+    /// The schema of its body.
     pub block: Block,
 }
 
-/// How several objects are kept.
+/// How nested objects are collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// There is only one.
+    /// A single nested object.
     Single,
-    /// In order.
+    /// An ordered list of nested objects.
     List,
-    /// Without an order.
+    /// An unordered set of nested objects.
     Set,
-    /// By name.
+    /// A map of nested objects by name.
     Map,
 }
 
 impl Block {
-    /// Reads a type, or the configuration of a provider, from its JavaScript.
+    /// Parses the schema of a type, or of a provider's configuration, from its JavaScript.
     ///
     /// # Errors
-    /// When the text has no such class.
+    /// Fails if the text has no such class.
     pub fn read(javascript: &str) -> Result<Self> {
         let source = Source::read(javascript)?;
         Ok(build(&source, source.main(), source.inputs(""), 0))
     }
 
-    /// What is in it, as attributes alone.
+    /// Converts nested blocks to attributes.
     fn flat(self) -> Vec<Attribute> {
         let nested = self.blocks.into_iter().map(|nested| Attribute {
             name: nested.name,
@@ -99,8 +99,8 @@ impl Block {
     }
 }
 
-/// Attributes come first and blocks last, each in order, and no block is before a plain attribute. In `isBlock`, the packages do
-/// not tell blocks from attributes that take objects.
+/// The packages' `isBlock` does not distinguish blocks from object attributes, so use the order: attributes come first, and
+/// no block precedes a plain attribute.
 fn build(source: &Source, fields: &[Field], inputs: &[(String, Input)], depth: usize) -> Block {
     let kinds: Vec<Kind> = fields.iter().map(|field| field.kind(inputs)).collect();
     let plain = kinds.iter().rposition(|kind| matches!(kind, Kind::Plain(_)));
@@ -155,7 +155,7 @@ fn attribute(source: &Source, field: &Field, depth: usize, shape: Shape) -> Attr
     }
 }
 
-/// The type of objects with these attributes.
+/// The Terraform type of objects with these attributes.
 fn type_of(mode: Mode, attributes: &[Attribute]) -> Value {
     let types = attributes.iter().map(|attribute| {
         let value = match &attribute.shape {

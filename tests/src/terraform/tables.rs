@@ -1,4 +1,4 @@
-//! The tables in the modules' READMEs, made from the descriptions in variables.tf and outputs.tf.
+//! Generates the tables in the modules' READMEs from the descriptions in variables.tf and outputs.tf.
 
 use super::modules;
 use anyhow::{Context, Result, ensure};
@@ -8,23 +8,23 @@ const BEGIN: &str =
     "<!-- tables: made from the .tf files by `cargo run -p sealane-tests --bin modules -- update` -->";
 const END: &str = "<!-- end of tables -->";
 
-/// A variable or an output, with its arguments as they are written.
+/// A Terraform variable or output, with its arguments as source text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Declared {
     name: String,
     arguments: Vec<(String, String)>,
 }
 
-/// Where a module's README is.
+/// The path of a module's README.
 #[must_use]
 pub fn readme(module: &str) -> PathBuf {
     modules().join(module).join("README.md")
 }
 
-/// A module's README with its tables as the files have them now.
+/// A module's README with its tables regenerated.
 ///
 /// # Errors
-/// When a file can not be read, a variable has no description, or the README has no place for the tables.
+/// Fails if a file is unreadable, a variable has no description, or the README lacks the table markers.
 pub fn updated(module: &str) -> Result<String> {
     let text =
         std::fs::read_to_string(readme(module)).with_context(|| format!("{module} has no README.md"))?;
@@ -56,7 +56,7 @@ pub fn interface(text: &str) -> Vec<String> {
     names
 }
 
-/// A file of a module; empty where the module has none.
+/// Reads a module's file. Returns an empty string if it is missing.
 fn read(module: &str, file: &str) -> String {
     std::fs::read_to_string(modules().join(module).join(file)).unwrap_or_default()
 }
@@ -100,7 +100,8 @@ impl Declared {
     }
 }
 
-/// The blocks of a kind in a file that `terraform fmt` wrote: two spaces before each argument, more before what continues it.
+/// Parses the blocks of one kind from a file formatted by `terraform fmt`: arguments are indented by two spaces,
+/// continuation lines by more.
 fn declared(text: &str, kind: &str) -> Vec<Declared> {
     let mut found: Vec<Declared> = Vec::new();
     let mut inside = false;
@@ -125,12 +126,12 @@ fn declared(text: &str, kind: &str) -> Vec<Declared> {
     found
 }
 
-/// Writes the next line of a value behind it, with the comma that a line's end stands for.
+/// Appends a continuation line to a value, with a comma in place of the line break where needed.
 fn go_on(value: &mut String, line: &str) {
     let begins = value.ends_with(['{', '(', '[']);
     let ends = line.starts_with(['}', ')', ']']);
     *value += if begins || ends || value.ends_with(',') { " " } else { ", " };
-    // `terraform fmt` aligns what stands below each other.
+    // Collapse the alignment spaces that `terraform fmt` adds.
     *value += &line.split_whitespace().collect::<Vec<_>>().join(" ");
 }
 

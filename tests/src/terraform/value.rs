@@ -1,15 +1,15 @@
-//! Values as Terraform sends them: MessagePack, where an extension stands for what is not known yet.
+//! Terraform's value encoding: MessagePack, with an extension type for unknown values.
 //!
-//! Law: what is not looked into stays byte for byte as it came.
+//! Invariant: parts that are not inspected are preserved byte for byte.
 
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 
-/// Null.
+/// The MessagePack encoding of null.
 pub(super) const NULL: &[u8] = &[0xc0];
-/// What is known only after the change.
+/// A value that is known only after apply.
 pub(super) const UNKNOWN: &[u8] = &[0xd4, 0, 0];
-/// The number 0, `false`, and a map without entries.
+/// The MessagePack encodings of 0, `false` and an empty map.
 pub(super) const ZERO: &[u8] = &[0];
 pub(super) const FALSE: &[u8] = &[0xc2];
 pub(super) const NO_ENTRIES: &[u8] = &[0x80];
@@ -17,7 +17,7 @@ pub(super) const NO_ENTRIES: &[u8] = &[0x80];
 /// The name of a member, and its value.
 pub(super) type Member<'a> = (String, &'a [u8]);
 
-/// The members of an object, or of a map; `None` where the value is something else, such as null.
+/// Decodes the members of an object or map. `None` for any other value, such as null.
 pub(super) fn members(value: &[u8]) -> Result<Option<Vec<Member<'_>>>> {
     let mut reader = Reader(value);
     let count = match reader.byte()? {
@@ -29,7 +29,7 @@ pub(super) fn members(value: &[u8]) -> Result<Option<Vec<Member<'_>>>> {
     (0..count).map(|_| Ok((reader.text()?, reader.value()?))).collect::<Result<_>>().map(Some)
 }
 
-/// The elements of a list or a set; `None` where the value is something else.
+/// Decodes the elements of a list or set. `None` for any other value.
 pub(super) fn elements(value: &[u8]) -> Result<Option<Vec<&[u8]>>> {
     let mut reader = Reader(value);
     let count = match reader.byte()? {
@@ -50,7 +50,7 @@ pub(super) enum Step {
     Index(u8),
 }
 
-/// The text at a path; `None` where the value is null, unknown or absent.
+/// The string at a path. `None` if the value is null, unknown or absent.
 pub(super) fn text_at(value: &[u8], path: &[Step]) -> Result<Option<String>> {
     let Some((step, rest)) = path.split_first() else {
         let is_text = matches!(value.first(), Some(0xa0..=0xbf | 0xd9..=0xdb));
@@ -63,7 +63,7 @@ pub(super) fn text_at(value: &[u8], path: &[Step]) -> Result<Option<String>> {
     inner.map_or(Ok(None), |inner| text_at(inner, rest))
 }
 
-/// A copy with a new value at a path. A missing key is added, also to a map that is null.
+/// Returns a copy of `value` with a new value at a path. Adds a missing key, even to a null map.
 pub(super) fn set(value: &[u8], path: &[Step], new: &[u8]) -> Result<Vec<u8>> {
     match path.split_first() {
         None => Ok(new.to_vec()),
@@ -83,7 +83,7 @@ pub(super) fn set(value: &[u8], path: &[Step], new: &[u8]) -> Result<Vec<u8>> {
     }
 }
 
-/// An object of these members.
+/// Encodes an object with these members.
 pub(super) fn object(members: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut encoded = head(0xdf, members.len());
     for (name, value) in members {
@@ -93,12 +93,12 @@ pub(super) fn object(members: &[(String, Vec<u8>)]) -> Vec<u8> {
     encoded
 }
 
-/// A list of these elements.
+/// Encodes a list with these elements.
 pub(super) fn list(elements: &[Vec<u8>]) -> Vec<u8> {
     head(0xdd, elements.len()).into_iter().chain(elements.iter().flatten().copied()).collect()
 }
 
-/// A text.
+/// Encodes a string.
 pub(super) fn text(text: &str) -> Vec<u8> {
     head(0xdb, text.len()).into_iter().chain(text.bytes()).collect()
 }
@@ -108,7 +108,7 @@ fn head(kind: u8, count: usize) -> Vec<u8> {
     [kind].into_iter().chain(count.to_be_bytes()).collect()
 }
 
-/// What is left of a value.
+/// A cursor over the unread bytes of a value.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
         Ok(self.take(bytes)?.iter().fold(0, |number, byte| (number << 8) | usize::from(*byte)))
     }
 
-    /// One whole value.
+    /// Reads one complete value.
     fn value(&mut self) -> Result<&'a [u8]> {
         let before = self.0;
         self.skip()?;
@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
     }
 
     fn skip(&mut self) -> Result<()> {
-        // How many bytes follow, and how many values.
+        // The numbers of payload bytes and of nested values that follow.
         let (bytes, values) = match self.byte()? {
             0x00..=0x7f | 0xe0..=0xff | 0xc0 | 0xc2 | 0xc3 => (0, 0),
             few @ 0x80..=0x8f => (0, 2 * usize::from(few & 0x0f)),
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(read, [("list".to_owned(), inner.as_slice()), ("null".to_owned(), NULL)]);
         let read = elements(&inner).unwrap().unwrap();
         assert_eq!(read, [&text("a")[..], UNKNOWN, &[0xcd, 1, 0], &[0xcb, 0, 0, 0, 0, 0, 0, 0, 0]]);
-        // As others write it, in fewer bytes.
+        // The compact encoding that other writers use.
         assert_eq!(members(&[0x81, 0xa1, b'x', 0xc3]).unwrap(), Some(vec![("x".to_owned(), &[0xc3][..])]));
         assert_eq!((members(NULL).unwrap(), elements(UNKNOWN).unwrap()), (None, None));
     }

@@ -1,4 +1,4 @@
-//! Tools, from their module into the cache.
+//! Builds tools from their Go module into the cache.
 
 use super::{Module, Tool, required};
 use anyhow::{Context, Result, bail, ensure};
@@ -10,22 +10,22 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often a build says that it goes on.
+/// How often a build prints its progress.
 const PROGRESS: Duration = Duration::from_secs(20);
-/// How long a build may take: the first of a slow and busy machine also downloads hundreds of megabytes.
+/// The timeout for a build. The first build also downloads hundreds of megabytes, possibly on a slow and busy machine.
 const LIMIT: Duration = Duration::from_secs(7200);
 const LOOK: Duration = Duration::from_millis(100);
 
 pub(super) const NO_GO: &str = "go is not in PATH: these programs are built from their Go modules. Install Go 1.26 or newer \
                      (https://go.dev/dl) and try again; what is built is kept.";
 
-/// Whether tools can be built here at all.
+/// Whether Go is installed, so that tools can be built.
 pub(super) fn go_is_there() -> bool {
     let asked = Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status();
     asked.is_ok_and(|status| status.success())
 }
 
-/// Builds those tools of the module in `sources` that are not in `bin`, where another process may have put them meanwhile.
+/// Builds the tools of the module in `sources` that are missing from `bin`. Another process may have built them meanwhile.
 pub(super) fn build(tools: &[&Tool], sources: &Path, bin: &Path) -> Result<()> {
     std::fs::create_dir_all(bin).with_context(|| format!("can not make {}", bin.display()))?;
     let _lock = lock(&bin.with_file_name("lock"))?;
@@ -54,7 +54,7 @@ pub(super) fn build(tools: &[&Tool], sources: &Path, bin: &Path) -> Result<()> {
     Ok(())
 }
 
-/// One build at a time: two would do the same work at once.
+/// Takes the build lock, so that two processes do not do the same work.
 fn lock(path: &Path) -> Result<File> {
     let file = File::create(path).with_context(|| format!("can not make {}", path.display()))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -68,7 +68,7 @@ fn lock(path: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// What builds left that were killed: only whoever holds the lock builds.
+/// Removes the leftovers of killed builds. This is safe because only the lock holder builds.
 fn remove_unfinished(bin: &Path) -> Result<()> {
     for entry in std::fs::read_dir(bin)? {
         let entry = entry?;
@@ -79,9 +79,9 @@ fn remove_unfinished(bin: &Path) -> Result<()> {
     Ok(())
 }
 
-/// How the packages are compiled. Without debugging information, which the linker would leave out. The packages of
-/// Kubernetes and Helm are not inlined: one of them took a quarter less time to compile so, and pods were encoded a fifth
-/// slower, decoded as fast. The tags are those of Kubernetes' own releases.
+/// The compiler flags. They omit debug information, which the linker would drop. Inlining is off for Kubernetes and Helm:
+/// measured on one package, that cut compile time by a quarter, slowed pod encoding by a fifth and left decoding unchanged.
+/// The tags are those of Kubernetes' own releases.
 const COMPILING: [&str; 4] = [
     "-tags=notest,grpcnotrace",
     "-gcflags=all=-dwarf=false",
@@ -89,7 +89,7 @@ const COMPILING: [&str; 4] = [
     "-gcflags=helm.sh/...=-dwarf=false -l",
 ];
 
-/// Go at work: all programs at once, so that each package is looked at once.
+/// Starts one `go build` for all programs, so that each package is compiled once.
 fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Child> {
     let log = File::create(log).with_context(|| format!("can not make {}", log.display()))?;
     let mut command = Command::new("go");
@@ -99,9 +99,9 @@ fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Chil
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "")
         .env("GOWORK", "off")
-        // `./test` may set it for the programs. Here it would let one compiler run at a time.
+        // `./test` may set GOMAXPROCS for the programs under test. Here it would serialize compilation.
         .env_remove("GOMAXPROCS")
-        // Compilers end before it is worth the time to collect their garbage.
+        // Turn off garbage collection, because compiler processes are short-lived.
         .env("GOGC", "off")
         .env("GOMEMLIMIT", "2GiB")
         .args(["build", "-v", "-trimpath"])
@@ -118,13 +118,13 @@ fn go(tools: &[&Tool], sources: &Path, folder: &Path, log: &Path) -> Result<Chil
     }
 }
 
-/// The name that Go gives a program: the last word of its package's path that is no major version.
+/// The name that Go gives a binary: the last element of its package path that is not a major version.
 fn written_as(package: &str) -> &str {
     let version = |word: &str| word.strip_prefix('v').is_some_and(|n| n.parse::<u32>().is_ok());
     package.rsplit('/').find(|word| !version(word)).unwrap_or(package)
 }
 
-/// The linker's flags: without its version an API server calls itself v0.0.0-master, and Helm refuses it.
+/// The linker flags. Without a version, an API server reports v0.0.0-master, and Helm rejects it.
 fn linking(tools: &[&Tool], sources: &Path) -> Result<String> {
     if tools.iter().all(|tool| tool.module != Module::Tools) {
         return Ok("-s -w".to_owned());
@@ -165,26 +165,26 @@ fn watch(mut go: Child, log: &Path, start: Instant) -> Result<ExitStatus> {
     }
 }
 
-/// What go has said so far.
+/// The build log so far.
 fn said(log: &Path) -> String {
     std::fs::read_to_string(log).unwrap_or_default()
 }
 
 const DOWNLOADING: &str = "go: downloading ";
 
-/// Go names each package that it compiles, in a line of its own.
+/// Whether a line of Go's output names a compiled package.
 fn is_package(line: &str) -> bool {
     !line.is_empty() && !line.contains(char::is_whitespace)
 }
 
-/// How far a build is.
+/// Summarizes a build's progress from its output.
 fn progress(said: &str) -> String {
     let modules = said.lines().filter(|line| line.starts_with(DOWNLOADING)).count();
     let packages = said.lines().filter(|line| is_package(line)).count();
     format!("{modules} modules downloaded, {packages} packages compiled")
 }
 
-/// Why a build failed: the end of what go said, without what it tells of its progress.
+/// The tail of the build log without its progress lines.
 fn reason(said: &str) -> String {
     let lines: Vec<&str> =
         said.lines().filter(|line| !line.starts_with(DOWNLOADING) && !is_package(line)).collect();

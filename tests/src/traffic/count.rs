@@ -1,60 +1,59 @@
-//! What became of requests: counted by the client, printed, and read again from its log.
+//! Request counts: a client prints them, and tests parse them from its log.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How lines about a failure begin.
+/// The prefix of log lines about a failure.
 const FAILED: &str = "FAILED";
-/// How lines about a second attempt begin.
+/// The prefix of log lines about a retry.
 const AGAIN: &str = "AGAIN";
 
-/// How many requests there were, from the first that succeeded on.
+/// Counts of requests since the first success.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
-    /// That were answered well.
+    /// Successful requests.
     pub answered: u64,
-    /// That were not.
+    /// Failed requests.
     pub failed: u64,
-    /// That were answered well at the second attempt only.
+    /// Requests that succeeded only on retry.
     pub again: u64,
-    /// How long the slowest one took that was answered well.
+    /// The latency of the slowest successful request.
     pub slowest_ms: u64,
 }
 
 impl Count {
-    /// The last that a client's log says.
+    /// Parses the last counts in a client's log.
     ///
     /// # Errors
-    /// When it says none.
+    /// Fails if the log has none.
     pub fn last_of(log: &str) -> Result<Self> {
         let line = log.lines().rev().find(|line| line.starts_with('{')).context("no count in the log")?;
         serde_json::from_str(line).with_context(|| format!("no count: {line}"))
     }
 }
 
-/// What a client's log says of failures and second attempts, a line each; kubelet's time goes before it where it was asked
-/// for.
+/// The lines about failures and retries in a client's log, with the kubelet's timestamps if the log has them.
 #[must_use]
 pub fn failures(log: &str) -> Vec<&str> {
     log.lines().filter(|line| line.contains(FAILED) || line.contains(AGAIN)).collect()
 }
 
-/// How a request was answered well.
+/// How a request succeeded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Success {
-    /// At the one attempt that it has.
+    /// On the first attempt.
     AtOnce,
-    /// At the second; what became of the first.
+    /// On the retry. Holds the first attempt's failure.
     Again(String),
 }
 
-/// Counts.
+/// Accumulates request counts.
 #[derive(Debug, Default)]
 pub(super) struct Counter(Count);
 
 impl Counter {
-    /// Takes in a request that ended; what is to be said of it, if anything.
+    /// Records a finished request. Returns a log line if it is notable.
     pub(super) fn add(&mut self, took: Duration, done: Result<Success>) -> Option<String> {
         let Counter(count) = self;
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
@@ -74,7 +73,7 @@ impl Counter {
         }
     }
 
-    /// How far it is, for the log.
+    /// The current counts as a log line.
     pub(super) fn line(&self) -> String {
         serde_json::to_string(&self.0).expect("numbers are JSON")
     }

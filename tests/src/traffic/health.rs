@@ -1,4 +1,4 @@
-//! An application that is well, for probes: a port that answers HTTP and the gRPC protocol for health.
+//! An always-healthy application for probes: one port that answers HTTP and the gRPC health protocol.
 
 use anyhow::{Context as _, Result};
 use prost::Message;
@@ -13,12 +13,12 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-/// Where a GET is answered.
+/// The path for HTTP probes.
 pub const PATH: &str = "/grpc.health.v1.Health/http";
-/// The status of a service that is well.
+/// The gRPC health status of a healthy service.
 const SERVING: i32 = 1;
 
-/// The question, whose service does not matter here.
+/// A `HealthCheckRequest`. Its service name is ignored.
 #[derive(Clone, PartialEq, Message)]
 struct Question {
     #[prost(string, tag = "1")]
@@ -31,10 +31,10 @@ struct Answer {
     status: i32,
 }
 
-/// Answers until the process is killed: gRPC as the protocol has it, and a GET of [`PATH`].
+/// Serves the gRPC health protocol, and GET requests for [`PATH`], until the process is killed.
 ///
 /// # Errors
-/// When it can not listen.
+/// Fails if it cannot listen.
 pub async fn healthy(listen: SocketAddr) -> Result<()> {
     let server = Server::builder().accept_http1(true).add_service(Health);
     server.serve(listen).await.with_context(|| format!("can not listen on {listen}"))

@@ -1,22 +1,21 @@
-//! The ports that a client's questions came from, and when each was used last.
+//! The source ports of a client's DNS queries, and when each was last used.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// For how long a node leads what comes from a port to whom it led it before: `nf_conntrack_udp_timeout_stream`, which is
-/// the longest.
+/// How long conntrack sends a source port to the same backend: `nf_conntrack_udp_timeout_stream`, the longest UDP timeout.
 const TRACKED: Duration = Duration::from_secs(120);
 
-/// Ports of this client.
+/// The source ports that this client has used.
 #[derive(Debug, Clone, Default)]
 pub struct Ports(Arc<Mutex<HashMap<u16, Instant>>>);
 
 impl Ports {
-    /// A port is used now. How long ago it was used before, where a node may still know of that.
+    /// Records a use of the port. Returns the time since its previous use, if conntrack may still have that entry.
     pub(super) fn used(&self, port: u16) -> Option<Duration> {
         let now = Instant::now();
-        // There are as many as there are ports: that is the bound.
+        // The number of ports bounds the map.
         let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(port, now);
         before.map(|then| now.duration_since(then)).filter(|ago| *ago <= TRACKED)
     }

@@ -1,4 +1,4 @@
-//! What the charts give to a Prometheus operator and to Grafana, and that each kind of problem has its alert.
+//! Tests of the charts' Prometheus operator and Grafana objects, and that each problem code has an alert.
 
 use super::{GATEWAY, ready};
 use anyhow::{Context, Result, ensure};
@@ -24,7 +24,7 @@ fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
             text(&notes["summary"]).is_some() && text(&notes["description"]).is_some(),
             "{name}: {notes}"
         );
-        // What is over at once alerts nobody.
+        // A transient problem must not fire an alert.
         ensure!(text(&alert["for"]).is_some(), "{name} has no `for`");
         ensure!(names.insert(name.clone()), "{name} is there twice");
         codes.insert(code);

@@ -1,5 +1,4 @@
-//! The charts as `./release` packs them: the same bytes from every folder, and the image of the release until a value names
-//! another.
+//! Tests of the charts as `./release` packages them: reproducible, and with the release's image by default.
 
 use super::ready;
 use anyhow::{Context, Result, ensure};
@@ -10,7 +9,7 @@ use std::process::Command;
 
 const IMAGE: &str = "registry.example.org/team/sealane@sha256:1111111111111111111111111111111111111111111111111111111111111111";
 
-/// Packs the charts into a folder.
+/// Packages the charts into a directory.
 fn packed(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut command = Command::new(root().join("packaging/charts"));
     let status = command.arg(folder).arg(IMAGE).env("SOURCE_DATE_EPOCH", "1700000000").status();

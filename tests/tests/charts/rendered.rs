@@ -1,4 +1,4 @@
-//! What `helm template` gives to tools that apply it: Argo CD, Flux and `kubectl apply`.
+//! Tests of `helm template` output for tools that apply it: Argo CD, Flux and `kubectl apply`.
 
 use super::ready;
 use anyhow::{Context, Result, ensure};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 const CRD: &str = "CustomResourceDefinition";
 
-/// To `kubectl apply` a hook is an object like any other, and a CRD replaces whatever is there.
+/// `kubectl apply` treats a hook as an ordinary object, and overwrites an existing CRD.
 #[test]
 fn what_is_rendered_neither_uninstalls_nor_replaces_crds() -> Result<()> {
     if !ready("what_is_rendered_neither_uninstalls_nor_replaces_crds") {
@@ -42,7 +42,7 @@ fn the_job_installs_the_crds_that_helm_would_install() -> Result<()> {
     Ok(())
 }
 
-/// What is asked for of one group is passed to the Job; without any, there is none.
+/// The selected CRD groups are passed to the Job. Without any, there is no Job.
 #[test]
 fn the_job_is_told_which_crds_are_wanted() -> Result<()> {
     if !ready("the_job_is_told_which_crds_are_wanted") {
@@ -58,13 +58,13 @@ fn the_job_is_told_which_crds_are_wanted() -> Result<()> {
         "{told}"
     );
     ensure!(job(&["mcs.install=never,about.install=never,sealane.install=never"])?.is_none());
-    // It can not be changed, so that another one has another name.
+    // A Job is immutable, so a changed one needs a new name.
     let name = |set: &[&str]| anyhow::Ok(job(set)?.context("no Job")?["metadata"]["name"].clone());
     ensure!(name(&[])? == name(&[])? && name(&[])? != name(&["image.tag=next"])?);
     Ok(())
 }
 
-/// With a CRD go all objects of its kind, and with the Secret the federation's root.
+/// Deleting a CRD deletes all its objects, and deleting the Secret loses the federation's root.
 #[test]
 fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
     if !ready("no_tool_deletes_what_has_to_outlive_a_release") {
@@ -107,7 +107,7 @@ fn an_authority_of_the_owner_reaches_the_agent() -> Result<()> {
     Ok(())
 }
 
-/// A Service of the type ClusterIP with a node's port is refused by the API server.
+/// The API server rejects a ClusterIP Service that has a NodePort.
 #[test]
 fn gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes() -> Result<()> {
     if !ready("gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes") {
@@ -125,7 +125,7 @@ fn gateways_that_nobody_calls_any_more_give_up_their_port_at_the_nodes() -> Resu
     Ok(())
 }
 
-/// Without a time zone, a schedule is in that of the cluster's controller manager.
+/// Without a time zone, a schedule uses that of the controller manager.
 #[test]
 fn backups_are_scheduled_in_utc() -> Result<()> {
     if !ready("backups_are_scheduled_in_utc") {

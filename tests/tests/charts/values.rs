@@ -1,4 +1,4 @@
-//! Which values the charts take, and which they refuse.
+//! Tests of which values the charts accept and reject.
 
 use super::{ready, understood};
 use anyhow::{Context, Result, bail};
@@ -41,7 +41,7 @@ fn values_that_nobody_knows_are_refused_by_name() -> Result<()> {
     refused_by_what_they_say(&refused)
 }
 
-/// Values that the program would refuse, after which its pod would start again and again; or that would do nothing.
+/// Values that would crash-loop the pod because the program rejects them, or that would have no effect.
 #[test]
 fn values_that_the_program_would_not_take_are_refused_by_name() -> Result<()> {
     if !ready("values_that_the_program_would_not_take_are_refused_by_name") {
@@ -51,7 +51,7 @@ fn values_that_the_program_would_not_take_are_refused_by_name() -> Result<()> {
     refused_by_what_they_say(&REFUSED_OF_CLUSTER)
 }
 
-/// What is said of keys that others go by.
+/// The error for reserved label and annotation keys.
 const RESERVED: &str = "this key is reserved: choose another one";
 
 const REFUSED_OF_FEDERATION: [(&str, &str, &str); 14] = [
@@ -132,14 +132,14 @@ const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
 fn refused_by_what_they_say(refused: &[(&str, &str, &str)]) -> Result<()> {
     for (chart, value, said) in refused {
         let Err(error) = render(chart, None, &[value]) else { bail!("{chart} takes {value}") };
-        // What was given is in it anyway.
+        // Remove the echoed input, which would always match.
         let error = format!("{error:#}").replace(value, "");
         assert!(error.contains(said), "{chart} {value}: {error}");
     }
     Ok(())
 }
 
-/// What the charts take at the edges of what they refuse is what the program takes.
+/// Boundary values that the charts accept must be accepted by the program too.
 #[test]
 fn values_that_are_taken_are_taken_by_the_program_too() -> Result<()> {
     if !ready("values_that_are_taken_are_taken_by_the_program_too") {

@@ -1,4 +1,4 @@
-//! What the specs leave untested.
+//! Extra tests (rows X) for behaviour that the official suite does not cover.
 
 use super::cluster::{Cluster, Kind};
 use super::names::name;
@@ -10,10 +10,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// How many requests are many.
+/// The number of requests that sample the load balancing.
 const MANY: usize = 30;
 
-/// `kubectl wait` sees exports and imports become ready, and an export that changed.
+/// `kubectl wait` detects when exports and imports become ready, also after an export changes.
 pub(crate) async fn x1_kubectl_waits_for_ready(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -21,7 +21,7 @@ pub(crate) async fn x1_kubectl_waits_for_ready(stage: &Stage) -> Result<()> {
     stage.east().kubectl(&wait("serviceexport/hello")).await?;
     for cluster in &stage.clusters {
         within("there is an import", SOON, async || cluster.get(Kind::ServiceImport, HELLO).await).await?;
-        // Its pods have to be ready for that.
+        // An import is ready only if its pods are ready.
         cluster.kubectl(&["wait", "--for=condition=Ready", "serviceimport/hello", "--timeout=60s"]).await?;
     }
     let labels = json!({"spec": {"exportedLabels": {"tier": "gold"}}});
@@ -38,7 +38,7 @@ pub(crate) async fn x1_kubectl_waits_for_ready(stage: &Stage) -> Result<()> {
     .await
 }
 
-/// An export may come before its Service, and outlive it.
+/// An export may be created before its Service, and may outlive it.
 pub(crate) async fn x2_an_export_without_a_service(stage: &Stage) -> Result<()> {
     stage.set(&[objects::deployment(1), objects::export()]).await?;
     condition_is(stage.east(), "Valid", "False", "NoService").await?;
@@ -57,7 +57,7 @@ pub(crate) async fn x2_an_export_without_a_service(stage: &Stage) -> Result<()> 
     stage.gone().await
 }
 
-/// A Service that becomes one that can not be exported, and one again.
+/// A Service changes to a type that cannot be exported, and back.
 pub(crate) async fn x3_a_service_of_another_type(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -76,10 +76,10 @@ pub(crate) async fn x3_a_service_of_another_type(stage: &Stage) -> Result<()> {
     stage.imported("is there again", |_| Ok(())).await
 }
 
-/// A conflict that appears and disappears changes neither the import nor who answers. The only pod is that of the younger
-/// export, which begins to contradict: the other cluster reaches it through its import alone.
+/// A conflict that appears and disappears changes neither the import nor the traffic. The only pod belongs to the newer
+/// export, which causes the conflict, so the other cluster reaches it only through the import.
 pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &Stage) -> Result<()> {
-    // One cluster has two families, and the other has one: that would be a conflict of its own.
+    // Use one IP family: only one cluster is dual-stack, which would be a separate conflict.
     let service = objects::service_with(json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}));
     stage.set(std::slice::from_ref(&service)).await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -117,7 +117,7 @@ pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &Stage) -> Result<()
     Ok(())
 }
 
-/// What every cluster imports.
+/// The import's spec in each cluster.
 async fn specs(stage: &Stage) -> Result<Vec<Value>> {
     let mut specs = Vec::new();
     for cluster in &stage.clusters {
@@ -126,14 +126,14 @@ async fn specs(stage: &Stage) -> Result<Vec<Value>> {
     Ok(specs)
 }
 
-/// The usual ports of the Service, and what makes clients stay with one pod.
+/// The Service's default ports and session affinity.
 fn usual() -> Value {
     let spec = &objects::service()["spec"];
     let fields = ["ports", "sessionAffinity", "sessionAffinityConfig"];
     fields.into_iter().map(|field| (field.to_owned(), spec[field].clone())).collect()
 }
 
-/// Who answers many requests of a pod, one after the other with a pause of so many seconds. None may be without an answer.
+/// The pods that answer a series of requests, sent `pause` seconds apart. Every request must succeed.
 pub(crate) async fn who(cluster: &Cluster, asking: &str, pause: f32) -> Result<BTreeSet<String>> {
     let ask = connect(&name(cluster, "clusterset.local"), PORT);
     let script = format!("for i in $(seq {MANY}); do {ask} || echo; sleep {pause}; done");
@@ -143,7 +143,7 @@ pub(crate) async fn who(cluster: &Cluster, asking: &str, pause: f32) -> Result<B
     Ok(answers.into_iter().map(str::to_owned).collect())
 }
 
-/// Client affinity takes effect: without it all pods answer a client, with it one.
+/// Session affinity takes effect: without it, all pods answer a client; with it, only one does.
 pub(crate) async fn x5_client_affinity_takes_effect(stage: &Stage) -> Result<()> {
     let none = json!({"sessionAffinity": "None", "sessionAffinityConfig": null});
     stage.set(&[objects::deployment(2), objects::service_with(none)]).await?;
@@ -165,7 +165,7 @@ pub(crate) async fn x5_client_affinity_takes_effect(stage: &Stage) -> Result<()>
     .await
 }
 
-/// UDP goes the same way.
+/// UDP works through an import too.
 pub(crate) async fn x7_udp_is_answered(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;
@@ -182,7 +182,7 @@ pub(crate) async fn x7_udp_is_answered(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// A cluster's own pods answer while there are any, and the other cluster's as soon as there are none.
+/// Local pods answer while there are any. The other cluster's pods answer as soon as there are none.
 pub(crate) async fn x8_the_own_pods_come_first(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -198,7 +198,7 @@ pub(crate) async fn x8_the_own_pods_come_first(stage: &Stage) -> Result<()> {
     answers_in(stage.west(), PORT, &pod(stage.west()).await?).await
 }
 
-/// A derived Service that somebody removes comes back with its address.
+/// A deleted derived Service is recreated with the same address.
 pub(crate) async fn x9_an_address_stays(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;

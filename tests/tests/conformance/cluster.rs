@@ -1,4 +1,4 @@
-//! A cluster as a spec sees it: a namespace at its API server, and a pod to send requests from.
+//! A spec's access to a cluster: a namespace at its API server, and a client pod.
 
 use super::objects::REQUEST;
 use super::wait::{SLICES, within};
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;
 
-/// How long one command in a pod may take.
+/// The timeout for one command in a pod.
 const EXEC: Duration = Duration::from_secs(4);
-/// How long one request to the API server may take.
+/// The timeout for one request to the API server.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// A kind of objects.
+/// A Kubernetes object kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Deployment,
@@ -58,10 +58,10 @@ impl Kind {
     }
 }
 
-/// A cluster.
+/// A cluster in which a spec runs.
 #[derive(Clone)]
 pub(crate) struct Cluster {
-    /// The name of its context.
+    /// The name of the cluster's kubeconfig context.
     pub(crate) name: String,
     plan: Plan,
     pub(crate) namespace: String,
@@ -70,41 +70,41 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// The cluster of a context. To be called where its API server is reached.
+    /// Connects to a cluster. Call this inside the network between the clusters.
     pub(crate) async fn of(environment: &Environment, plan: &Plan) -> Result<Self> {
         let file = Kubeconfig::read_from(environment.kubeconfig())?;
         let options = KubeConfigOptions { context: Some(plan.name.clone()), ..KubeConfigOptions::default() };
         let mut config = Config::from_custom_kubeconfig(file, &options).await?;
-        // The machine's proxy does not know these networks.
+        // The machine's HTTP proxy cannot reach these networks.
         config.proxy_url = None;
         let client = Client::try_from(config)?;
         let (plan, environment) = (plan.clone(), environment.clone());
         Ok(Cluster { name: plan.name.clone(), plan, namespace: String::new(), client, environment })
     }
 
-    /// Whether it has both IP families.
+    /// Whether the cluster has both IP families.
     pub(crate) fn is_dual_stack(&self) -> bool {
         self.plan.dual_stack
     }
 
-    /// Whether its pods and those of the others reach each other.
+    /// Whether the cluster's pods and those of other clusters reach each other directly.
     pub(crate) fn is_flat(&self) -> bool {
         self.plan.topology == Topology::Flat
     }
 
-    /// The names of its nodes.
+    /// The names of the cluster's nodes.
     pub(crate) fn nodes(&self) -> Vec<String> {
         self.plan.nodes().map(|node| node.name()).collect()
     }
 
-    /// The same cluster, in a namespace of its own.
+    /// Returns the same cluster, scoped to a separate namespace.
     pub(crate) async fn in_namespace(&self, namespace: &str) -> Result<Self> {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         self.ask(Method::POST, "/api/v1/namespaces", Some(&object)).await?.context("it was not made")?;
         Ok(Cluster { namespace: namespace.to_owned(), ..self.clone() })
     }
 
-    /// Begins to remove the namespace.
+    /// Starts deleting the namespace, without waiting.
     pub(crate) async fn leave(&self) -> Result<()> {
         self.ask(Method::DELETE, &format!("/api/v1/namespaces/{}", self.namespace), None).await.map(drop)
     }
@@ -115,32 +115,32 @@ impl Cluster {
         self.ask(Method::GET, &path, None).await?.with_context(|| format!("there is none in {}", self.name))
     }
 
-    /// Makes an object.
+    /// Creates a Kubernetes object.
     pub(crate) async fn create(&self, object: &Value) -> Result<()> {
         let path = Kind::of(object)?.path(&self.namespace);
         self.ask(Method::POST, &path, Some(object)).await?.context("there is nowhere to make it")?;
         Ok(())
     }
 
-    /// Changes fields of an object.
+    /// Patches a Kubernetes object.
     pub(crate) async fn patch(&self, kind: Kind, name: &str, patch: &Value) -> Result<()> {
         let path = format!("{}/{name}", kind.path(&self.namespace));
         self.ask(Method::PATCH, &path, Some(patch)).await?.context("there is none")?;
         Ok(())
     }
 
-    /// An object, if it is there.
+    /// Gets a Kubernetes object, or `None` if it does not exist.
     pub(crate) async fn find(&self, kind: Kind, name: &str) -> Result<Option<Value>> {
         self.ask(Method::GET, &format!("{}/{name}", kind.path(&self.namespace)), None).await
     }
 
-    /// An object.
+    /// Gets a Kubernetes object that must exist.
     pub(crate) async fn get(&self, kind: Kind, name: &str) -> Result<Value> {
         let found = self.find(kind, name).await?;
         found.with_context(|| format!("there is no {kind:?} {name} in {}", self.name))
     }
 
-    /// All objects of a kind with these labels.
+    /// Lists the objects of a kind that match these labels.
     pub(crate) async fn list(&self, kind: Kind, labels: &str) -> Result<Vec<Value>> {
         let labels = labels.replace('=', "%3D").replace(',', "%2C").replace('/', "%2F");
         let path = format!("{}?labelSelector={labels}", kind.path(&self.namespace));
@@ -151,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a pod runs.
+    /// Waits until a pod is running.
     pub(crate) async fn runs(&self, pod: &str) -> Result<()> {
         within(&format!("{pod} runs in {}", self.name), SLICES, async || {
             let pod = self.get(Kind::Pod, pod).await?;
@@ -161,7 +161,7 @@ impl Cluster {
         .await
     }
 
-    /// Removes an object, which has to be there.
+    /// Deletes a Kubernetes object that must exist.
     pub(crate) async fn delete(&self, kind: Kind, name: &str) -> Result<()> {
         let path = format!("{}/{name}", kind.path(&self.namespace));
         self.ask(Method::DELETE, &path, None).await?.context("there is none to remove")?;
@@ -181,12 +181,12 @@ impl Cluster {
         }
     }
 
-    /// What a shell in the requesting pod prints, whatever becomes of its commands.
+    /// Runs a script in the client pod and returns its output, whatever its exit status.
     pub(crate) async fn shell(&self, script: &str) -> Result<String> {
         self.shell_in(REQUEST, script, EXEC).await
     }
 
-    /// The same, in another pod to send requests from, of a script that may take this long.
+    /// Runs a script in another client pod, with a timeout.
     pub(crate) async fn shell_in(&self, pod: &str, script: &str, limit: Duration) -> Result<String> {
         let pod = self.environment.pod(&self.name, &self.get(Kind::Pod, pod).await?)?;
         let mut command = tokio::process::Command::from(pod.shell(REQUEST, script)?);
@@ -196,7 +196,7 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// What kubectl prints.
+    /// Runs kubectl in the spec's namespace and returns its output.
     pub(crate) async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let namespace = ["--namespace", self.namespace.as_str()];
         self.environment.kubectl(&self.name, &[&namespace, arguments].concat()).await

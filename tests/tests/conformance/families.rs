@@ -1,4 +1,4 @@
-//! Clusters of different IP families: what the specs leave untested.
+//! Extra tests for clusters with different IP families.
 
 use super::cluster::Kind;
 use super::objects::{self, HELLO};
@@ -7,14 +7,14 @@ use super::world::Skipped;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// The condition Ready of an import.
+/// The `Ready` condition of an import.
 fn ready(import: &Value) -> Result<&Value> {
     let conditions = import["status"]["conditions"].as_array().context("it has no conditions")?;
     conditions.iter().find(|c| c["type"] == "Ready").context("it has no condition Ready")
 }
 
-/// A family that only some exports have is told to all, until they agree; the oldest export's stay, and with them the
-/// addresses that clients know.
+/// An IP family that only some exports have is reported as a conflict to all until they agree. The oldest export's families
+/// stay, and so do the import's addresses.
 pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &Stage) -> Result<()> {
     if !stage.east().is_dual_stack() {
         return Err(Skipped::because("the first cluster needs both IP families"));
@@ -48,7 +48,7 @@ pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &Stage) -> Result<
     Ok(())
 }
 
-/// A cluster without the family of the Service says so, and another one has it all the same.
+/// A cluster without the Service's IP family reports that, while another cluster still imports it.
 pub(crate) async fn x11_a_family_that_is_not_supported(stage: &Stage) -> Result<()> {
     if !stage.east().is_dual_stack() || stage.west().is_dual_stack() {
         let needed = "the first cluster needs both IP families, and the second one IPv4 alone";

@@ -1,4 +1,4 @@
-//! What an import has of the Service: rows R3 to R9, O1, O2.
+//! The fields that an import takes from the Service: rows R3 to R9, O1, O2.
 
 use super::cluster::Kind;
 use super::objects::{self, AFFINITY_S, HELLO};
@@ -15,7 +15,7 @@ fn has(field: &'static str, value: Value) -> impl Fn(&Value) -> Result<()> {
     }
 }
 
-/// R3: the client affinity of the Service, and its time-out.
+/// R3: the import has the Service's session affinity and its timeout.
 pub(crate) async fn r3_session_affinity_matches(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -24,7 +24,7 @@ pub(crate) async fn r3_session_affinity_matches(stage: &Stage) -> Result<()> {
     stage.imported("has its time-out", has("sessionAffinityConfig", config)).await
 }
 
-/// R4: the internal traffic policy of the Service.
+/// R4: the import has the Service's internal traffic policy.
 pub(crate) async fn r4_internal_traffic_policy_matches(stage: &Stage) -> Result<()> {
     let service = objects::service_with(json!({"internalTrafficPolicy": "Local"}));
     stage.set(&[objects::deployment(1), service]).await?;
@@ -32,7 +32,7 @@ pub(crate) async fn r4_internal_traffic_policy_matches(stage: &Stage) -> Result<
     stage.imported("has its policy", has("internalTrafficPolicy", json!("Local"))).await
 }
 
-/// R5: the traffic distribution of the Service.
+/// R5: the import has the Service's traffic distribution.
 pub(crate) async fn r5_traffic_distribution_matches(stage: &Stage) -> Result<()> {
     let service = objects::service_with(json!({"trafficDistribution": "PreferClose"}));
     stage.set(&[objects::deployment(1), service]).await?;
@@ -40,13 +40,13 @@ pub(crate) async fn r5_traffic_distribution_matches(stage: &Stage) -> Result<()>
     stage.imported("has its distribution", has("trafficDistribution", json!("PreferClose"))).await
 }
 
-/// R6: one address for each family of the import, in its order.
+/// R6: the import has one address for each of its IP families, in the same order.
 pub(crate) async fn r6_one_address_for_each_family(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     for cluster in &stage.clusters {
         let import = imported(cluster, "has one address a family", one_a_family).await?;
-        // As many as the clusters' own Services of both families have.
+        // Expect as many as a dual-stack Service gets in each cluster.
         let probe = objects::service_with(json!({"selector": {"app": "nobody"}}));
         let probe = {
             let mut probe = probe;
@@ -77,7 +77,7 @@ fn one_a_family(import: &Value) -> Result<()> {
     Ok(())
 }
 
-/// A port as imports have it.
+/// Converts a Service port to its ServiceImport form.
 fn port(port: &Value) -> Value {
     let mut made = json!({"protocol": port["protocol"], "port": port["port"]});
     for field in ["name", "appProtocol"] {
@@ -88,7 +88,7 @@ fn port(port: &Value) -> Value {
     made
 }
 
-/// These ports, in any order.
+/// Returns a check that an import has these ports, in any order.
 fn has_ports(expected: &[Value]) -> impl Fn(&Value) -> Result<()> {
     let sorted = |ports: &mut dyn Iterator<Item = &Value>| {
         ports.map(|p| port(p).to_string()).collect::<BTreeSet<String>>()
@@ -109,14 +109,14 @@ fn ports(service: &Value) -> Vec<Value> {
     service["spec"]["ports"].as_array().cloned().unwrap_or_default()
 }
 
-/// R7: the ports of the Service, with their names, protocols and application protocols.
+/// R7: the import has the Service's ports, with their names, protocols and application protocols.
 pub(crate) async fn r7_ports_match(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
     stage.imported("has its ports", has_ports(&ports(&objects::service()))).await
 }
 
-/// R8: the ports of two clusters' Services together; that they differ is told to both.
+/// R8: the import has the union of two Services' ports, and both exports report a conflict.
 pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     let more = json!({"name": "stcp", "protocol": "SCTP", "port": 142});
@@ -129,10 +129,10 @@ pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &Stage) -
     stage.both("Conflict", "True", "PortConflict").await
 }
 
-/// R9: of ports that contradict each other those of the oldest export are taken, and both are told.
+/// R9: for conflicting ports the oldest export wins, and both exports report a conflict.
 pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &Stage) -> Result<()> {
     stage.hello().await?;
-    // One has the name of another number, and one the number of another name.
+    // One port reuses a name with another number, and one a number with another name.
     let others = json!([
         {"name": "tcp", "protocol": "TCP", "port": 4242},
         {"name": "other", "protocol": "UDP", "port": 42},
@@ -143,7 +143,7 @@ pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &Stage) -> Res
     stage.imported("has the oldest ports", has_ports(&ports(&objects::service()))).await
 }
 
-/// An export whose own labels and annotations are others than those that it exports.
+/// An export whose own labels and annotations differ from the exported ones.
 fn exporting(own: &Value, exported: &Value) -> Value {
     let mut export = objects::export();
     export["metadata"]["labels"] = own.clone();
@@ -152,7 +152,7 @@ fn exporting(own: &Value, exported: &Value) -> Value {
     export
 }
 
-/// In labels and in annotations: this key of this value, and none of these.
+/// Checks that both labels and annotations have this key and value, and none of the keys in `none`.
 fn labelled(
     key: &'static str,
     value: &'static str,
@@ -169,7 +169,7 @@ fn labelled(
     }
 }
 
-/// O1: an import has the labels and annotations that the export exports, and no others of it or of the Service.
+/// O1: an import has exactly the exported labels and annotations, and no others from the export or the Service.
 pub(crate) async fn o1_only_exported_labels_are_imported(stage: &Stage) -> Result<()> {
     let mut service = objects::service();
     service["metadata"]["labels"] = json!({"of-service": "yes"});
@@ -180,7 +180,7 @@ pub(crate) async fn o1_only_exported_labels_are_imported(stage: &Stage) -> Resul
     stage.imported("is labelled", labelled("exported", "yes", &["of-export", "of-service"])).await
 }
 
-/// O2: where two exports export different ones, those of the oldest are taken as a whole, and both are told.
+/// O2: for conflicting labels the oldest export's set wins as a whole, and both exports report a conflict.
 pub(crate) async fn o2_of_conflicting_labels_the_oldest_win(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::service()).await?;

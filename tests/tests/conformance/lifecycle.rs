@@ -1,4 +1,4 @@
-//! When imports exist, and of which type: rows R1, R2, R10 to R14.
+//! The lifecycle and type of imports: rows R1, R2, R10 to R14.
 
 use super::cluster::Kind;
 use super::names::name;
@@ -9,7 +9,7 @@ use super::wait::{SOON, STILL, in_a_row, meanwhile, throughout, within};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// How often what must not be reached is asked.
+/// The number of requests to a name that must not be reachable.
 const TRIES: u32 = 20;
 
 fn is_of_type(kind: &'static str) -> impl Fn(&Value) -> Result<()> {
@@ -42,7 +42,7 @@ pub(crate) async fn r1_import_exists_while_a_cluster_exports(stage: &Stage) -> R
     stage.gone().await
 }
 
-/// R2: the export of a Service with an address is valid and makes an import of the type ClusterSetIP everywhere.
+/// R2: the export of a Service with a cluster IP is valid, and creates a ClusterSetIP import in every cluster.
 pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -52,7 +52,7 @@ pub(crate) async fn r2_cluster_ip_is_imported_everywhere(stage: &Stage) -> Resul
     stage.gone().await
 }
 
-/// R10: the export of a headless Service makes an import of the type Headless everywhere.
+/// R10: the export of a headless Service creates a Headless import in every cluster.
 pub(crate) async fn r10_headless_is_imported_everywhere(stage: &Stage) -> Result<()> {
     stage.set(&[objects::deployment(1), objects::headless()]).await?;
     stage.export().await?;
@@ -77,13 +77,13 @@ pub(crate) async fn r11_headless_has_no_address(stage: &Stage) -> Result<()> {
     .await
 }
 
-/// R12: the export of an ExternalName Service is not valid and makes no import.
+/// R12: the export of an ExternalName Service is invalid and creates no import.
 pub(crate) async fn r12_external_name_is_not_valid(stage: &Stage) -> Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": HELLO},
         "spec": {"type": "ExternalName", "externalName": "example.com"},
     });
-    // One that is valid is imported from the same namespace meanwhile.
+    // A valid export from the same namespace is imported meanwhile.
     let mut other = objects::service();
     other["metadata"]["name"] = json!("other");
     stage.set(&[service, other, objects::export_of("other")]).await?;
@@ -103,8 +103,8 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &Stage) -> Result<()> 
     Ok(())
 }
 
-/// R13: where one cluster's Service is headless and the older export's is not, both exports are told, and the import is of
-/// the older one's type from its beginning on.
+/// R13: if the newer export's Service is headless and the older one's is not, both exports report a conflict, and the import
+/// always has the older one's type.
 pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::headless()).await?;
@@ -125,8 +125,8 @@ pub(crate) async fn r13_conflicting_headlessness_is_told(stage: &Stage) -> Resul
     throughout("imports are of the type ClusterSetIP", STILL, is_typed).await
 }
 
-/// R14: a Service that is not exported is not reached by its clusterset name. The same request by its local name is
-/// answered, before and after, and by its clusterset name once it is exported.
+/// R14: an unexported Service is not reachable by its clusterset name. The same request succeeds by its local name, before
+/// and after, and by its clusterset name once it is exported.
 pub(crate) async fn r14_unexported_is_inaccessible(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -148,7 +148,7 @@ pub(crate) async fn r14_unexported_is_inaccessible(stage: &Stage) -> Result<()> 
     }
     reached("cluster.local").await?;
     for cluster in &stage.clusters {
-        // A try that did not come to its end proves nothing.
+        // An attempt that did not complete proves nothing.
         for _ in 0..TRIES {
             let said =
                 within("a try ends", SOON, async || cluster.shell(&ask("clusterset.local")).await).await?;

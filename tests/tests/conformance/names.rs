@@ -1,4 +1,4 @@
-//! Names: rows O4 to O9. Of the clusterset zone both are asked, the cluster's DNS server and Sealane's own.
+//! DNS names: rows O4 to O9. The clusterset zone is queried at both the cluster's DNS server and Sealane's own.
 
 use super::cluster::{Cluster, Kind};
 use super::objects::{self, HELLO, PORT, REQUEST};
@@ -11,10 +11,10 @@ use sealane_tests::nslookup::{self, Service};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// How often in a row an answer has to be right.
+/// The number of consecutive correct DNS answers required.
 const TIMES: u32 = 3;
 
-/// The name of the Service in a zone.
+/// The Service's DNS name in a zone.
 pub(crate) fn name(cluster: &Cluster, zone: &str) -> String {
     format!("{HELLO}.{}.svc.{zone}", cluster.namespace)
 }
@@ -23,8 +23,8 @@ fn texts(list: &Value) -> BTreeSet<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// What is asked of whom for a name: the server that pods are told, which is not named, and those of Sealane. These answer for
-/// the zone alone, so that they are asked for the name as it stands, without the pod's search list.
+/// The nslookup arguments for a name: for the pod's default server, and for each of Sealane's. Sealane's serve only the
+/// zone, so they get the absolute name without the pod's search list.
 async fn questions(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let mut questions = vec![name.to_owned()];
     if name.ends_with("clusterset.local") {
@@ -35,7 +35,7 @@ async fn questions(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     Ok(questions)
 }
 
-/// Waits until a name has these addresses and no others.
+/// Waits until a name resolves to exactly these addresses.
 async fn resolves(cluster: &Cluster, name: &str, addresses: &BTreeSet<String>) -> Result<()> {
     ensure!(!addresses.is_empty(), "nothing is expected of {name}");
     for question in questions(cluster, name).await? {
@@ -50,7 +50,7 @@ async fn resolves(cluster: &Cluster, name: &str, addresses: &BTreeSet<String>) -
     Ok(())
 }
 
-/// Waits until a name has SRV records that are as expected.
+/// Waits until a name has the expected SRV records.
 async fn serves(cluster: &Cluster, name: &str, expected: impl Fn(&[Service]) -> bool) -> Result<()> {
     for question in questions(cluster, name).await? {
         in_a_row(&format!("{question} has its SRV records in {}", cluster.name), TIMES, async || {
@@ -70,7 +70,7 @@ fn addressed(import: &Value) -> Result<()> {
     Ok(())
 }
 
-/// O4: the clusterset name is the address of the import.
+/// O4: the clusterset name resolves to the import's address.
 pub(crate) async fn o4_name_is_the_clusterset_address(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -78,7 +78,7 @@ pub(crate) async fn o4_name_is_the_clusterset_address(stage: &Stage) -> Result<(
         let import = imported(cluster, "has an address", addressed).await?;
         resolves(cluster, &name(cluster, "clusterset.local"), &texts(&import["spec"]["ips"])).await?;
         let version = "dns-version.clusterset.local";
-        // The cluster's own server need not know it.
+        // The cluster's own DNS server need not have this record.
         for question in &questions(cluster, version).await?[1..] {
             let said = cluster.shell(&format!("nslookup -type=TXT {question}")).await?;
             ensure!(said.contains("text = \"1.0.0\""), "{question} in {}: {said}", cluster.name);
@@ -87,7 +87,7 @@ pub(crate) async fn o4_name_is_the_clusterset_address(stage: &Stage) -> Result<(
     Ok(())
 }
 
-/// O5: the clusterset name has one SRV record: both ports have the same number.
+/// O5: the clusterset name has one SRV record, because both ports have the same number.
 pub(crate) async fn o5_name_has_one_srv_record(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -99,7 +99,7 @@ pub(crate) async fn o5_name_has_one_srv_record(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// O6: the local name is the Service's own address still.
+/// O6: the local name still resolves to the Service's own address.
 pub(crate) async fn o6_local_name_is_the_local_address(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -107,12 +107,12 @@ pub(crate) async fn o6_local_name_is_the_local_address(stage: &Stage) -> Result<
     let import = imported(east, "has an address", addressed).await?;
     let local = texts(&east.get(Kind::Service, HELLO).await?["spec"]["clusterIPs"]);
     ensure!(local.is_disjoint(&texts(&import["spec"]["ips"])), "both are {local:?}");
-    // It is told apart from a name that the other zone has by now.
+    // By now the clusterset name resolves too, so the two can be told apart.
     resolves(east, &name(east, "clusterset.local"), &texts(&import["spec"]["ips"])).await?;
     resolves(east, &name(east, "cluster.local"), &local).await
 }
 
-/// O7: the clusterset name of a headless Service is the addresses of its ready pods.
+/// O7: the clusterset name of a headless Service resolves to the addresses of its ready pods.
 pub(crate) async fn o7_headless_name_is_all_ready_pods(stage: &Stage) -> Result<()> {
     stage.set(&[objects::deployment(2), objects::headless()]).await?;
     let expected = addresses(&pods(stage.east(), 2).await?);
@@ -123,8 +123,8 @@ pub(crate) async fn o7_headless_name_is_all_ready_pods(stage: &Stage) -> Result<
     Ok(())
 }
 
-/// O7, where a cluster does not reach the pods, and may have pods of the same addresses: at no time the name is an address of
-/// theirs. It is an address of the cluster's own for each ready pod, which leads to it.
+/// O7 on separate networks, where pod addresses may overlap: the name never resolves to a remote pod's address. It resolves
+/// to one local address per ready pod, which forwards to that pod.
 pub(crate) async fn o7_headless_name_leads_to_all_ready_pods(stage: &Stage) -> Result<()> {
     stage.set(&[objects::deployment(2), objects::headless()]).await?;
     let (west, pods) = (stage.west(), pods(stage.east(), 2).await?);
@@ -151,7 +151,7 @@ pub(crate) async fn o7_headless_name_leads_to_all_ready_pods(stage: &Stage) -> R
     resolves(stage.east(), &name, &foreign).await
 }
 
-/// The address of the endpoint of this name.
+/// The address of the endpoint with this hostname.
 fn called<'a>(endpoints: &'a [Value], host: &str) -> Result<&'a str> {
     let named = endpoints.iter().find(|endpoint| endpoint["hostname"] == host);
     let named = named.with_context(|| format!("no endpoint is called {host}: {endpoints:?}"))?;
@@ -173,7 +173,7 @@ fn dash(ip: &str) -> String {
     ip.replace(['.', ':'], "-")
 }
 
-/// O8: each pod of a headless StatefulSet has a name below its cluster's, everywhere.
+/// O8: each pod of a headless StatefulSet has a DNS name under its cluster's name, in every cluster.
 pub(crate) async fn o8_each_stateful_pod_has_a_name(stage: &Stage) -> Result<()> {
     stage.set(&[objects::stateful_set(2), objects::headless()]).await?;
     let pods = pods(stage.east(), 2).await?;
@@ -218,7 +218,7 @@ pub(crate) async fn o9_headless_has_an_srv_record_for_each_endpoint(stage: &Stag
     dashed(stage).await
 }
 
-/// Pods without a name of their own.
+/// Checks pods without a hostname.
 async fn dashed(stage: &Stage) -> Result<()> {
     within("the named pods are gone", SLICES, async || {
         let left = stage.east().list(Kind::Pod, &format!("app={HELLO}")).await?;

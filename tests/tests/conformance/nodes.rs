@@ -1,4 +1,4 @@
-//! What a client gets depends on the node that it is on: what the specs leave untested.
+//! Extra tests for routing that depends on the client's node.
 
 use super::beyond::who;
 use super::cluster::{Cluster, Kind};
@@ -12,11 +12,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Another Service of the same pods.
+/// The name of a second Service that selects the same pods.
 const OPEN: &str = "open";
 
-/// A pod of the Service on each of these nodes of the first cluster, and on every node one to ask from. Gives the addresses of
-/// the former.
+/// Starts a server pod on each of these nodes of the first cluster, and a client pod on every node. Returns the server pods'
+/// addresses.
 async fn on(stage: &Stage, nodes: &[String]) -> Result<Vec<String>> {
     let east = stage.east();
     for node in east.nodes() {
@@ -37,12 +37,12 @@ async fn on(stage: &Stage, nodes: &[String]) -> Result<Vec<String>> {
     nodes.iter().map(address).collect()
 }
 
-/// The pod to ask from on a node.
+/// The name of the client pod on a node.
 fn from(node: &str) -> String {
     objects::on(REQUEST, node)
 }
 
-/// Waits until exactly these pods answer somebody.
+/// Waits until exactly these pods answer a client.
 async fn answered(cluster: &Cluster, asking: &str, by: &[&String]) -> Result<()> {
     let expected: BTreeSet<String> = by.iter().map(|pod| (*pod).clone()).collect();
     within(&format!("{asking} in {} is answered by {expected:?}", cluster.name), SLICES, async || {
@@ -53,8 +53,8 @@ async fn answered(cluster: &Cluster, asking: &str, by: &[&String]) -> Result<()>
     .await
 }
 
-/// With the internal traffic policy Local only the pods of a client's own node are reached: from another node, and from another
-/// cluster, nobody answers.
+/// With the internal traffic policy Local, a client reaches only pods on its own node. Requests from another node or another
+/// cluster fail.
 pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &Stage) -> Result<()> {
     let (mut open, first) = (objects::service(), stage.east().nodes()[..1].to_vec());
     open["metadata"]["name"] = json!(OPEN);
@@ -70,7 +70,7 @@ pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &Stage) -> Re
     let policy = |policy: &str| json!({"spec": {"internalTrafficPolicy": policy}});
     stage.east().patch(Kind::Service, HELLO, &policy("Local")).await?;
     let name = name(stage.east(), "clusterset.local");
-    // In one go, so that a client that reaches nothing at all proves nothing.
+    // Run both in one script, so that a client that reaches nothing does not pass.
     let both = [name.replacen(HELLO, OPEN, 1), name].map(|name| connect(&name, PORT)).join("; echo; ");
     for (cluster, asking) in &clients[1..] {
         in_a_row(&format!("only {OPEN} answers {asking} in {}", cluster.name), 3, async || {
@@ -85,8 +85,8 @@ pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &Stage) -> Re
     answers_in(stage.west(), PORT, &pod).await
 }
 
-/// A traffic distribution takes effect: clients are answered by the pods of their own zone, or node, while there are any, and
-/// by all without one.
+/// A traffic distribution takes effect: pods in the client's own zone or node answer while there are any. Without a
+/// distribution, all pods answer.
 pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &Stage) -> Result<()> {
     let (east, nodes) = (stage.east(), stage.east().nodes());
     let [here, there] = &nodes[..] else {
@@ -113,7 +113,7 @@ pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &Stage) -> Resu
             Ok(())
         })
         .await?;
-        // It has no node in those zones.
+        // West has no node in those zones.
         answered(stage.west(), REQUEST, &[near, far]).await.context(distribution)?;
         distribute(Value::Null).await?;
     }

@@ -1,17 +1,17 @@
-//! The objects of the specs.
+//! The Kubernetes objects that the conformance specs create.
 
 use serde_json::{Value, json};
 
 /// The name of the Service, its workload and its export.
 pub(crate) const HELLO: &str = "hello";
-/// The pod that asks.
+/// The name of the client pod.
 pub(crate) const REQUEST: &str = "request";
 /// The port of the Service.
 pub(crate) const PORT: u16 = 42;
-/// For how long a client stays with one pod.
+/// The session affinity timeout.
 pub(crate) const AFFINITY_S: u32 = 10;
 
-/// A Service of both families where the cluster has them, over TCP and UDP, whose clients stay with one pod.
+/// A Service with TCP and UDP ports and client IP affinity, dual-stack where possible.
 pub(crate) fn service() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": HELLO},
@@ -28,7 +28,7 @@ pub(crate) fn service() -> Value {
     })
 }
 
-/// The Service, with other fields in its spec.
+/// The test Service, with these fields overridden in its spec.
 pub(crate) fn service_with(fields: Value) -> Value {
     let mut service = service();
     if let (Some(spec), Value::Object(fields)) = (service["spec"].as_object_mut(), fields) {
@@ -37,7 +37,7 @@ pub(crate) fn service_with(fields: Value) -> Value {
     service
 }
 
-/// The Service without an address.
+/// The headless variant of the test Service.
 pub(crate) fn headless() -> Value {
     let mut service = service_with(json!({"clusterIP": "None", "sessionAffinity": "None"}));
     if let Some(spec) = service["spec"].as_object_mut() {
@@ -46,7 +46,7 @@ pub(crate) fn headless() -> Value {
     service
 }
 
-/// Its pods, each of which says its address.
+/// The Service's Deployment. Each pod responds with its address.
 pub(crate) fn deployment(replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": HELLO},
@@ -54,7 +54,7 @@ pub(crate) fn deployment(replicas: u32) -> Value {
     })
 }
 
-/// Its pods, which have names of their own.
+/// The Service's pods as a StatefulSet, with hostnames.
 pub(crate) fn stateful_set(replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": HELLO},
@@ -85,7 +85,7 @@ fn template() -> Value {
     })
 }
 
-/// A pod to send requests from.
+/// A client pod that sends requests.
 pub(crate) fn request() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": REQUEST, "labels": {"app": REQUEST}},
@@ -101,12 +101,12 @@ pub(crate) fn request() -> Value {
     })
 }
 
-/// The name of what is on one node alone.
+/// The name of an object that is pinned to a node.
 pub(crate) fn on(name: &str, node: &str) -> String {
     format!("{name}-on-{node}")
 }
 
-/// A pod of the Service on this node.
+/// A pod of the test Service, pinned to this node.
 pub(crate) fn hello_on(node: &str) -> Value {
     let mut pod = template();
     pod["apiVersion"] = json!("v1");
@@ -114,7 +114,7 @@ pub(crate) fn hello_on(node: &str) -> Value {
     bound(pod, HELLO, node)
 }
 
-/// A pod to send requests from on this node.
+/// A client pod, pinned to this node.
 pub(crate) fn request_on(node: &str) -> Value {
     bound(request(), REQUEST, node)
 }
@@ -125,12 +125,12 @@ fn bound(mut pod: Value, name: &str, node: &str) -> Value {
     pod
 }
 
-/// An export of the Service.
+/// The ServiceExport of the test Service.
 pub(crate) fn export() -> Value {
     export_of(HELLO)
 }
 
-/// An export of another Service.
+/// A ServiceExport for the Service with this name.
 pub(crate) fn export_of(name: &str) -> Value {
     json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport", "metadata": {"name": name}})
 }

@@ -12,16 +12,16 @@ pub(crate) const SERVICE: &str = "multicluster.kubernetes.io/service-name";
 pub(crate) const SOURCE: &str = "multicluster.kubernetes.io/source-cluster";
 const MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
-/// How many gateways a cluster has where others are not reached without.
+/// The number of gateways per cluster on separate networks.
 const GATEWAYS: usize = 2;
 
-/// The slices of the import in a cluster.
+/// The import's EndpointSlices in a cluster.
 pub(crate) async fn slices(cluster: &Cluster) -> Result<Vec<Value>> {
     cluster.list(Kind::EndpointSlice, &format!("{SERVICE}={HELLO}")).await
 }
 
-/// Waits until a cluster has a slice with as many ready endpoints, and with the labels that the API asks for. Gives the
-/// id of the cluster that they are in.
+/// Waits until a cluster has a slice with this many ready endpoints and the labels that the MCS API requires. Returns their
+/// source cluster's id.
 pub(crate) async fn sliced(
     cluster: &Cluster,
     family: &str,
@@ -47,8 +47,8 @@ pub(crate) async fn sliced(
     .await
 }
 
-/// O3: every cluster has slices of each family of the Service, which say where their endpoints are, until it is no more
-/// exported. Where its pods are not reached, the endpoints are the cluster's own gateways.
+/// O3: while the Service is exported, every cluster has slices for each IP family, labelled with their source cluster. On
+/// separate networks, the endpoints are the importing cluster's own gateways.
 pub(crate) async fn o3_slices_are_labelled(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     let pod = pods(stage.east(), 1).await?.remove(0);

@@ -1,4 +1,4 @@
-//! What every spec begins with: a namespace in each cluster, a Service in the first one, a pod to ask from in each.
+//! The fixture of a spec: a namespace and a client pod in each cluster, and a Service in the first.
 
 use super::cluster::{Cluster, Kind};
 use super::objects::{self, HELLO, REQUEST};
@@ -7,14 +7,14 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The clusters, in the namespace of one spec.
+/// The fixture of one spec: all clusters, scoped to the spec's namespace.
 pub(crate) struct Stage {
-    /// All of them; the first one has the Service.
+    /// The clusters. The first one has the Service.
     pub(crate) clusters: Vec<Cluster>,
 }
 
 impl Stage {
-    /// In a new namespace of all clusters, with nothing in it.
+    /// Creates an empty namespace in all clusters.
     pub(crate) async fn open(clusters: &[Cluster], namespace: &str) -> Result<Self> {
         let mut opened = Vec::new();
         for cluster in clusters {
@@ -23,7 +23,7 @@ impl Stage {
         Ok(Stage { clusters: opened })
     }
 
-    /// Makes objects in the first cluster and lets pods run in each that requests come from.
+    /// Creates objects in the first cluster, and starts a client pod in each cluster.
     pub(crate) async fn set(&self, objects: &[Value]) -> Result<()> {
         for object in objects {
             self.east().create(object).await?;
@@ -37,7 +37,7 @@ impl Stage {
         Ok(())
     }
 
-    /// The usual beginning: one pod behind the Service.
+    /// The default setup: one pod behind the Service.
     pub(crate) async fn hello(&self) -> Result<()> {
         self.set(&[objects::deployment(1), objects::service()]).await
     }
@@ -50,7 +50,7 @@ impl Stage {
         &self.clusters[1]
     }
 
-    /// Whether pods of a cluster reach those of the first one at their own addresses.
+    /// Whether a cluster's pods reach the first cluster's pods directly.
     pub(crate) fn is_direct(&self, cluster: &Cluster) -> bool {
         cluster.is_flat() || cluster.name == self.east().name
     }
@@ -60,19 +60,19 @@ impl Stage {
         self.east().create(&objects::export()).await
     }
 
-    /// Exports the Services of two clusters, that of the first one first.
+    /// Exports the Service from both clusters, the first cluster first.
     pub(crate) async fn export_both(&self) -> Result<()> {
         self.export_these(&objects::export(), &objects::export()).await
     }
 
-    /// The same, by these exports.
+    /// Creates these two exports in order.
     pub(crate) async fn export_these(&self, first: &Value, second: &Value) -> Result<()> {
         self.east().create(first).await?;
         tokio::time::sleep(APART).await;
         self.west().create(second).await
     }
 
-    /// Waits until every cluster has the import, and is content with it.
+    /// Waits until every cluster has an import that passes the check.
     pub(crate) async fn imported(&self, what: &str, content: impl Fn(&Value) -> Result<()>) -> Result<()> {
         for cluster in &self.clusters {
             imported(cluster, what, &content).await?;
@@ -88,7 +88,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits until a condition of the exports of both is so.
+    /// Waits until both exports have this condition.
     pub(crate) async fn both(&self, condition: &str, status: &str, reason: &str) -> Result<()> {
         for cluster in [self.east(), self.west()] {
             condition_is(cluster, condition, status, reason).await?;
@@ -97,7 +97,7 @@ impl Stage {
     }
 }
 
-/// Waits until a cluster has the import and is content with it.
+/// Waits until a cluster has an import that passes the check.
 pub(crate) async fn imported(
     cluster: &Cluster,
     what: &str,
@@ -111,14 +111,14 @@ pub(crate) async fn imported(
     .await
 }
 
-/// That there is no import of this name.
+/// Checks that there is no import of this name.
 pub(crate) async fn absent(cluster: &Cluster, name: &str) -> Result<()> {
     let import = cluster.find(Kind::ServiceImport, name).await?;
     ensure!(import.is_none(), "there is one in {}: {import:?}", cluster.name);
     Ok(())
 }
 
-/// Waits until a condition of a cluster's export is so. The reason is one of several, or any where it is empty.
+/// Waits until a cluster's export has this condition. `reason` must be among its reasons, or be empty to accept any.
 pub(crate) async fn condition_is(cluster: &Cluster, kind: &str, status: &str, reason: &str) -> Result<()> {
     let what = format!("{kind} of the export in {} is {status} for {reason:?}", cluster.name);
     within(&what, SOON, async || {
@@ -133,7 +133,7 @@ pub(crate) async fn condition_is(cluster: &Cluster, kind: &str, status: &str, re
     .await
 }
 
-/// The running, ready pods of the Service in a cluster: their first addresses, and all their addresses.
+/// Returns the Service's running, ready pods in a cluster.
 pub(crate) async fn pods(cluster: &Cluster, count: usize) -> Result<Vec<Value>> {
     let what = format!("{count} pods of {} are ready", cluster.name);
     within(&what, SLICES, async || {
@@ -152,14 +152,14 @@ pub(crate) async fn pods(cluster: &Cluster, count: usize) -> Result<Vec<Value>> 
     .await
 }
 
-/// The first address of the only pod of the Service in a cluster.
+/// The primary IP address of the Service's only pod in a cluster.
 pub(crate) async fn pod(cluster: &Cluster) -> Result<String> {
     let pods = pods(cluster, 1).await?;
     Ok(pods[0]["status"]["podIP"].as_str().context("it has no address")?.to_owned())
 }
 
-/// The addresses of the only pods of the Service in two clusters, by which their answers are told apart: where the clusters have
-/// the same addresses, the second pod is replaced until it has another one.
+/// The addresses of the Service's only pod in each of two clusters, which identify their responses. If the addresses are
+/// equal, the second pod is replaced until they differ.
 pub(crate) async fn pods_of_both(stage: &Stage) -> Result<(String, String)> {
     let (first, west) = (pod(stage.east()).await?, stage.west());
     within("the pods have different addresses", SLICES, async || {
@@ -175,7 +175,7 @@ pub(crate) async fn pods_of_both(stage: &Stage) -> Result<(String, String)> {
     .await
 }
 
-/// All addresses of pods.
+/// All IP addresses of these pods.
 pub(crate) fn addresses(pods: &[Value]) -> BTreeSet<String> {
     let ips = pods.iter().flat_map(|pod| pod["status"]["podIPs"].as_array().into_iter().flatten());
     ips.filter_map(|ip| ip["ip"].as_str().map(str::to_owned)).collect()

@@ -1,4 +1,4 @@
-//! Who answers: rows O10 to O13.
+//! Which pods receive the traffic: rows O10 to O13.
 
 use super::cluster::{Cluster, Kind};
 use super::names::name;
@@ -8,23 +8,23 @@ use super::wait::in_a_row;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-/// How often in a row the right pod has to answer.
+/// The number of consecutive responses required from the expected pod.
 const TIMES: u32 = 10;
-/// The other cluster's port.
+/// The Service port in the second cluster.
 const OTHER: u16 = 4242;
 
-/// One request over TCP, in the words of the official suite.
+/// The official suite's command for one TCP request.
 pub(crate) fn request(name: &str, port: u16) -> String {
     format!("echo hi | nc {name} {port}")
 }
 
-/// A connection that is only answered, within two seconds: a server that answers whoever connects loses its answer where it has
-/// ended before it took a question.
+/// A command that only reads the response, within two seconds. If the client sent a request, a server that exits before
+/// reading it could lose its response.
 pub(crate) fn connect(name: &str, port: u16) -> String {
     format!("nc -w 2 {name} {port} </dev/null")
 }
 
-/// One request over TCP to the clusterset name.
+/// Sends one TCP request to the clusterset name.
 pub(crate) async fn ask(cluster: &Cluster, port: u16) -> Result<String> {
     cluster.shell(&request(&name(cluster, "clusterset.local"), port)).await
 }
@@ -47,7 +47,7 @@ pub(crate) async fn answers_in(cluster: &Cluster, port: u16, pod: &str) -> Resul
     .await
 }
 
-/// O10: an exported Service is reached by its name from everywhere.
+/// O10: an exported Service is reachable by its name from every cluster.
 pub(crate) async fn o10_exported_is_reached(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;
@@ -55,7 +55,7 @@ pub(crate) async fn o10_exported_is_reached(stage: &Stage) -> Result<()> {
     answers(stage, PORT, &pod).await
 }
 
-/// O11: of two clusters that have the Service only the one that exports it answers.
+/// O11: if two clusters have the Service, only the one that exports it answers.
 pub(crate) async fn o11_only_the_exporter_answers(stage: &Stage) -> Result<()> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -65,7 +65,7 @@ pub(crate) async fn o11_only_the_exporter_answers(stage: &Stage) -> Result<()> {
     answers(stage, PORT, &exporter).await
 }
 
-/// The same workload in both clusters, in the other one behind another port of this name.
+/// Deploys the workload in both clusters, in the second with another port of this name.
 async fn other_port(stage: &Stage, named: &str) -> Result<(String, String)> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -76,7 +76,7 @@ async fn other_port(stage: &Stage, named: &str) -> Result<(String, String)> {
     Ok(pods)
 }
 
-/// O12: where two clusters' ports have one name and different numbers, connections to the older number get to the
+/// O12: if two clusters have a port with the same name but different numbers, connections to the older number reach the
 /// cluster that has it.
 pub(crate) async fn o12_a_port_of_the_same_name_goes_to_its_cluster(stage: &Stage) -> Result<()> {
     let (first, _) = other_port(stage, "tcp").await?;
@@ -90,7 +90,7 @@ pub(crate) async fn o12_a_port_of_the_same_name_goes_to_its_cluster(stage: &Stag
     Ok(())
 }
 
-/// O13: where two clusters have different ports, connections to each get to the cluster that has it.
+/// O13: if two clusters have different ports, connections to each port reach the cluster that has it.
 pub(crate) async fn o13_each_port_goes_to_its_cluster(stage: &Stage) -> Result<()> {
     let (first, second) = other_port(stage, "tcp2").await?;
     stage.both("Conflict", "True", "PortConflict").await?;

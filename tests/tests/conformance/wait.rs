@@ -1,24 +1,24 @@
-//! What a spec waits for, and for how long.
+//! Polling helpers and timeouts for specs.
 
 use anyhow::{Context, Result};
 use sealane_demo::harness::wait::until;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// How long imports, their removal and conditions may take, on a machine that is busy with other specifications.
+/// The timeout for imports, their removal and conditions, on a machine that runs other specs too.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-/// For how long something is looked at that must not change.
+/// How long a value that must not change is polled.
 pub(crate) const STILL: Duration = Duration::from_secs(5);
-/// How long endpoint slices may take.
+/// The timeout for EndpointSlices to reach the expected state.
 pub(crate) const SLICES: Duration = Duration::from_secs(60);
-/// Between the exports of two clusters: the times of objects have no fractions of a second.
+/// The delay between two clusters' exports, because creation timestamps have whole seconds.
 pub(crate) const APART: Duration = Duration::from_millis(1100);
-/// How often it is looked at, at least.
+/// The minimum number of polls of a stability check.
 const LOOKS: u32 = 5;
-/// Between two looks.
+/// The delay between polls.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until a look is content, and gives what it saw.
+/// Polls until a check succeeds, and returns its value.
 pub(crate) async fn within<T>(
     what: &str,
     limit: Duration,
@@ -34,7 +34,7 @@ pub(crate) async fn within<T>(
     Ok(looked.await?.0)
 }
 
-/// Looks for a while, and is content every time.
+/// Polls for a period, and fails if any check fails.
 pub(crate) async fn throughout(
     what: &str,
     time: Duration,
@@ -42,7 +42,7 @@ pub(crate) async fn throughout(
 ) -> Result<()> {
     let start = Instant::now();
     let mut looks = 0;
-    // On a slow machine it takes longer, but is not looked at less often.
+    // On a slow machine, extend the period to reach the minimum number of polls.
     while start.elapsed() < time || looks < LOOKS {
         look().await.with_context(|| format!("not any more, after {:?}: {what}", start.elapsed()))?;
         looks += 1;
@@ -51,7 +51,7 @@ pub(crate) async fn throughout(
     Ok(())
 }
 
-/// Does something, looks again and again until it is done and once more then, and is content every time.
+/// Polls while an action runs and once after it. Fails if any check fails.
 pub(crate) async fn meanwhile(
     what: &str,
     deed: impl Future<Output = Result<()>>,
@@ -76,7 +76,7 @@ pub(crate) async fn meanwhile(
     tokio::try_join!(deed, looks).map(drop)
 }
 
-/// Tries until it went well that often in a row.
+/// Retries until this many attempts in a row succeed.
 pub(crate) async fn in_a_row(
     what: &str,
     times: u32,

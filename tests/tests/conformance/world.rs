@@ -1,4 +1,4 @@
-//! The clusters that the specs run in, and one run of one spec.
+//! The clusters that the specs run in, and the runner for one spec.
 
 use super::cluster::{Cluster, Kind};
 use super::stage::Stage;
@@ -9,17 +9,17 @@ use sealane_tests::clusters::{self, Environment, Place, Product};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// The folder of clusters that run already, with Sealane in them; without it clusters are brought up and taken down.
+/// Names the state directory of running clusters with Sealane. If unset, clusters are started and removed.
 pub(crate) const RUNNING: &str = "SEALANE_CONFORMANCE";
-/// The longest that a spec may take.
+/// The timeout for one spec.
 const LONGEST: Duration = Duration::from_secs(300);
 
-/// Why a spec can not be tried in these clusters.
+/// The reason why a spec cannot run in these clusters.
 #[derive(Debug)]
 pub(crate) struct Skipped(pub(crate) String);
 
 impl Skipped {
-    /// As the error that a spec ends with.
+    /// Builds the error that skips a spec.
     pub(crate) fn because(reason: &str) -> anyhow::Error {
         anyhow::Error::msg(Skipped(reason.to_owned()))
     }
@@ -31,23 +31,23 @@ impl std::fmt::Display for Skipped {
     }
 }
 
-/// What a spec does on its stage.
+/// The body of a spec.
 pub(crate) type Act = for<'a> fn(&'a Stage) -> LocalBoxFuture<'a, Result<()>>;
 
-/// A kind of clusters.
+/// The kind of test environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Ground {
-    /// On a flat network, with all that any spec needs.
+    /// Clusters on a flat network, with all features that any spec needs.
     #[default]
     Full,
-    /// As `clusters up 2` gives them, where people run the suite itself.
+    /// The default of `clusters up 2`, where users run the official suite.
     Usual,
-    /// Each with a network of its own and the same addresses, connected by gateways.
+    /// Clusters in separate networks with the same addresses, connected by gateways.
     Apart,
 }
 
 impl Ground {
-    /// Of the clusters that run already, if they are to be used.
+    /// The kind of the existing clusters, if they are to be used.
     pub(crate) fn running() -> Result<Option<Self>> {
         let Some(environment) = running()? else { return Ok(None) };
         let is_flat = environment.plans().all(|plan| plan.topology == Topology::Flat);
@@ -65,22 +65,22 @@ impl Ground {
     }
 }
 
-/// The clusters that run already, if they are to be used.
+/// The environment that is already running, if the tests should reuse it.
 fn running() -> Result<Option<Environment>> {
     let folder = std::env::var_os(RUNNING);
     folder.map(|folder| Environment::running(Place::at(folder.as_ref())?)).transpose()
 }
 
-/// The clusters.
+/// The clusters that the specs run in.
 #[derive(Debug)]
 pub(crate) struct World {
     environment: Environment,
-    /// What to take down in the end.
+    /// The clusters to remove at the end, if this run started them.
     own: Option<(Place, tempfile::TempDir)>,
 }
 
 impl World {
-    /// Those that run, or new ones.
+    /// Uses the existing clusters, or starts new ones.
     pub(crate) fn enter(ground: Ground) -> Result<Self> {
         if let Some(environment) = running()? {
             return Ok(World { environment, own: None });
@@ -100,7 +100,7 @@ impl World {
         })
     }
 
-    /// Takes down what was brought up.
+    /// Removes the clusters that this run started.
     pub(crate) fn leave(self) -> Result<()> {
         match self.own {
             Some((place, _folder)) => runtime()?.block_on(clusters::down(&place)),
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Runs one spec, on a thread of its own that is where the clusters are reached.
+    /// Runs one spec on its own thread, inside the network between the clusters.
     pub(crate) fn run(&self, name: &str, act: Act) -> Result<()> {
         let on_stage = || -> Result<()> {
             self.environment.enter()?;
@@ -146,7 +146,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-/// What is there where a spec failed.
+/// Describes the objects of a failed spec.
 async fn describe(stage: &Stage) -> String {
     let mut text = String::from("where it failed there were:");
     for cluster in &stage.clusters {

@@ -1,4 +1,4 @@
-//! Agents that start while the servers are away, again, or twice.
+//! Agents that start while the servers are down, restart, or run twice.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Lab, PodSpec, Process, Site, Traffic, inspect, wait};
@@ -6,7 +6,7 @@ use sealane_tests::{PATIENCE, Pair, TTL, benchmark, call, in_lab};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The servers are dead; an agent restarts from its disk, and even a new pod gets its identity and its configuration.
+/// While the servers are down, an agent restarts from its disk, and even a new pod gets its identity and configuration.
 #[test]
 fn an_agent_restarts_with_the_store_away() {
     in_lab(async |lab| {
@@ -35,7 +35,7 @@ fn an_agent_restarts_with_the_store_away() {
 
 async fn reconnects(pair: &mut Pair) -> Result<()> {
     pair.federation.start_all().await?;
-    // A change made now arrives: the agents found the servers again by themselves.
+    // A new change propagates, so the agents reconnected by themselves.
     pair.west.unexport("shop", "echo")?;
     wait::until_true("the un-export arrives in east", PATIENCE, async || {
         Ok(call(&pair.east, "echo").await.is_err())
@@ -46,7 +46,8 @@ async fn reconnects(pair: &mut Pair) -> Result<()> {
     Ok(())
 }
 
-/// A bad manifest changes nothing but itself, and says where it is wrong; what it said well before outlives the agent.
+/// An invalid manifest affects nothing else, and the error says where it is wrong. Its last valid version survives an agent
+/// restart.
 #[test]
 fn a_bad_manifest_leaves_the_rest_as_it_was() {
     in_lab(async |lab| {
@@ -89,8 +90,9 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
     });
 }
 
-/// A copy of an agent's directory runs beside it: the first keeps the session, the other says so, both are named, and
-/// they never alternate. When the first dies, the other goes on; and a restarted agent needs no lease to end.
+/// Two agents run on copies of one directory. The first keeps the session, the second reports the conflict, both are named,
+/// and they never alternate. When the first dies, the second takes over. A restarted agent does not wait for a lease to
+/// expire.
 #[test]
 fn two_agents_on_a_copied_directory_settle_on_one() {
     in_lab(async |lab| {
@@ -114,7 +116,7 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
         }
         pair.answered("west/echo-1").await?;
         clone.kill();
-        // A restarted agent is another instance; it does not wait for the lease of its former process.
+        // A restarted agent is a new instance, but does not wait for its previous lease to expire.
         pair.west.kill_agent();
         let killed = Instant::now();
         pair.west.start_agent().await?;
@@ -128,7 +130,7 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
     });
 }
 
-/// The instance that has west's session, the session's id, and who was refused.
+/// The instance that holds west's session, the session's id, and the instance that was refused.
 async fn session(pair: &Pair) -> Result<(String, String, Option<String>)> {
     let clusters = pair.federation.client()?.clusters().await?.clusters;
     let west = clusters.into_iter().find(|c| c.name == "west").context("no west")?;
@@ -136,7 +138,7 @@ async fn session(pair: &Pair) -> Result<(String, String, Option<String>)> {
     Ok((session.instance, session.id, session.refused.map(|r| r.instance)))
 }
 
-/// Another agent on a copy of a site's state.
+/// Starts a second agent on a copy of a site's state.
 fn copied(lab: &Lab, site: &Site) -> Result<Process> {
     let root = lab.directory("copied")?;
     copy(&site.state(), &root.join("state"))?;
@@ -173,8 +175,8 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A workload token may be asked for together with the agent's start; two agents do not share an output directory; what
-/// is wrong with the arguments is said before the join token is used up.
+/// A workload token can be requested while the agent starts. Two agents cannot share an output directory. Invalid arguments
+/// are reported before the join token is consumed.
 #[test]
 fn an_agents_start_says_what_is_wrong_and_is_waited_for() {
     in_lab(async |lab| {
@@ -229,7 +231,7 @@ async fn shared_output(lab: &Lab, pair: &Pair) -> Result<()> {
     ensure!(said.contains("another agent writes there"), "{said}");
     let said = ended(run(&root.join("out"), &root.join("nowhere"))).await;
     ensure!(said.contains("--manifests"), "{said}");
-    // The token is still good.
+    // The join token is still valid.
     let mut newcomer = lab.launcher().start("newcomer", &run(&root.join("out"), &manifests))?;
     newcomer.ready().await
 }

@@ -1,7 +1,7 @@
-//! Tests that want the machine for themselves.
+//! Tests that need the whole machine.
 //!
-//! Tests begin in the order of their names. Later in it, each of these would wait for one that takes minutes, and all that come
-//! after it would wait too.
+//! Tests start in name order. Later in that order, each of these would wait for a test that takes minutes, and block all
+//! tests after it.
 
 #[path = "alone/crowds.rs"]
 mod crowds;

@@ -1,4 +1,4 @@
-//! Applications that others wrote: their servers and clients talk through sessions as they do without a proxy.
+//! Third-party servers and clients work through sessions as they do without a proxy.
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
@@ -9,19 +9,19 @@ use sealane_tests::{PATIENCE, Pair, in_lab, skip};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// The bytes of the largest file.
+/// The size of the largest file, in bytes.
 const LARGE: usize = 50_000_000;
-/// How fast a slow reader takes it, in bytes a second: for longer than a session through a gateway takes new streams.
+/// A slow reader's bytes per second. The download then outlasts the period in which a gateway session accepts new streams.
 const SLOWLY: &str = "3000000";
-/// The rows of a table.
+/// The number of rows in the test table.
 const ITEMS: u32 = 200_000;
-/// The keys in a cache.
+/// The number of keys in the test cache.
 const KEYS: u32 = 100_000;
-/// The letters that are sent.
+/// The number of mails that are sent.
 const LETTERS: usize = 5;
 
-/// Web, database, cache and mail: many short connections, long transfers in both directions, connections that are half closed,
-/// and some on which nothing is said for a while. Few TLS handshakes carry them all.
+/// Web, database, cache and mail: many short connections, long transfers in both directions, half-closed connections and
+/// idle ones. Only a few TLS handshakes carry them all.
 #[test]
 fn servers_and_clients_of_others_talk_through_sessions() {
     let programs = match Programs::find() {
@@ -58,7 +58,7 @@ fn servers_and_clients_of_others_talk_through_sessions() {
             clients.send_mail(),
             clients.sum(),
         )?;
-        // The sessions that they began in take no new streams by now.
+        // By now their original sessions accept no new streams.
         clients.sql("NOTIFY orders, 'forty-two'", None).await?;
         orders.tell("SELECT 1;").await?;
         orders.hears("\"orders\" with payload \"forty-two\"").await?;
@@ -72,7 +72,7 @@ fn servers_and_clients_of_others_talk_through_sessions() {
     });
 }
 
-/// A gateway counts each TLS connection, whatever it carries.
+/// Checks that there were few TLS handshakes. A gateway counts each TLS connection, whatever it carries.
 async fn few_handshakes(pair: &Pair) -> Result<()> {
     let (caller, gateway) = (pair.east.pod("caller")?.admin, pair.west.gateway_admin());
     let outbound = [("direction", "outbound")];
@@ -86,10 +86,10 @@ async fn few_handshakes(pair: &Pair) -> Result<()> {
     Ok(())
 }
 
-/// What the clients send and the servers have.
+/// Writes the files that clients upload and servers serve.
 fn write_files(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("small"), "hello\n")?;
-    // No part of it is like another (xorshift).
+    // Pseudo-random content (xorshift), so that no two parts are equal.
     let (mut large, mut state) = (vec![0; LARGE], 0x5ea1_a4e5_u64);
     for chunk in large.chunks_exact_mut(8) {
         state ^= state << 13;
@@ -111,18 +111,18 @@ fn write_files(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A long one, in which lines begin with the dot that would end it.
+/// A long mail whose lines begin with a dot, SMTP's terminator.
 fn letter(end: &str) -> String {
     let lines = (0..20_000).map(|line| format!(".line {line} of a long letter{end}"));
     format!("Subject: hello{end}{end}{}", lines.collect::<String>())
 }
 
-/// As `sha256sum` prints it.
+/// The SHA-256 of `bytes`, in the format of `sha256sum`.
 fn sum(bytes: &[u8]) -> String {
     format!("{}  -\n", HEXLOWER.encode(&sealane_trust::sha256(bytes)))
 }
 
-/// The clients of one pod.
+/// The third-party clients that run as one pod.
 struct Clients<'a> {
     programs: &'a Programs,
     psql: Program,
@@ -151,7 +151,7 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// The address and the port at which a service is called.
+    /// The address and port at which the clients call a service.
     fn place(&self, service: &str) -> Result<(String, String)> {
         let (_, port) = SERVICES.into_iter().find(|(name, _)| *name == service).context("no such service")?;
         let listen = self.pod.calls(&format!("shop/{service}:{port}"))?;
@@ -167,7 +167,7 @@ impl<'a> Clients<'a> {
         ask(&self.programs.curl, &[&own[..], words].concat(), None).await
     }
 
-    /// Sends a file to the web server, and gives the sum that it answers with.
+    /// Uploads a file to the web server, and returns the checksum in the response.
     async fn upload(&self, file: &str, options: &[&str]) -> Result<String> {
         let (file, url) = (self.file(file).display().to_string(), format!("{}/sum.cgi", self.web));
         let answer = self.curl(&[options, &["--upload-file", &file, &url]].concat()).await?;
@@ -192,14 +192,14 @@ impl<'a> Clients<'a> {
         self.curl(&[&whom[..], &["--write-out", "sent", "--upload-file", &letter, &url]].concat()).await
     }
 
-    /// The server answers only once the client has ended its own direction.
+    /// The server responds only after the client half-closes.
     async fn sum_of(&self, file: &str) -> Result<Vec<u8>> {
         let (address, port) = self.place("sums")?;
         let words = ["-t", "60", "-", &format!("TCP:{address}:{port}")];
         ask(&self.programs.socat, &words, Some(&self.file(file))).await
     }
 
-    /// Waits until every service is imported, and answers.
+    /// Waits until every service is imported and responds.
     async fn reach_all(&self) -> Result<()> {
         let small = format!("{}/small", self.web);
         wait::until_true("the services of others answer", PATIENCE, async || {
@@ -224,10 +224,10 @@ impl<'a> Clients<'a> {
         let (large, items) = (std::fs::read(self.file("large"))?, std::fs::read(self.file("items"))?);
         ensure!(self.upload("large", &[]).await? == sum(&large), "the server got something else");
         let (small, stream) = (format!("{}/small", self.web), format!("{}/stream.cgi", self.web));
-        // The second request goes by the connection of the first.
+        // The second request reuses the first one's connection.
         let twice = self.curl(&["--write-out", "%{num_connects} ", &small, &small]).await?;
         ensure!(twice == b"hello\n1 hello\n0 ", "{}", String::from_utf8_lossy(&twice));
-        // Only the end of the connection says that this is all.
+        // With HTTP/1.0, only the connection's close ends the body.
         let read = self.curl(&["--http1.0", &stream]).await?;
         ensure!(read == items, "{} bytes of {} were read", read.len(), items.len());
         let by_http2 = ["--http2-prior-knowledge", "--write-out", "%{http_version}"];
@@ -243,7 +243,7 @@ impl<'a> Clients<'a> {
         let read = self.sql("COPY (SELECT * FROM items ORDER BY number) TO STDOUT", None).await?;
         ensure!(read == std::fs::read(items)?, "{} bytes were read", read.len());
         ask(&self.pgbench, &["-i", "-q", &self.database], None).await?;
-        // A connection for each transaction.
+        // Open a new connection for each transaction.
         let words = ["-C", "-c", "4", "-t", "100", &self.database];
         let said = String::from_utf8(ask(&self.pgbench, &words, None).await?)?;
         ensure!(said.contains("processed: 400/400"), "{said}");
@@ -258,7 +258,7 @@ impl<'a> Clients<'a> {
         let (address, port) = self.place("cache")?;
         let twenty = ["-h", &address, "-p", &port, "-c", "20", "-q"];
         for words in [&["-t", "set,get", "-n", "5000"][..], &["-t", "ping_mbulk", "-n", "600", "-k", "0"]] {
-            // Without `-k`, the connections are kept.
+            // Without `-k`, the connections are reused.
             ask(&self.redis_benchmark, &[&twenty[..], words].concat(), None).await?;
         }
         Ok(())

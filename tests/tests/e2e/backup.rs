@@ -1,4 +1,4 @@
-//! A federation whose servers are all lost goes on from its backup, and its clusters notice nothing.
+//! A federation that lost all its servers is restored from a backup, without disrupting its clusters.
 
 use anyhow::{Context, Result, ensure};
 use sealane_client::rest::is_synced;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// The first of these services of `shop` that a cluster's agent has not written an import of.
+/// The first of these `shop` services for which a cluster's agent has not written an import.
 fn missing<'a>(site: &Site, services: &[&'a str]) -> Result<Option<&'a str>> {
     for &service in services {
         if inspect::import_ready(&site.out(), "shop", service)?.is_none() {
@@ -19,7 +19,7 @@ fn missing<'a>(site: &Site, services: &[&'a str]) -> Result<Option<&'a str>> {
     Ok(None)
 }
 
-/// Ends only when one of the imports is gone.
+/// Runs until one of the imports disappears, and then fails.
 async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
     loop {
         let gone = missing(site, services)?;
@@ -28,12 +28,12 @@ async fn keeps(site: &Site, services: &[&str]) -> Result<()> {
     }
 }
 
-/// Restores one of the lost servers where it was.
+/// Restores one of the lost servers at its previous location.
 pub(crate) async fn restore(lab: &Lab, server: &Server, backup: &Path, root_key: &Path) -> Result<()> {
     restore_to(lab, server, backup, root_key, &lab.path().join("restored-admin")).await.map(drop)
 }
 
-/// The same, with the directory for the administrator's context. Returns the command's log.
+/// Restores a server and writes the admin context to this directory. Returns the command's log.
 async fn restore_to(
     lab: &Lab,
     server: &Server,
@@ -68,7 +68,7 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         let backup = lab.path().join("federation.backup");
         let said = pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
         ensure!(said.starts_with("wrote "), "{said}");
-        // The backup does not know this one.
+        // This service is newer than the backup.
         pair.west.serve("shop", "late", 80)?;
         pair.west.export("shop", "late")?;
         let both = ["echo", "late"];
@@ -158,7 +158,7 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         pair.federation.kill_all();
         let (server, admin) = (&pair.federation.servers[0], &pair.federation.context);
         std::fs::remove_dir_all(&server.directory)?;
-        // The administrator's old context is still there.
+        // The administrator's old context still exists.
         let log = restore_to(lab, server, &backup, &root_key, admin).await?;
         ensure!(log.contains("cannot know what was revoked"), "{log}");
         pair.federation.start(0).await?;

@@ -1,4 +1,4 @@
-//! Transparent capture by the real proxy, under the kernel's own redirect, in a user and network namespace.
+//! Tests transparent capture with the real proxy and the kernel's redirect, in a user and network namespace.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, http, inspect, wait};
@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where the redirect leads, for both families.
+/// The redirect target, for both IP families.
 const LISTENER: &str = "[::]:15001";
-/// What no cluster imports, in both families.
+/// Addresses that are not imports, in both IP families.
 const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 
-/// Runs the test below as root of namespaces of its own.
+/// Runs the next test as root in its own namespaces.
 #[test]
 fn what_is_captured_is_carried_passed_on_or_refused() {
     let places = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
@@ -23,7 +23,7 @@ fn what_is_captured_is_carried_passed_on_or_refused() {
     });
 }
 
-/// Has the kernel redirect what goes to these places, unless the proxy itself sent it.
+/// Redirects traffic to these addresses, except the proxy's own.
 fn redirect(places: &[SocketAddr]) -> Result<()> {
     let rule = |place: &SocketAddr| {
         let family = if place.is_ipv4() { "ip" } else { "ip6" };
@@ -41,7 +41,7 @@ fn redirect(places: &[SocketAddr]) -> Result<()> {
     ))
 }
 
-/// `east`, whose client is captured, and `west`, which serves `shop/echo`; each in a network of its own.
+/// Starts `east`, whose client's traffic is captured, and `west`, which serves `shop/echo`. They are in separate networks.
 async fn sites(lab: &Lab) -> Result<(Federation, Site, Site)> {
     let federation = Federation::found(lab, &[]).await?;
     let (east, mut west) = tokio::try_join!(
@@ -67,7 +67,7 @@ async fn import_of(east: &Site) -> Result<SocketAddr> {
     Ok((ip, 80).into())
 }
 
-/// The connections that a proxy has recorded in this direction, once there are that many.
+/// Waits until a proxy has recorded `count` connections in this direction, and returns them.
 async fn recorded(admin: SocketAddr, direction: &str, count: usize) -> Result<Vec<serde_json::Value>> {
     let what = format!("{count} {direction} connections are in the record");
     let (found, _) = wait::until(&what, PATIENCE, async || {
@@ -80,7 +80,7 @@ async fn recorded(admin: SocketAddr, direction: &str, count: usize) -> Result<Ve
     Ok(found)
 }
 
-/// A service without any proxy that sends back what it got.
+/// Starts an echo server without a proxy.
 async fn plain(address: &str) -> Result<SocketAddr> {
     let listener = TcpListener::bind((address, 0)).await?;
     let address = listener.local_addr()?;
@@ -88,7 +88,7 @@ async fn plain(address: &str) -> Result<SocketAddr> {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut all = Vec::new();
-                // Who is gone does not want it back.
+                // Skip the echo if the client is gone.
                 if stream.read_to_end(&mut all).await.is_ok() {
                     let _ = stream.write_all(&all).await;
                 }
@@ -105,16 +105,16 @@ fn inside_the_namespace() {
         let (_federation, mut east, west) = sites(lab).await?;
         let import = import_of(&east).await?;
         let elsewhere = [plain(ELSEWHERE[0]).await?, plain(ELSEWHERE[1]).await?];
-        // Also what the proxy itself has to reach: its agent, and the other cluster's gateway.
+        // Also redirect the proxy's own destinations: its agent and the other cluster's gateway.
         let own = [east.agent_listen(), west.gateway_address()];
-        // All share one host here: the probes of east's gateway are not what is to be captured.
+        // All processes share one host here, so stop east's gateway, whose probes would be captured.
         if let Some(gateway) = east.gateway.take() {
             gateway.kill();
         }
         redirect(&[&[import], &elsewhere[..], &own].concat())?;
         let mut client = PodSpec::client("client", "client", lab.address(8, 10), 15_008);
         client.options = ["--capture", LISTENER].map(str::to_owned).to_vec();
-        // It starts with the redirect in force: its way to the agent must not lead to itself.
+        // The proxy starts with the redirect active. Its connection to the agent must not loop back to itself.
         east.start_pod(client).await?;
         let admin = east.pod("client")?.admin;
         wait::until_true("an import is carried", PATIENCE, async || {
@@ -140,7 +140,7 @@ fn inside_the_namespace() {
             ensure!(passed.iter().any(|c| c["upstream"] == place.to_string()), "{place}: {passed:?}");
         }
         refused(admin).await?;
-        // The proxy has still what it needs to live.
+        // The proxy is still connected to its agent.
         let config = inspect::config(admin).await?;
         ensure!(config.agent_connected, "its agent is lost");
         ensure!(recorded(admin, "passthrough", 0).await?.len() == passed.len(), "something went round");
@@ -149,7 +149,7 @@ fn inside_the_namespace() {
     });
 }
 
-/// Restarts the sidecar while no agent answers.
+/// Restarts the sidecar while its agent is down.
 async fn restart_alone(east: &mut Site) -> Result<()> {
     let saved = east.pod("client")?.state.join("config.bin");
     wait::until_true("the configuration is saved", PATIENCE, async || Ok(saved.exists())).await?;
@@ -160,7 +160,7 @@ async fn restart_alone(east: &mut Site) -> Result<()> {
     east.resume_pod(spec).await
 }
 
-/// What is no import arrives as it was sent, and so does the answer.
+/// Traffic to a non-import passes through unchanged, in both directions.
 async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
     let sent = [&sealane_trust::random::<4096>()?[..], b"GET / HTTP/1.1\r\n\r\n"].concat();
     let mut stream = TcpStream::connect(elsewhere).await?;
@@ -172,9 +172,9 @@ async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-/// A connection that was made to the listener itself has nowhere to go.
+/// A connection made directly to the capture listener is refused.
 async fn refused(admin: SocketAddr) -> Result<()> {
-    // Where the reset is fast, connecting fails already.
+    // If the reset arrives quickly, the connect itself fails.
     let read = async { TcpStream::connect(LISTENER).await?.read(&mut [0; 1]).await };
     let read = tokio::time::timeout(PATIENCE, read).await.context("it hangs")?;
     ensure!(read.is_err(), "it was not reset: {read:?}");

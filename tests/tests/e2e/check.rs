@@ -1,11 +1,11 @@
-//! What people are told of one call, and what they can collect of everybody.
+//! Tests of `sealane check` and `sealane diagnose`.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Lab, SiteSpec};
 use sealane_tests::{Pair, in_lab};
 use serde_json::Value;
 
-/// Tests a call to `shop/echo` from east. Gives whether the command was content, and what it printed.
+/// Checks a call to `shop/echo` from east. Returns whether the command succeeded, and its output.
 async fn check(lab: &Lab, pair: &Pair, more: &[&str]) -> Result<(bool, Value)> {
     let context = pair.federation.context.to_string_lossy().into_owned();
     let words = ["--context", &context, "-o", "json", "check", "shop/echo", "--from", "east"];
@@ -15,7 +15,7 @@ async fn check(lab: &Lab, pair: &Pair, more: &[&str]) -> Result<(bool, Value)> {
     Ok((output.status.success(), said))
 }
 
-/// The last step of a call, and whether it failed.
+/// The last hop of a checked call, and whether it failed.
 fn last(said: &Value) -> Option<(&str, bool)> {
     let hop = said["hops"].as_array()?.last()?;
     Some((hop["name"].as_str()?, hop["failed"].is_string()))

@@ -8,13 +8,13 @@ use sealane_tests::{PATIENCE, binary, in_lab, skip};
 use std::path::Path;
 use tokio::process::Command;
 
-/// A shell, and how it prints what it would offer for the words that it is given.
+/// A shell, with a script that prints its completions for given words.
 struct Shell {
-    /// Its name, which is also that of its package.
+    /// The name of the shell and of its package.
     name: &'static str,
-    /// Where the package has it.
+    /// The binary's path in the package.
     inside: &'static str,
-    /// Without anybody's settings.
+    /// The flags that skip user configuration.
     plain: &'static [&'static str],
     script: &'static str,
 }
@@ -33,7 +33,7 @@ const SHELLS: [Shell; 3] = [
             printf '%s\n' "${COMPREPLY[@]}"
         "#,
     },
-    // Its own functions need a terminal: these two take their places.
+    // zsh's completion functions need a terminal, so stub two of them.
     Shell {
         name: "zsh",
         inside: "bin/zsh",
@@ -60,7 +60,7 @@ const SHELLS: [Shell; 3] = [
 ];
 
 impl Shell {
-    /// What it offers for the last of these words, without what that means. `home` has the program.
+    /// The completions for the last word, without descriptions. `home` contains the program.
     async fn offers(
         &self,
         program: &Program,
@@ -78,7 +78,7 @@ impl Shell {
         command
             .args(self.plain)
             .args(["-c", self.script])
-            // Fish takes all that follow as arguments, and the others the first one as their own name.
+            // Fish passes all remaining words as arguments. The other shells use the first as `$0`.
             .args((self.name != "fish").then_some(self.name))
             .args(words)
             .envs(program.environment.iter().cloned())
@@ -114,7 +114,7 @@ fn shells_offer_commands_and_the_names_of_clusters() {
             };
             for (words, expected) in [(&["stat"][..], "status"), (&["clusters", "we"], "west")] {
                 let what = format!("{} completes {words:?}", shell.name);
-                // Names are left out where the servers do not answer within a second.
+                // Completion omits the names if the servers do not respond within a second.
                 wait::until_true(&what, PATIENCE, async || {
                     let offered = shell.offers(&program, &home, &federation.context, words).await?;
                     ensure!(offered == [expected], "it offers {offered:?}");

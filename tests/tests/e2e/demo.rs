@@ -1,4 +1,4 @@
-//! `sealane demo` as a user runs it, and what is left of it however it ends.
+//! Runs `sealane demo` as a user does, and checks that it leaves nothing behind however it ends.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -7,7 +7,7 @@ use sealane_tests::{PATIENCE, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Processes whose command line or environment names a directory.
+/// The processes whose command line or environment mentions a directory.
 fn processes_of(directory: &Path) -> Vec<String> {
     let needle = directory.to_string_lossy().into_owned();
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Names under `clusterset.local`, asked of real agents by real packets.
+//! DNS queries for `clusterset.local` against real agents.
 
 use anyhow::{Context, Result, bail, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
@@ -11,22 +11,23 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// How long one answer may take.
+/// The timeout for one DNS response.
 const ANSWER: Duration = Duration::from_secs(2);
 
-/// Where a site's agent answers DNS.
+/// The address of the DNS server in a site's agent.
 pub(super) fn server(lab: &Lab, block: u8) -> SocketAddr {
     lab.socket(block, 1, 15_053)
 }
 
-/// A site whose agent answers DNS.
+/// The spec of a site whose agent serves DNS.
 pub(super) fn answering(lab: &Lab, name: &str, block: u8) -> SiteSpec {
     let mut spec = SiteSpec::new(name, block);
     spec.agent = vec!["--dns-listen".into(), server(lab, block).to_string()];
     spec
 }
 
-/// What a server says, by UDP and by TCP alike: the code, and the answers without their owner, in order.
+/// Queries a server over both UDP and TCP, which must agree. Returns the response code and the sorted records without owner
+/// names.
 pub(super) async fn ask(
     server: SocketAddr,
     name: &str,
@@ -69,7 +70,7 @@ async fn stream(server: SocketAddr, packet: &[u8]) -> Result<Message> {
     Ok(Message::from_vec(&buffer)?)
 }
 
-/// Waits until a name is answered so; says how long it took.
+/// Waits until a name has this answer. Returns how long that took.
 async fn answers(server: SocketAddr, name: &str, code: ResponseCode, records: &[&str]) -> Result<Duration> {
     let what = format!("{name} is answered {code} {records:?}");
     wait::until_true(&what, PATIENCE, async || {
@@ -82,14 +83,14 @@ async fn answers(server: SocketAddr, name: &str, code: ResponseCode, records: &[
     .await
 }
 
-/// The address at which the import of a site is served.
+/// The clusterset address of a site's import.
 async fn own_address(site: &Site, service: &str) -> Result<IpAddr> {
     let config = inspect::config(site.pod("client")?.admin).await?;
     let found = config.outbound.iter().find(|o| o.service == service).context("it is not imported")?;
     Ok(found.addresses.first().context("it has no address")?.parse()?)
 }
 
-/// A name is there with the export and gone without it, and leads to where the import is served.
+/// A DNS name exists only while its export does, and resolves to the import's address.
 #[test]
 fn a_name_comes_and_goes_with_its_export() {
     in_lab(async |lab| {
@@ -138,8 +139,7 @@ fn a_name_comes_and_goes_with_its_export() {
     });
 }
 
-/// With the store away, and over a restart, names stay what they were; of an agent that knows no view, none is said to
-/// be absent.
+/// Names keep resolving while the store is down and across an agent restart. An agent without a view never answers NXDOMAIN.
 #[test]
 fn names_survive_the_store_and_a_restart() {
     in_lab(async |lab| {
@@ -198,13 +198,13 @@ fn pets(site: &Site, endpoints: &[(&str, Option<&str>, bool)]) -> Result<()> {
     site.export("shop", "pets")
 }
 
-/// A headless name answers the ready endpoints that can be reached at their own address, and no others: what another
-/// network calls 10.2.0.1 is something else here.
+/// A headless name resolves only to ready endpoints that are directly reachable, because 10.2.0.1 in another network is a
+/// different host here.
 #[test]
 fn a_headless_name_answers_what_is_reached_by_its_address() {
     in_lab(async |lab| {
         let federation = Federation::found(lab, &[]).await?;
-        // Its pets are no pods.
+        // These endpoints have no pods, so allow their range.
         let agent = ["--allow-endpoints", "10.2.0.0/16"].map(str::to_owned).to_vec();
         let (east, north, west) = tokio::try_join!(
             Site::enrol(&federation, lab, answering(lab, "east", 1).in_network("flat")),
@@ -246,7 +246,7 @@ fn a_headless_name_answers_what_is_reached_by_its_address() {
     });
 }
 
-/// Headless names lead to hosts: another port name, a target port that the pod has not, or no port at all change nothing.
+/// A headless name resolves to hosts, regardless of another port name, a target port that the pod lacks, or no port at all.
 #[test]
 fn a_headless_name_hangs_on_no_port() {
     in_lab(async |lab| {
@@ -264,7 +264,7 @@ fn a_headless_name_hangs_on_no_port() {
         north.apply("shop.pets.slice", &renamed(&slice(&[("10.3.0.1", Some("pet-0"), true)])))?;
         north.export("shop", "pets")?;
         answers(dns, "pet-0.north.pets.shop.svc", ResponseCode::NoError, &["5 10.3.0.1"]).await?;
-        // As an API server writes the slice of pods that have not the port that the Service names.
+        // The slice that Kubernetes writes for pods without the Service's named port.
         let unresolved = slice(&[("10.5.0.1", Some("pet-0"), true)])
             .replace("ports:\n- name: http\n  protocol: TCP\n  port: 8080\n", "ports: []\n");
         ensure!(unresolved.contains("ports: []"), "{unresolved}");
@@ -282,7 +282,7 @@ fn a_headless_name_hangs_on_no_port() {
     });
 }
 
-/// An agent that is asked to end says so at once, and answers on: those who ask hear of it later than it does.
+/// A terminating agent reports not ready at once but keeps answering, because clients learn of it later.
 #[test]
 fn an_agent_that_goes_answers_on_and_is_not_ready() {
     in_lab(async |lab| {
@@ -299,7 +299,7 @@ fn an_agent_that_goes_answers_on_and_is_not_ready() {
         let (code, version) = ask(server(lab, 1), "dns-version", RecordType::TXT).await?;
         ensure!(code == ResponseCode::NoError && version == ["5 1.0.0"], "{code} {version:?}");
         ensure!(agent.ended().is_none(), "it ended: {}", agent.said());
-        // Whoever can not wait says it twice.
+        // A second signal skips the wait.
         let ended = agent.terminate().await?;
         ensure!(ended.success(), "{ended}");
         Ok(())

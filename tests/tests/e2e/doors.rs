@@ -1,5 +1,5 @@
-//! Doors: the ports at which a gateway takes the calls of pods without a proxy. Only agents on Kubernetes open any, so an agent of
-//! the test's own has a real gateway of `east` open one. It leads to `west`, where everything is real.
+//! Gateway ports, at which a gateway accepts calls from pods without a proxy. Only agents on Kubernetes configure them, so a
+//! fake agent makes a real gateway of `east` open one. It forwards to `west`, where everything is real.
 
 #[path = "doors/agent.rs"]
 mod agent;
@@ -22,12 +22,12 @@ use sealane_tests::{PATIENCE, Pair, forge, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The network of the block in which the gateway and its agent are, and that of their callers.
+/// The lab networks of the gateway with its agent, and of the callers.
 const OWN: u8 = 5;
 const CALLERS: u8 = 6;
 const DOOR: u16 = 20_000;
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: echo\r\nconnection: close\r\n\r\n";
-/// The length of the alert that refuses a ClientHello.
+/// The length of the TLS alert that rejects a ClientHello.
 const ALERT: usize = 7;
 
 #[test]
@@ -63,7 +63,7 @@ fn a_door_is_open_to_pods_and_to_nobody_else() {
         let unknown = inspect::metric(admin, "sealane_proxy_turned_away_total", &unknown).await?;
         ensure!(unknown == 1, "{unknown} callers were not known");
 
-        // Its port for other clusters leads to none of them, whoever asks.
+        // The gateway's inbound port for other clusters never forwards to an import.
         let hello = flood::client_hello("p80.echo.shop.svc.clusterset.local")?;
         for from in [pod, stranger] {
             let heard = said(from, inbound, &hello).await?;
@@ -73,7 +73,7 @@ fn a_door_is_open_to_pods_and_to_nobody_else() {
     });
 }
 
-/// The application was reached for the pod alone, by its name.
+/// Checks that only the pod's call reached the application, with the pod's identity.
 async fn called_once(west: &Site) -> Result<()> {
     let mut records = inspect::connections(west.pod("echo-1")?.admin).await?;
     records.retain(|record| record.peer_identity.as_deref().is_some_and(|id| id.contains("/sealane/")));
@@ -83,7 +83,7 @@ async fn called_once(west: &Site) -> Result<()> {
     Ok(())
 }
 
-/// A gateway that has nothing but the token of its pod, as on Kubernetes. It listens at its doors when it is ready.
+/// Starts a gateway with only a ServiceAccount token, as on Kubernetes. Its gateway ports are open once it is ready.
 async fn gateway(lab: &Lab, east: &Site, inbound: SocketAddr, admin: SocketAddr) -> Result<Process> {
     let token = lab.path().join("gateway.token");
     std::fs::write(&token, "a token")?;
@@ -101,7 +101,7 @@ async fn gateway(lab: &Lab, east: &Site, inbound: SocketAddr, admin: SocketAddr)
     Ok(gateway)
 }
 
-/// Whom addresses belong to: one to a pod without a proxy, one to an agent.
+/// The address owners: one pod without a proxy, and one agent.
 fn origins(pod: Ipv4Addr, agent: Ipv4Addr) -> wire::Origins {
     let web = wire::Workload { namespace: "shop".to_owned(), service_account: "web".to_owned() };
     let origin = |address: Ipv4Addr, workload| wire::Origin { address: address.octets().to_vec(), workload };
@@ -125,7 +125,7 @@ fn peer(site: &Site, own: bool) -> Result<wire::ProxyItem> {
     Ok(wire::ProxyItem { kind: Some(Kind::Peer(peer)) })
 }
 
-/// `shop/echo` of a cluster, by its gateway, with a door.
+/// The import `shop/echo` through a cluster's gateway, with a gateway port.
 fn import(of: &Site) -> Result<wire::ProxyItem> {
     let gateway = of.gateway_address();
     let account = &of.pod("echo-1")?.spec.account;

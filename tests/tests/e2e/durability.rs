@@ -1,4 +1,4 @@
-//! Power cuts and lost files: what was acknowledged is there, or the server does not start.
+//! Power cuts and lost files: acknowledged writes survive, or the server refuses to start.
 
 use crate::exports::{
     Exported, Stream, again, both_again, further, lost, nothing_is_lost, silence, silence_both, sites,
@@ -11,7 +11,7 @@ use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, in_lab};
 use std::path::{Path, PathBuf};
 
-/// Small, so that a short test sees snapshots, compaction and many segments.
+/// Small limits, so that a short test sees snapshots, compaction and many segments.
 const SMALL: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
 
 fn cut_all(federation: &mut Federation) -> Result<()> {
@@ -19,7 +19,7 @@ fn cut_all(federation: &mut Federation) -> Result<()> {
     federation.servers.iter().try_for_each(|s| power::cut(&s.directory))
 }
 
-/// Three servers whose power fails right after `init` and right after `join`, before they ever ran.
+/// Creates three servers that lose power right after `init` and right after `join`, before their first run.
 async fn three(lab: &Lab, library: &Path) -> Result<Federation> {
     let mut federation = Federation::init(lab, &SMALL, environment(library, Loss::All, None)).await?;
     power::cut(&federation.servers[0].directory).context("after init")?;
@@ -64,9 +64,8 @@ fn power_cuts_of_one_and_of_all_servers_lose_nothing_that_was_acknowledged() {
     });
 }
 
-/// Two of three servers are killed before anything that they wrote is synced, and read it back from the kernel's memory when
-/// they start again. The leader takes it for theirs from then on; so it is on their disks when their power fails, and the
-/// leader is lost.
+/// Two of three servers are killed before their writes are synced, and read them back from the page cache on restart. The
+/// leader then counts those writes as replicated, so they must be on disk when the power fails and the leader is lost.
 #[test]
 fn what_killed_servers_had_not_synced_is_durable_once_they_run_again() {
     in_lab_with("power", "what_killed_servers_had_not_synced", async |lab, library| {
@@ -109,7 +108,7 @@ fn what_killed_servers_had_not_synced_is_durable_once_they_run_again() {
     });
 }
 
-/// Kills these servers one after another, and starts each again; the others go on meanwhile.
+/// Kills and restarts these servers one at a time, while the others keep running.
 async fn start_again(federation: &mut Federation, which: &[usize]) -> Result<()> {
     for at in which {
         federation.kill(*at);
@@ -125,14 +124,14 @@ async fn start_again(federation: &mut Federation, which: &[usize]) -> Result<()>
     Ok(())
 }
 
-/// A server alone, and a cluster that exports.
+/// A single server and an exporting cluster.
 struct Alone {
     federation: Federation,
     exported: Exported,
 }
 
 impl Alone {
-    /// Made in one environment, run in another.
+    /// Initializes the server with one set of environment variables and runs it with another.
     async fn new(lab: &Lab, made: Vec<(String, String)>, run: Vec<(String, String)>) -> Result<Self> {
         let mut federation = Federation::init(lab, &SMALL, made).await?;
         federation.environment = run;
@@ -142,7 +141,7 @@ impl Alone {
         Ok(Alone { federation, exported: (Vec::new(), site) })
     }
 
-    /// Exports so many services more; then the server is killed, and the agent stopped.
+    /// Exports `count` more services, then kills the server and freezes the agent.
     async fn export(mut self, count: usize) -> Result<Self> {
         let streams = [again(self.exported)?];
         further(&streams, count).await?;
@@ -169,7 +168,7 @@ impl Alone {
         Ok(paths)
     }
 
-    /// Starts the server: how many of the acknowledged exports it lost, or why it does not start.
+    /// Starts the server. Returns the number of acknowledged exports that it lost, or the reason why it does not start.
     async fn restart(&mut self) -> Result<Result<usize, String>> {
         match self.federation.start(0).await {
             Ok(()) => Ok(Ok(lost(&self.federation, self.acknowledged()).await?.len())),
@@ -177,7 +176,7 @@ impl Alone {
         }
     }
 
-    /// Starts the server, which has everything; gives what it logged.
+    /// Starts the server and checks that it lost nothing. Returns its log.
     async fn has_everything(&mut self) -> Result<String> {
         let found = self.restart().await?;
         ensure!(found == Ok(0), "of {} exports lost: {found:?}", self.acknowledged().len());
@@ -185,7 +184,7 @@ impl Alone {
     }
 }
 
-/// The kernel may write what was not synced, in any order, or not at all.
+/// The kernel may write unsynced data in any order, or not at all.
 #[test]
 fn whatever_was_written_early_a_power_cut_loses_nothing_that_was_acknowledged() {
     in_lab_with("power", "whatever_was_written_early", async |lab, library| {
@@ -202,7 +201,7 @@ fn whatever_was_written_early_a_power_cut_loses_nothing_that_was_acknowledged() 
     });
 }
 
-/// The same checks notice a disk that lies: they can fail.
+/// The same checks fail on a disk with a broken fsync, which proves that they can fail.
 #[test]
 fn a_disk_that_lies_about_its_syncs_is_seen_to_lose_acknowledged_exports() {
     for lie in [Lie::Sync, Lie::Names] {
@@ -210,22 +209,22 @@ fn a_disk_that_lies_about_its_syncs_is_seen_to_lose_acknowledged_exports() {
             let honest = environment(library, Loss::All, None);
             let liar = environment(library, Loss::All, Some(lie));
             let mut alone = Alone::new(lab, honest.clone(), liar).await?;
-            // Enough for a segment whose name is not synced.
+            // Enough to create a segment whose directory entry is not synced.
             alone = alone.export(20).await?;
             power::cut(alone.directory())?;
             alone.federation.environment = honest;
             let found = alone.restart().await?;
             println!("{lie:?}: of {} exports lost: {found:?}", alone.acknowledged().len());
             ensure!(found != Ok(0), "{lie:?}: the lie was not noticed");
-            // Without syncs nothing of this run is there; without names a part of the log is not.
+            // Without file syncs, this run's data is all lost. Without directory syncs, part of the log is.
             ensure!(lie == Lie::Names || found == Ok(alone.acknowledged().len()), "{found:?}");
             Ok(())
         });
     }
 }
 
-/// The restart image, or the oldest segments of the log, are deleted: the state is made anew from a snapshot file. Where
-/// no snapshot covers what is missing, the server does not start, and says what to do.
+/// If the restart image or the oldest log segments are deleted, the server rebuilds its state from a snapshot file. If no
+/// snapshot covers the gap, it refuses to start and explains the fix.
 #[test]
 fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapshot() {
     in_lab(async |lab| {
@@ -244,7 +243,7 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
             ensure!(started + refused < 12, "{started} started and {refused} refused: never the other");
             alone = alone.export(4).await?;
             let segments = alone.segments()?;
-            // The only segment is no old one.
+            // The only segment is the active one.
             if segments.len() < 2 {
                 alone.has_everything().await?;
             } else if alone.goes_on_without(&segments[0]).await? {
@@ -258,8 +257,8 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
 }
 
 impl Alone {
-    /// Whether the server starts without its oldest segment, as it must if a snapshot covers that; if it refuses, the
-    /// segment is put back. Everything is there in the end.
+    /// Whether the server starts without its oldest segment. It must if a snapshot covers that segment. If it refuses, the
+    /// segment is put back. Either way, no data is lost.
     async fn goes_on_without(&mut self, oldest: &Path) -> Result<bool> {
         let aside = self.directory().join("aside");
         std::fs::rename(oldest, &aside)?;
@@ -273,7 +272,7 @@ impl Alone {
                 Ok(true)
             }
             Err(said) => {
-                // What is left may begin too late, end too early, or be the empty segment that a kill left.
+                // The remaining log may begin too late, end too early, or be the empty segment that a kill left.
                 let whys = [
                     "no undamaged snapshot contains the entries between them",
                     "was committed, but it ends at",
@@ -291,13 +290,13 @@ impl Alone {
     }
 }
 
-/// The environment of a server whose disk is full while a file exists.
+/// The environment variables for a server whose disk is full while the file `flag` exists.
 fn full_while(library: &Path, flag: &Path) -> Vec<(String, String)> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     vec![("LD_PRELOAD".to_owned(), text(library)), ("SEALANE_FULL".to_owned(), text(flag))]
 }
 
-/// Waits until a server says that its disk is full, or does not any more and has a leader.
+/// Waits until a server reports a full disk, or no longer does and has a leader.
 async fn says_full(federation: &Federation, at: usize, full: bool) -> Result<()> {
     let what = if full { "the server says that its disk is full" } else { "the server goes on" };
     wait::until_true(what, PATIENCE, async || {
@@ -309,7 +308,7 @@ async fn says_full(federation: &Federation, at: usize, full: bool) -> Result<()>
     .map(drop)
 }
 
-/// First the restart image is given up. When the log finds no space either, exports wait until there is some.
+/// The server first drops its restart image. If the log has no space either, exports wait until there is some.
 #[test]
 fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     in_lab_with("full", "a_server_whose_disk_is_full_answers", async |lab, library| {
@@ -332,7 +331,7 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     });
 }
 
-/// Of three servers, the leader's disk is full: the others go on without it, and it follows them when there is space.
+/// If the disk of the leader of three servers is full, the others continue without it. It catches up once there is space.
 #[test]
 fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     in_lab_with("full", "a_leader_whose_disk_is_full_is_replaced", async |lab, library| {
@@ -360,7 +359,7 @@ fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     });
 }
 
-/// The disk for logs is full, or whoever read them went away.
+/// The disk for log output is full, or its reader has exited.
 #[test]
 fn a_server_whose_log_lines_can_not_be_written_goes_on() {
     in_lab(async |lab| {

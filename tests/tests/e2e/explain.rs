@@ -1,4 +1,4 @@
-//! What explain says is what the proxies do.
+//! `sealane explain` agrees with the proxies' configuration.
 
 use anyhow::{Context, Result, ensure};
 use sealane_api::{CandidatePath, DecisionOutcome, Explanation};
@@ -10,7 +10,7 @@ use sealane_demo::topology::World;
 use sealane_tests::{PATIENCE, in_lab};
 use std::collections::BTreeSet;
 
-/// One place a connection may go to, in the words that both sides share.
+/// A candidate, in a form that both sides share.
 type Place = (String, String, String, Option<String>, String);
 
 fn explained(explanation: &Explanation) -> BTreeSet<Place> {
@@ -37,8 +37,8 @@ fn configured(config: &inspect::Config, service: &str) -> BTreeSet<Place> {
     config.candidates(service).map(place).collect()
 }
 
-/// For every cluster, every service and every pod's proxy: the chosen candidates of `explain` are those of the proxy, at
-/// the same revision. Gives how many pairs have candidates at all.
+/// Checks for every cluster, service and proxy that the candidates chosen by `explain` match the proxy's, at the same
+/// revision. Returns the number of pairs that have candidates.
 async fn agree(world: &World) -> Result<usize> {
     let mut compared = 0;
     let client = world.federation.client()?;

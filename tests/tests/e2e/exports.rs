@@ -1,4 +1,4 @@
-//! Streams of exports, and what became of those that were acknowledged.
+//! Helpers that export services continuously and check that acknowledged exports survive.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use rustix::process::Signal;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// A stream of exports from one cluster: each is written, and noted once its cluster was told that it is accepted.
+/// A stream of exports from one cluster. Each is recorded once the cluster sees it accepted.
 pub(crate) struct Stream {
     acknowledged: Arc<Mutex<Vec<String>>>,
     stop: oneshot::Sender<()>,
@@ -19,7 +19,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Starts one after those exports.
+    /// Starts a stream that continues after the given exports.
     pub(crate) fn start(site: Site, acknowledged: Vec<String>) -> Self {
         let acknowledged = Arc::new(Mutex::new(acknowledged));
         let noted = Arc::clone(&acknowledged);
@@ -34,12 +34,12 @@ impl Stream {
         Stream { acknowledged, stop, task }
     }
 
-    /// How many exports were acknowledged.
+    /// The number of acknowledged exports.
     pub(crate) fn count(&self) -> usize {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Ends the stream; what was acknowledged until then, and the cluster.
+    /// Stops the stream of exports, and returns the acknowledged ones and the cluster.
     pub(crate) async fn stop(self) -> Result<(Vec<String>, Site)> {
         let stopped = self.stop.send(()).is_ok();
         let site = self.task.await.context("the stream broke")??;
@@ -56,7 +56,7 @@ async fn export_all(site: &Site, acknowledged: &Mutex<Vec<String>>) -> Result<()
         site.serve("shop", &name, 80)?;
         site.export("shop", &name)?;
         let out = site.out();
-        // Not bound to a thread: polled by hand.
+        // Poll manually, because this future must be `Send`.
         let start = Instant::now();
         while !inspect::is_exported(&out, "shop", &name)? {
             ensure!(start.elapsed() < PATIENCE, "{name} was not acknowledged within {PATIENCE:?}");
@@ -66,27 +66,27 @@ async fn export_all(site: &Site, acknowledged: &Mutex<Vec<String>>) -> Result<()
     }
 }
 
-/// What a cluster was told is accepted.
+/// A cluster with its acknowledged exports.
 pub(crate) type Exported = (Vec<String>, Site);
 
-/// Ends a stream, and stops its agent: one that went on would bring its whole catalog again, and heal what was lost.
+/// Stops a stream and freezes its agent, which would otherwise resync its catalog and hide any loss.
 pub(crate) async fn silence(stream: Stream) -> Result<Exported> {
     let (acknowledged, site) = stream.stop().await?;
     agent(&site, Signal::STOP)?;
     Ok((acknowledged, site))
 }
 
-/// Ends both streams and stops both agents.
+/// Stops both export streams and both agents.
 pub(crate) async fn silence_both([first, second]: [Stream; 2]) -> Result<[Exported; 2]> {
     Ok([silence(first).await?, silence(second).await?])
 }
 
-/// Lets both agents go on, and the streams with them.
+/// Resumes both agents and their streams.
 pub(crate) fn both_again([first, second]: [Exported; 2]) -> Result<[Stream; 2]> {
     Ok([again(first)?, again(second)?])
 }
 
-/// The servers that run have everything that silent clusters were told is accepted. Says how much that is.
+/// Checks that the running servers have all acknowledged exports of the frozen clusters. Returns their number.
 pub(crate) async fn nothing_is_lost(federation: &Federation, exported: &[Exported; 2]) -> Result<usize> {
     let acknowledged: Vec<String> = exported.iter().flat_map(|(services, _)| services.clone()).collect();
     let lost = lost(federation, &acknowledged).await?;
@@ -95,7 +95,7 @@ pub(crate) async fn nothing_is_lost(federation: &Federation, exported: &[Exporte
     Ok(acknowledged.len())
 }
 
-/// Lets the agent go on, and the stream with it.
+/// Resumes the agent and its stream.
 pub(crate) fn again((acknowledged, site): Exported) -> Result<Stream> {
     agent(&site, Signal::CONT)?;
     Ok(Stream::start(site, acknowledged))
@@ -105,7 +105,7 @@ fn agent(site: &Site, signal: Signal) -> Result<()> {
     site.agent.as_ref().context("no agent")?.signal(signal)
 }
 
-/// Waits until each stream has got further.
+/// Waits until each stream has this many more acknowledged exports.
 pub(crate) async fn further(streams: &[Stream], by: usize) -> Result<Duration> {
     let before: Vec<usize> = streams.iter().map(|s| s.count()).collect();
     wait::until_true("every stream goes on", PATIENCE, async || {
@@ -114,22 +114,22 @@ pub(crate) async fn further(streams: &[Stream], by: usize) -> Result<Duration> {
     .await
 }
 
-/// Two clusters.
+/// Enrolls two clusters.
 pub(crate) async fn sites(federation: &Federation, lab: &Lab) -> Result<(Site, Site)> {
     let site = |spec| Site::enrol(federation, lab, spec);
     tokio::try_join!(site(SiteSpec::new("east", 1)), site(SiteSpec::new("west", 3)))
 }
 
-/// Which of these services a server does not know.
+/// Returns the services that a server does not know.
 async fn lacks(client: &StatusClient, services: &[String]) -> Result<Vec<String>> {
     let known = client.services().await?.services;
     let known: BTreeSet<String> = known.iter().map(|s| format!("{}/{}", s.namespace, s.name)).collect();
     Ok(services.iter().filter(|s| !known.contains(*s)).cloned().collect())
 }
 
-/// What the servers that run have lost of these: as each says after it has asked the leader, at its first answer.
+/// The services that any running server lacks, by its first answer after consulting the leader.
 ///
-/// Whoever asks sees to it that no agent runs: one that comes back brings its whole catalog again, and heals a loss.
+/// No agent may be running, because a reconnecting agent resyncs its catalog and hides a loss.
 pub(crate) async fn lost(federation: &Federation, services: &[String]) -> Result<BTreeSet<String>> {
     let mut lost = BTreeSet::new();
     for (at, server) in federation.servers.iter().enumerate().filter(|(_, s)| s.process.is_some()) {

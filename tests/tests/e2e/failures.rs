@@ -1,7 +1,7 @@
-//! Twenty-two ordinary failures, and what people are told of each: which part fails, and why.
+//! Twenty-two ordinary failures, and whether each is reported with the failing part and its cause.
 //!
-//! They happen in one federation. First all that concern one application, manifest, certificate or clock, at the same time; then,
-//! one after the other, those that cut off a gateway, a cluster or a server.
+//! All happen in one federation. Failures of one application, manifest, certificate or clock come first, concurrently. Those
+//! that cut off a gateway, cluster or server follow one at a time.
 
 #[path = "failures/shown.rs"]
 mod shown;
@@ -29,9 +29,9 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
             skip("status_names_the_part_and_the_cause_of_every_ordinary_failure", shim::NO_COMPILER);
             return Ok(());
         };
-        // It waits until all is well, and ends with an error if it is not.
+        // Waits until there are no errors, and fails otherwise.
         world.federation.sealane(&["status", "--wait", "25s", "--fail-on", "error"]).await?;
-        // From now on it cannot renew its certificate.
+        // Freeze the sidecar, so that it cannot renew its certificate.
         world.west.pod("old-1")?.sidecar.as_ref().context("no sidecar")?.signal(Signal::STOP)?;
         administrators_context_ends_soon(&world).await?;
         administrators_context_ended(&world).await?;
@@ -46,7 +46,7 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
     });
 }
 
-/// For a moment, the context has a certificate that lasts only ten more days.
+/// Temporarily gives the admin context a certificate with ten days left.
 async fn administrators_context_ends_soon(world: &World) -> Result<()> {
     let federation = &world.federation;
     let issuer = Pki::load(&federation.servers[0].directory, ServerId(federation.id_of(0).await?))?.issuer;
@@ -61,7 +61,7 @@ async fn administrators_context_ends_soon(world: &World) -> Result<()> {
     Ok(std::fs::write(&file, former)?)
 }
 
-/// The command itself says so, because no server would listen to it any more.
+/// The CLI reports this itself, because no server would accept the certificate.
 async fn administrators_context_ended(world: &World) -> Result<()> {
     let later = world::clock(&world.clock, "SEALANE_CLOCK_SHIFT", 91 * 24 * 3600);
     let context = world.federation.context.to_string_lossy().into_owned();
@@ -137,7 +137,7 @@ async fn clusters(world: &mut World) -> Result<()> {
     world.north.start_gateway().await?;
     world.is_over(Code::ClusterGone, north).await?;
     world.is_over(Code::AgentSilent, north).await?;
-    // Two of three at once.
+    // Two of the three clusters fail at once.
     world.north.kill_all();
     world.west.kill_all();
     world.shown_everywhere(Code::MostClustersSilent, "federation", "2 of 3 clusters").await
@@ -145,14 +145,14 @@ async fn clusters(world: &mut World) -> Result<()> {
 
 async fn servers(world: &mut World) -> Result<()> {
     let frozen = world.server(World::AHEAD).await?;
-    // The others go on, and the command does not wait for it.
+    // The other servers continue, and the command does not wait for the frozen one.
     world.federation.servers[World::AHEAD].process.as_ref().context("no server")?.signal(Signal::STOP)?;
     world.shown_everywhere(Code::ServerUnreachable, &frozen, "does not answer").await?;
     world.federation.kill(World::FULL);
     world.shown_everywhere(Code::NoMajority, "federation", "there is no leader").await
 }
 
-/// A path, as a variable has it.
+/// A path as a string, for an environment variable.
 fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -1,4 +1,4 @@
-//! A network that only an HTTP proxy leads out of.
+//! Tests in a network whose only egress is an HTTP proxy.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Lab, SiteSpec, inspect, wait};
@@ -7,8 +7,8 @@ use sealane_tests::tunnels::Tunnels;
 use sealane_tests::{PATIENCE, Pair, in_lab};
 use std::path::PathBuf;
 
-/// An agent joins, exports and imports through the proxy, and an administrator's commands go there too. Nothing else does: neither
-/// the traffic of its proxies, nor what `NO_PROXY` excepts. Where the proxy refuses, people are told which one.
+/// An agent joins, exports and imports through the proxy, and admin commands use it too. Data path traffic and `NO_PROXY`
+/// targets do not. If the proxy refuses, the error names it.
 #[test]
 fn the_federation_is_reached_through_an_http_proxy() {
     in_lab(async |lab| {
@@ -72,7 +72,7 @@ fn the_federation_is_reached_through_an_http_proxy() {
     });
 }
 
-/// A proxy to which TLS is spoken, and the file with its authority.
+/// Starts an HTTPS forward proxy, and returns it with its CA file.
 async fn secured(lab: &Lab) -> Result<(Tunnels, PathBuf)> {
     let address = lab.socket(13, 2, 3129);
     let pki = Pki::create(&lab.path().join("proxy-pki"))?;

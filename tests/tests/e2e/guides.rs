@@ -1,5 +1,5 @@
-//! The commands in the documentation. The program must understand those of `sealane`; and what needs nothing but this machine
-//! is run, as people run it, in one shell and from page to page.
+//! Tests the documentation's commands. Every `sealane` command must parse. Commands that need only this machine are run as a
+//! user would, in one shell across pages.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -13,13 +13,14 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long all pages together may take.
+/// The timeout for running all documentation pages.
 const LIMIT: Duration = Duration::from_secs(420);
-/// What needs more than this machine: other programs, a cluster, a browser, or names that only a configured system resolves.
+/// Words that mark a command as needing more than this machine: other programs, a cluster, a browser, or system DNS
+/// configuration.
 const ELSEWHERE: [&str; 11] =
     ["cargo", "kubectl", "helm", "context", "sudo", "subctl", "ui", "dig", "getent", "clusterset", "example"];
-/// The pages that go on with the federation of by-hand.md, in this order. Each has what its reader would have done before it, and
-/// what shows that it has worked.
+/// The pages that continue with the federation of by-hand.md, in order. Each has its setup commands and its verification
+/// commands.
 const FURTHER: [(&str, &[&str], &[&str]); 9] = [
     ("check.md", &[], &[]),
     ("what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
@@ -36,11 +37,11 @@ const FURTHER: [(&str, &[&str], &[&str]); 9] = [
     ),
 ];
 const LOSE_SERVERS: &str = "kill $servers; wait $servers; servers=";
-/// What the reader of these pages writes in the place of their names.
+/// The values that a reader substitutes for the pages' placeholders.
 const NAMES: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example.org", "127.20.0.1")];
-/// The page whose commands are all meant to go through an HTTP proxy.
+/// The page whose commands must all go through an HTTP proxy.
 const BY_PROXY: &str = "http-proxy.md";
-/// The exit code where a network of its own can not be had.
+/// The exit code if a network namespace is unavailable.
 const NOT_HERE: i32 = 77;
 
 /// Every page of the documentation.
@@ -64,7 +65,7 @@ fn page(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("can not read {}", path.display()))
 }
 
-/// The arguments of `sealane` in a command: also where sudo, or kubectl in a pod, runs it.
+/// Extracts the arguments of `sealane` from a command, also if it runs under sudo or in a pod through kubectl.
 fn own(words: &[String]) -> Option<&[String]> {
     let is_own = |word: &String| word.rsplit('/').next() == Some("sealane");
     let at = (0..words.len()).rev().find(|at| {
@@ -94,7 +95,7 @@ fn the_program_understands_every_command_of_the_documentation() -> Result<()> {
     Ok(())
 }
 
-/// A page of the folder `docs`, or the section of one that follows a `#`.
+/// Reads a page from `docs`, or only the section that is named after a `#`.
 fn guide(name: &str) -> Result<String> {
     let Some((file, heading)) = name.split_once('#') else { return page(&root().join("docs").join(name)) };
     let text = guide(file)?;
@@ -102,7 +103,7 @@ fn guide(name: &str) -> Result<String> {
     section.map(str::to_owned).with_context(|| format!("there is no {name}"))
 }
 
-/// The commands of a text that need nothing but this machine.
+/// The commands in a text that need only this machine.
 fn here(text: &str) -> Vec<Entry> {
     let mut all = entries(&NAMES.iter().fold(text.to_owned(), |text, (name, own)| text.replace(name, own)));
     all.retain(|entry| {
@@ -116,7 +117,7 @@ fn is_server(command: &str) -> bool {
     command.starts_with("sealane federation run")
 }
 
-/// The federation that people start by hand, which another cluster joins and leaves, and all that further pages do with it.
+/// The commands of by-hand.md, where another cluster joins and leaves, followed by those of the later pages.
 fn by_hand() -> Result<Vec<Entry>> {
     let text = guide("by-hand.md")?;
     let (begin, end) = text.split_once("\n## 6.").context("by-hand.md has no last step")?;
@@ -126,7 +127,7 @@ fn by_hand() -> Result<Vec<Entry>> {
     for (name, before, after) in FURTHER {
         let own = here(&guide(name)?);
         ensure!(!own.is_empty(), "nothing of {name} can run here");
-        // What these pages print is from other federations.
+        // These pages show output from other federations.
         let own = own.iter().map(|entry| entry.text.as_str());
         let texts = before.iter().copied().chain(own).chain(after.iter().copied());
         all.extend(texts.map(|text| Entry { text: text.to_owned(), prints: Vec::new() }));
@@ -141,7 +142,7 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     let is_left_out = |entry: &Entry| {
         entry.text.starts_with("sealane ") && run.iter().all(|other| other.text != entry.text)
     };
-    // Those of `docs/kubernetes` run in the lab: see tests/kind/pages.sh.
+    // The pages in `docs/kubernetes` run in the kind lab: see tests/kind/pages.sh.
     let is_guide = |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(BY_PROXY);
     for path in pages()?.into_iter().filter(is_guide) {
         let left: Vec<Entry> = here(&page(&path)?).into_iter().filter(is_left_out).collect();
@@ -150,7 +151,7 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     Ok(())
 }
 
-/// An identity without the repository is that of anybody's release.
+/// A signer identity without the repository would match any project's release.
 #[test]
 fn the_signature_of_a_release_is_checked_for_this_repository() -> Result<()> {
     let workflow = ".github/workflows/release.yml";
@@ -161,7 +162,7 @@ fn the_signature_of_a_release_is_checked_for_this_repository() -> Result<()> {
     Ok(())
 }
 
-/// A script that does what people do: they try again what came too early.
+/// Builds a script that retries commands that ran too early, as a user would.
 fn script(all: &[Entry]) -> String {
     let mut script = format!(
         r#"ip link set lo up || exit {NOT_HERE}
@@ -173,9 +174,9 @@ try() {{
 "#
     );
     for Entry { text, .. } in all {
-        // Who waits for a process that was ended is told so by an exit code.
+        // `wait` returns a failure code for a killed process.
         let how = if text.contains("wait") { "eval" } else { "try" };
-        // Where a page leaves a server in the foreground, people go on in another shell.
+        // Run servers in the background, where a user would open another shell.
         let text = if is_server(text) {
             format!("{} & servers=\"$servers $!\"", text.trim_end_matches('&'))
         } else {
@@ -199,7 +200,7 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
         let home = tempfile::tempdir()?;
         std::os::unix::fs::symlink(binary::path()?, home.path().join("sealane"))?;
         let path = std::env::var("PATH").unwrap_or_default();
-        // In a network of their own, the guides' addresses are free. When the shell ends, everything that it started does.
+        // In a private network namespace the guides' addresses are free. Everything that the shell started ends with it.
         let mut command = Command::new("unshare");
         command.args(["-rn", "--pid", "--fork", "--kill-child", "bash", "-c", &script(&all)]);
         command.env("HOME", home.path()).env("PATH", format!("{}:{path}", home.path().display()));
@@ -212,7 +213,7 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
         let output =
             timeout(LIMIT, command.output()).await.context("the guides do not come to their end")??;
         let said = String::from_utf8_lossy(&output.stderr);
-        // 1 is unshare's own, where the kernel refuses.
+        // unshare exits with 1 if the kernel refuses the namespace.
         if matches!(output.status.code(), Some(1 | NOT_HERE)) {
             let reason = format!("needs unshare and ip, and the right to use them: {said}");
             skip("the_guides_for_one_machine_work_from_the_first_command_to_the_last", &reason);

@@ -1,5 +1,5 @@
-//! Strangers at every port: they are rejected, and everybody else is served meanwhile. What thousands of them cost is in
-//! `alone/crowds.rs`.
+//! Misbehaving unauthenticated clients are rejected at every port, while other clients are served. The flood tests are under
+//! `alone`.
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
@@ -10,10 +10,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// How long a stranger is borne: a little more than any time-out for a handshake.
+/// The time within which a misbehaving client must be dropped: slightly more than any handshake timeout.
 const BORNE: Duration = Duration::from_secs(12);
 
-/// A port that strangers can reach, and the process behind it.
+/// A port that unauthenticated clients can reach, and its process.
 pub(crate) struct Port<'a> {
     pub(crate) name: &'static str,
     pub(crate) address: SocketAddr,
@@ -36,8 +36,8 @@ pub(crate) fn ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
     ])
 }
 
-/// The plain ports for scrapers and probes, which an operator keeps on loopback. Not here: a sidecar's outbound port,
-/// whose every byte is its application's.
+/// The plaintext metrics and probe ports, which operators keep on loopback. Excludes a sidecar's outbound port, where every
+/// byte is application data.
 pub(crate) fn plain_ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
     let server = &pair.federation.servers[0];
     let running = server.process.as_ref().context("no server")?;
@@ -50,12 +50,13 @@ pub(crate) fn plain_ports(pair: &Pair) -> Result<Vec<Port<'_>>> {
     ])
 }
 
-/// Where strangers come from. Each flood has an address of its own: the ports of those that ended are not free at once.
+/// The source address of a misbehaving client. Each flood gets its own, because the ports of closed connections are not free
+/// at once.
 pub(crate) fn stranger(lab: &Lab, one: u8) -> IpAddr {
     lab.address(12, 66 + one).into()
 }
 
-/// Bytes that no protocol here begins with, that begin like TLS, and that lie about their length.
+/// Invalid inputs: bytes that match no protocol, bytes that start like TLS, and records with a false length.
 fn garbage() -> Result<Vec<Vec<u8>>> {
     let random = sealane_trust::random::<2048>()?;
     Ok(vec![
@@ -63,14 +64,15 @@ fn garbage() -> Result<Vec<Vec<u8>>> {
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         random.to_vec(),
         vec![0u8; 4096],
-        // A handshake record that promises 16 KiB of ClientHello, and a ClientHello that promises 16 MiB.
+        // A handshake record that declares 16 KiB, with a ClientHello that declares 16 MiB.
         [&[22, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..], &random].concat(),
         [22, 3, 1, 0, 0].repeat(400),
         vec![21, 3, 3, 0, 2, 1, 0],
     ])
 }
 
-/// A port ends the connection of whoever says one of these things, after at most so many bytes, and of whoever speaks slowly.
+/// Checks that a port closes connections that send garbage, after at most `max_bytes` of response, and those that send too
+/// slowly.
 async fn is_rejected(
     source: IpAddr,
     port: Port<'_>,
@@ -83,7 +85,7 @@ async fn is_rejected(
         let is_good = matches!(ending, Ending::Ended(said) if said <= most);
         ensure!(is_good, "{}: {shown:?}: {ending:?}", port.name);
     }
-    // The head of a ClientHello, a byte a second.
+    // The start of a ClientHello, sent at one byte per second.
     let hello = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
     let borne = flood::drip(source, port.address, &hello, BORNE).await;
     borne.map(drop).with_context(|| format!("{} bears a stranger who speaks slowly", port.name))
@@ -95,9 +97,9 @@ fn garbage_and_slow_talk_is_rejected_at_every_port() {
         let mut pair = Pair::new(lab, 1).await?;
         let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         let source = stranger(lab, 0);
-        // Most of it is waiting for a port's time-outs, so all ports have their stranger at the same time.
+        // Test all ports concurrently, because most of the time is spent waiting for timeouts.
         let encrypted = ports(&pair)?.into_iter().map(|port| is_rejected(source, port, garbage(), 64));
-        // To a port that speaks plain HTTP, the first two are no garbage.
+        // The first two samples are valid for a plain HTTP port.
         let for_http = || garbage().map(|mut all| all.split_off(2));
         let plain = plain_ports(&pair)?.into_iter().map(|port| is_rejected(source, port, for_http(), 512));
         try_join_all(encrypted.chain(plain)).await?;
@@ -108,7 +110,7 @@ fn garbage_and_slow_talk_is_rejected_at_every_port() {
     });
 }
 
-/// Who begins a handshake well and stops in the middle of a record is let go, also behind a gateway.
+/// A client that stalls in the middle of a TLS record is dropped, also behind a gateway.
 #[test]
 fn half_a_record_and_then_nothing_is_not_borne_by_any_proxy() {
     in_lab(async |lab| {
@@ -125,7 +127,7 @@ fn half_a_record_and_then_nothing_is_not_borne_by_any_proxy() {
     });
 }
 
-/// The proxy connects to its application before a caller has proved who it is, but for a few callers only.
+/// The proxy connects to its application before the caller has authenticated, but only for a few callers.
 #[test]
 fn strangers_reach_an_application_a_few_times_and_no_more() {
     in_lab(async |lab| {

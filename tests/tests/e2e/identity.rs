@@ -1,4 +1,4 @@
-//! Who is taken for whom: tokens, certificates, names, and whoever stands in another's place.
+//! Authentication tests: tokens, certificates, server names and impersonation.
 
 #[path = "identity/catalog.rs"]
 mod catalog;

@@ -1,12 +1,11 @@
-//! Mistakes in single items: what stands beside them is exported all the same, and whoever owns the object is told wherever they
-//! look.
+//! An invalid field does not block the rest of an export, and its error appears in every interface that the owner uses.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Site, SiteSpec, wait};
 use sealane_tests::{PATIENCE, in_lab};
 use std::collections::BTreeSet;
 
-/// One address of three is none, as are a port, a label and a zone; one document has a letter of another encoding.
+/// One of three addresses is invalid, as are a port, a label and a zone. One document has a character in another encoding.
 const LEDGER: &str = "\
 apiVersion: v1
 kind: Namespace
@@ -85,7 +84,7 @@ fn a_bad_item_takes_no_other_with_it_and_is_told_wherever_its_owner_looks() {
             .find_map(|decision| decision.spiffe_id.as_deref());
         ensure!(identity.is_some_and(|id| id.ends_with("/ns/store/sa/ledger")), "{identity:?}");
 
-        // In the condition there is room for all of it, elsewhere for the first.
+        // The condition lists all errors. Other interfaces show only the first.
         let wrong = ["endpoints[1].addresses[0]", "spec.ports[1]", "spec.selector", "endpoints[0].hostname"];
         let export = west.out().join("serviceexports/legacy.ledger.yaml");
         wait::until_true("the export's condition tells all", PATIENCE, async || {

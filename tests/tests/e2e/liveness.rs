@@ -1,4 +1,4 @@
-//! Who is withdrawn, and who is not.
+//! Which failures withdraw a cluster and which do not.
 
 #[path = "liveness/database.rs"]
 mod database;
@@ -58,7 +58,7 @@ async fn export_both(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// What explain says of the dead cluster: the verdict, and who bore witness.
+/// Checks what `explain` reports about the dead cluster: its standing and the witnesses.
 async fn evidence(world: &World) -> Result<()> {
     let explained = world.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.iter().find(|e| e.cluster == "west");
@@ -86,7 +86,7 @@ async fn comes_back(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// Runs the test below where the kernel's packet filter is its own.
+/// Runs the test below in a network namespace where it controls nftables.
 #[test]
 fn packets_that_are_dropped_withdraw_a_cluster_only_when_its_witnesses_say_so() {
     beside_others(async || {
@@ -95,9 +95,9 @@ fn packets_that_are_dropped_withdraw_a_cluster_only_when_its_witnesses_say_so() 
     });
 }
 
-/// West's agent is cut from the servers, and east from west; edge still reaches west. One witness against the other is a
-/// tie, so nothing is withdrawn; east avoids west by itself, and edge does not. Then edge is cut off too, and a third
-/// witness that lies for west does not keep it.
+/// West's agent is cut off from the servers, and east from west, while edge still reaches west. The witnesses tie, so
+/// nothing is withdrawn: east avoids west by itself and edge does not. Then edge is cut off too, and a third witness that
+/// falsely reports west as up cannot prevent the withdrawal.
 #[test]
 #[ignore = "only inside the namespace that the test above makes"]
 fn inside_the_namespace() {
@@ -131,7 +131,7 @@ fn inside_the_namespace() {
         loss.over()?;
         trio.answered().await?;
 
-        // All of it at one moment.
+        // Cut everything at once.
         let cut = Instant::now();
         loss.on(trio.to_servers.iter().chain([&trio.east_to_west, &trio.edge_to_west]))?;
         let took = trio.is_withdrawn(0, cut).await?;
@@ -142,7 +142,7 @@ fn inside_the_namespace() {
     });
 }
 
-/// Who speaks of west, and what they say.
+/// Checks the witnesses of west and their reports.
 async fn witnesses(trio: &Trio, expected: [(&str, WitnessSays); 3]) -> Result<()> {
     let explained = trio.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.into_iter().find(|e| e.cluster == "west").context("no export")?;
@@ -151,7 +151,7 @@ async fn witnesses(trio: &Trio, expected: [(&str, WitnessSays); 3]) -> Result<()
     Ok(())
 }
 
-/// SIGSTOP to everything of west; while it stands still its exports change. SIGCONT brings it back as it is now.
+/// Freezes all of west and changes its exports meanwhile. After SIGCONT it must publish the current ones.
 async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
     trio.west.signal(Signal::STOP)?;
     let stopped = Instant::now();
@@ -163,7 +163,7 @@ async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
     trio.west.signal(Signal::CONT)?;
     trio.answered().await?;
     let client = trio.federation.client()?;
-    // Whatever it had in hand when it was stopped: once its exports are those of now, they stay so.
+    // Whatever was in flight at the freeze, the exports must not revert once they are current.
     let (continued, mut settled) = (Instant::now(), None);
     while settled.is_none_or(|at: Instant| at.elapsed() < TTL) {
         let services = client.services().await?.services;
@@ -180,8 +180,8 @@ async fn stopped_and_continued(trio: &mut Trio) -> Result<()> {
     Ok(())
 }
 
-/// The leader stands still, so another leads, which grants every lease a full TTL; then all agents stand still, and the
-/// servers suspect themselves. Nothing is withdrawn by either. Then west dies indeed.
+/// The leader freezes, and its successor grants every lease a full TTL. Then all agents freeze, and the servers suspect
+/// themselves. Neither withdraws anything. Finally west really dies.
 #[test]
 fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
     in_lab_with("route", "a_stopped_leader", async |lab, library| {
@@ -222,12 +222,12 @@ async fn all_fall_silent(trio: &Trio, server: usize) -> Result<()> {
         Ok(!client.status().await?.suspected_self && clusters.iter().all(is_synced))
     })
     .await?;
-    // Witnesses bear witness again, or west's death would be nobody's to tell.
+    // Wait until the witnesses report again, or none could confirm west's death.
     trio.answered().await
 }
 
-/// An agent is stopped, another one takes its place under the same identity and changes the exports; then the first one
-/// goes on, with a change of its own in hand. It is shut out, and writes nothing.
+/// An agent is frozen, and another with the same identity takes over and changes the exports. The first then resumes with a
+/// pending change. It is fenced and writes nothing.
 #[test]
 fn an_agent_that_was_fenced_while_it_stood_still_writes_nothing() {
     in_lab(async |lab| {
@@ -275,8 +275,7 @@ async fn exported(pair: &Pair, names: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Another agent of the same cluster, from a copy of its state: it exports `newer`, and `old` no
-/// more.
+/// Starts a second agent of the same cluster from a copy of its state. It exports `newer` instead of `old`.
 async fn take_over(lab: &Lab, site: &Site) -> Result<Process> {
     let root = lab.directory("second")?;
     for (from, to) in [(site.state(), "state"), (site.root().join("manifests"), "manifests")] {

@@ -1,4 +1,4 @@
-//! Clusters and servers that leave, and servers that are rebuilt.
+//! Tests of removing clusters and servers, and of rebuilding servers.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -13,7 +13,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use tonic::Code;
 
-/// A cluster is removed while requests go to it: they end, everybody else's go on, and it can not come back by itself.
+/// A cluster is removed under traffic. Its requests end, others continue, and it cannot rejoin by itself.
 #[test]
 fn a_cluster_is_removed_under_traffic() {
     in_lab(async |lab| {
@@ -50,7 +50,7 @@ fn a_cluster_is_removed_under_traffic() {
     });
 }
 
-/// Neither the removed cluster's workloads nor its agent are let in again.
+/// Checks that neither the removed cluster's workloads nor its agent are accepted again.
 async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
     let east = Caller::enrol(&pair.east, "shop", "client").await?.bundle;
     let inbound = pair.east.pod("cart-1")?.inbound();
@@ -71,7 +71,7 @@ async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
         Ok(answer.status == 503 && status["removed"].as_str().is_some_and(|s| s.contains("west was removed")))
     })
     .await?;
-    // It starts again from its last view, and stays outside.
+    // It restarts from its last view, and is still rejected.
     pair.west.kill_agent();
     let again = tokio::time::timeout(TTL, pair.west.start_agent()).await;
     ensure!(!matches!(again, Ok(Ok(()))), "the agent of a removed cluster says that it is ready");
@@ -86,7 +86,7 @@ async fn stays_out(pair: &mut Pair, caller: &Caller) -> Result<()> {
     Ok(())
 }
 
-/// A server that runs is taken out: the command says what becomes of it, and that becomes of it, also when it is started again.
+/// A running server is removed. It ends as the command announces, also after a restart.
 #[test]
 fn a_server_that_runs_is_taken_out_and_ends() {
     in_lab(async |lab| {
@@ -104,7 +104,7 @@ fn a_server_that_runs_is_taken_out_and_ends() {
             Ok(ended)
         })
         .await?;
-        // Whether it says that it is ready before it asks is a matter of luck.
+        // Whether it reports ready first is a race.
         let _ready_or_not = federation.start(at).await;
         wait::until_true("it ends again", PATIENCE, async || {
             let process = federation.servers[at].process.as_mut().context("it was not started")?;
@@ -115,7 +115,7 @@ fn a_server_that_runs_is_taken_out_and_ends() {
     });
 }
 
-/// The order after a restore: clusters join one server, two more are added, and the first is lost.
+/// The sequence after a restore: clusters join one server, two more servers are added, and the first is lost.
 #[test]
 fn agents_and_contexts_learn_of_added_servers() {
     in_lab(async |lab| {
@@ -146,7 +146,7 @@ fn agents_and_contexts_learn_of_added_servers() {
         let learned = std::fs::read_to_string(&file)?;
         ensure!(learned.contains(&forward.to_string()) && learned.contains(&third), "{learned}");
 
-        // A context of an earlier version, which still names a former server.
+        // A context from an earlier version, which still lists a removed server.
         let mut outdated: serde_json::Value = serde_json::from_str(&founding)?;
         outdated.as_object_mut().context("no object")?.remove("members");
         let former = lab.socket(0, 98, 7444).to_string();
@@ -170,7 +170,7 @@ fn agents_and_contexts_learn_of_added_servers() {
     });
 }
 
-/// A server writes to the log. Every command moves the time, also one that is refused.
+/// Makes a server write to the log. Every command advances the federation's time, even a refused one.
 async fn moves_the_time(federation: &Federation, at: usize) -> Result<()> {
     let mut context = Context::load(&federation.context)?;
     context.keep_only(&federation.servers[at].grpc.to_string())?;
@@ -180,7 +180,7 @@ async fn moves_the_time(federation: &Federation, at: usize) -> Result<()> {
     Ok(())
 }
 
-/// A server joins by a token that was made some time ago.
+/// Joins a server with a token that was created some time ago.
 async fn joins(lab: &Lab, token: &str) -> Result<()> {
     let directory = lab.path().join("late").to_string_lossy().into_owned();
     let join = ["federation", "join", "--dir", &directory, "--token-file", token];
@@ -188,7 +188,7 @@ async fn joins(lab: &Lab, token: &str) -> Result<()> {
     lab.launcher().run(&[&join[..], &addresses].concat()).await.map(drop)
 }
 
-/// All servers were off, and the first that comes back has a clock that is a day ahead.
+/// All servers were down, and the first one to restart has a clock that is a day ahead.
 #[test]
 fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
     in_lab_with("clock", "a_clock_that_is_ahead_from_the_start", async |lab, library| {
@@ -208,8 +208,8 @@ fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
     });
 }
 
-/// The clock of a running server is set a day ahead, and it writes to the log. The federation's time is that of most
-/// servers, so join tokens of an hour are made and used as before, also at that server.
+/// A running server's clock jumps a day ahead, and it writes to the log. The federation's time follows the majority of
+/// servers, so one-hour join tokens still work, also at that server.
 #[test]
 fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
     in_lab_with("clock", "a_clock_that_is_a_day_ahead", async |lab, library| {
@@ -227,7 +227,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
         moves_the_time(&federation, wrong).await?;
         Site::enrol(&federation, lab, SiteSpec::new("east", 1)).await?;
         joins(lab, &open).await?;
-        // The servers compare their clocks from time to time.
+        // The servers compare their clocks periodically.
         wait::until_true("the server says how wrong its clock is", PATIENCE, async || {
             let warnings = federation.client_of(wrong)?.status().await?.warnings;
             Ok(warnings.iter().any(|w| w.contains("s ahead of the clocks of most servers")))
@@ -237,7 +237,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
     });
 }
 
-/// A used token opens nothing.
+/// A used token is rejected.
 #[test]
 fn a_token_is_used_once() {
     in_lab(async |lab| {
@@ -250,7 +250,7 @@ fn a_token_is_used_once() {
     });
 }
 
-/// A new token on the old directory is not used up: the agent ends and says what to do.
+/// A new token is not consumed with the old directory: the agent exits and says what to do.
 async fn new_token_does_not_help(pair: &mut Pair) -> Result<()> {
     pair.west.kill_agent();
     let token = pair.west.state().with_file_name("new.token");

@@ -1,11 +1,11 @@
-//! What people read when something is in their way: which address or file, why, and no words of a library.
+//! Error messages name the address or file and the cause, without library jargon.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab};
 use sealane_tests::in_lab;
 use std::path::Path;
 
-/// What the libraries and the system say, and nobody else understands.
+/// Library and OS phrases that must not reach users.
 const OF_LIBRARIES: [&str; 8] = [
     "os error",
     "client error",
@@ -17,7 +17,7 @@ const OF_LIBRARIES: [&str; 8] = [
     "verification time",
 ];
 
-/// A command fails, and says this and nothing of a library.
+/// Checks that a command fails with these texts and without library jargon.
 async fn told(lab: &Lab, arguments: &[&str], expected: &[&str]) -> Result<()> {
     let output = lab.launcher().output(arguments).await?;
     let said = String::from_utf8_lossy(&output.stderr);
@@ -30,7 +30,7 @@ async fn told(lab: &Lab, arguments: &[&str], expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A copy of the administrator's context in which some text stands for another.
+/// A copy of the admin context with some text replaced.
 fn changed(lab: &Lab, federation: &Federation, name: &str, changes: &[(String, String)]) -> Result<String> {
     let copy = lab.directory(name)?;
     for entry in std::fs::read_dir(&federation.context)? {
@@ -60,7 +60,7 @@ fn whoever_is_told_of_a_failure_reads_where_and_why() {
         let again = ["federation", "run", "--dir", &directory, "--listen", ":7443"];
         told(lab, &again, &["write an IP address and a port"]).await?;
 
-        // The status API is asked at the port of gRPC, and the other way round.
+        // Swap the ports of the status API and gRPC.
         let between = || "BETWEEN".to_owned();
         let swap = [(status.clone(), between()), (grpc.clone(), status.clone()), (between(), grpc.clone())];
         let swapped = changed(lab, &federation, "swapped", &swap)?;

@@ -1,4 +1,4 @@
-//! Alerts and dashboards, by a real Prometheus that reads the demo's world.
+//! Tests alerts and dashboards with a real Prometheus that scrapes the demo.
 
 use anyhow::{Result, bail, ensure};
 use sealane_demo::console::Console;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// What a healthy world does not have, and when it comes.
+/// Series that a healthy federation lacks, and when each appears.
 const LATER: [(&str, &str); 11] = [
     ("sealane_agent_conditions", "on Kubernetes"),
     ("sealane_agent_unreadable_kinds", "while a kind of objects cannot be read"),
@@ -25,12 +25,12 @@ const LATER: [(&str, &str); 11] = [
     ("sealane_federation_service_conflicts", "while exports disagree"),
     ("sealane_federation_call_errors_total", "after an error"),
     ("absent(", "while no server answers"),
-    // Of a certificate that was seen for less than an hour nothing is known yet.
+    // This subquery is empty for a certificate that was seen for less than an hour.
     ("[8d:1h]", "after an hour"),
 ];
 
-/// What stands between comparisons and set operators, on the outermost level of an expression. A comparison gives nothing while all
-/// is well, so its sides are asked for.
+/// Splits an expression at its outermost comparisons and set operators. A comparison is empty while all is healthy, so its
+/// operands are queried.
 fn sides(expression: &str) -> Vec<String> {
     let operators = [" == ", " < ", " > ", " or ", " and ", " unless "];
     let (mut sides, mut depth, mut quoted, mut rest) = (vec![String::new()], 0, false, expression);
@@ -55,7 +55,7 @@ fn sides(expression: &str) -> Vec<String> {
     sides
 }
 
-/// All that alerts and dashboards ask for, without the variables of dashboards.
+/// Every expression that alerts and dashboards query, without dashboard variables.
 fn asked() -> Result<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     let mut add = |expression: &Value| {
@@ -76,7 +76,7 @@ fn asked() -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
-/// Waits until each expression gives something.
+/// Waits until each expression returns a result.
 async fn found(prometheus: &Prometheus, mut missing: BTreeSet<String>) -> Result<()> {
     missing.retain(|expression| !LATER.iter().any(|(later, _)| expression.contains(later)));
     let start = Instant::now();
@@ -132,7 +132,7 @@ fn alerts_and_dashboards_find_their_metrics() {
     });
 }
 
-/// By the series in `tests/prometheus`, without any process of ours.
+/// Uses the series in `tests/prometheus`, without any Sealane process.
 #[test]
 fn alerts_fire_for_what_they_are_about() -> Result<()> {
     let promtool = match promtool() {

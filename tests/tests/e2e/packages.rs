@@ -1,5 +1,4 @@
-//! The Debian packages that `./release` makes: their units start what the program understands, and the same content is the
-//! same bytes.
+//! Tests the Debian packages of `./release`: their units have valid command lines, and the packages are reproducible.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -11,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// What follows a key in a file, where it is also shown in a comment.
+/// The value of a key in a file, even if the line is commented out.
 fn setting(file: &str, key: &str) -> Result<String> {
     let text =
         std::fs::read_to_string(root().join("packaging").join(file)).with_context(|| file.to_owned())?;
@@ -66,7 +65,7 @@ fn an_upgrade_isolates_the_roles_and_a_downgrade_restores_their_state() -> Resul
     Ok(())
 }
 
-/// The kernel gives the files in /proc/PID of a process that is not dumpable to root:root.
+/// The files in /proc/PID of a non-dumpable process belong to root:root.
 #[test]
 fn a_process_that_holds_keys_is_not_dumpable() {
     sealane_tests::in_lab(async |lab| {
@@ -93,7 +92,7 @@ fn a_process_that_holds_keys_is_not_dumpable() {
     });
 }
 
-/// A package of something that is no program, made where new files have other rights than usual.
+/// Builds a package of a dummy program under an unusual umask.
 fn package(folder: &Path, mask: &str) -> Result<Vec<u8>> {
     let (binary, package) = (folder.join("sealane"), folder.join("sealane.deb"));
     std::fs::write(&binary, "not a program")?;

@@ -1,5 +1,5 @@
-//! The web pages in a real browser, with the servers and clusters of the demo behind them. With `SEALANE_PICTURES=DIR`, the same
-//! test writes pictures of all pages.
+//! Tests the web pages in a real browser against the demo. With `SEALANE_PICTURES=DIR`, the same test writes screenshots of
+//! all pages.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::console::Console;
@@ -11,7 +11,7 @@ use sealane_tests::{PATIENCE, in_lab, skip};
 use std::path::Path;
 use std::time::Duration;
 
-/// Every page, by the name of its picture.
+/// Every page, with the name of its screenshot.
 const PAGES: [(&str, &str); 9] = [
     ("clusters", "/ui/"),
     ("problems", "/ui/problems"),
@@ -23,22 +23,22 @@ const PAGES: [(&str, &str); 9] = [
     ("history", "/ui/history"),
     ("what-if", "/ui/what-if?cluster_down=west"),
 ];
-/// The pages that show the problem of west's manifest.
+/// The pages that show the problem with west's manifest.
 const SPOILT: [&str; 3] = ["clusters", "problems", "cluster"];
-/// The window of the pictures.
+/// The window size for screenshots.
 const WINDOW: (u32, u32) = (1280, 900);
-/// How soon an open page shows what has changed.
+/// The timeout for an open page to show a change.
 const SHOWN: Duration = Duration::from_secs(40);
 
-/// The name of a manifest: markup, quotes, and what a terminal obeys.
+/// A manifest name with markup, quotes and a terminal escape sequence.
 const EVIL: &str = "\"'><img src=x onerror=alert(1)>&amp;\u{1b}[2J";
-/// How people see it.
+/// How that name must be displayed.
 const SEEN: &str = r#""'><img src=x onerror=alert(1)>&amp;\u001b[2J.yaml"#;
-/// What somebody may type into a field, or be sent as a link.
+/// Markup that a user might type into a field or receive in a link.
 const TYPED: &str = "\"'><svg/onload=alert(1)>";
 const TYPED_URL: &str = "%22%27%3E%3Csvg%2Fonload%3Dalert(1)%3E";
 
-/// What a page lacks for people who cannot see it, and what does not belong there.
+/// A script that lists a page's accessibility faults and any injected elements.
 const FLAWS: &str = r#"(() => {
   const flaws = [];
   const all = (selector) => [...document.querySelectorAll(selector)];
@@ -75,11 +75,11 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
         let mut browser = Browser::start(&program, lab).await?;
         browser.open(&link).await?;
         browser.until("location.pathname === '/ui/' && document.readyState === 'complete'", PATIENCE).await?;
-        // The link itself leads to no page, and that has no icon.
+        // The link's own URL is not a page and has no icon, so discard that error.
         drop(browser.complaints());
         let root = link.split("/open").next().context("it has no address")?;
         browser.open(&format!("{root}/ui/problems")).await?;
-        // Nobody loads the page again: its script sees what changes.
+        // The page updates without a reload.
         world.west.serve("shop", "idle", 80)?;
         world.west.export("shop", "idle")?;
         browser.until(&shows("shop/idle has no endpoint"), SHOWN).await?;
@@ -117,7 +117,7 @@ fn every_page_works_in_a_browser_and_what_others_wrote_stays_text() {
     });
 }
 
-/// Runs `sealane ui`, and gives its link.
+/// Runs `sealane ui`, and returns its process and link.
 async fn pages(world: &World) -> Result<(Process, String)> {
     let context = world.federation.context.to_string_lossy().into_owned();
     let ui = world.lab.launcher().start("ui", &["--context", &context, "ui", "--no-open"])?;
@@ -128,13 +128,13 @@ async fn pages(world: &World) -> Result<(Process, String)> {
     Ok((ui, link))
 }
 
-/// West gets a manifest with a mistake, which everybody is told of by the name of its file.
+/// Gives west an invalid manifest, whose file name appears in the problem.
 fn spoil(world: &World) -> Result<()> {
     let bad = manifests::service("shop", "bad", 80).replace("port: 80", "port: 99999");
     world.west.apply(EVIL, &bad)
 }
 
-/// Whether the page has this text, as an expression.
+/// A JavaScript expression that is true if the page contains this text.
 fn shows(text: &str) -> String {
     format!("document.getElementById('main').textContent.includes({})", serde_json::json!(text))
 }
@@ -147,7 +147,7 @@ async fn is_sound(browser: &mut Browser, path: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes a picture of each page, light and dark, while east calls west.
+/// Takes a screenshot of each page, in light and dark mode, while east calls west.
 async fn draw(world: &World, browser: &mut Browser, root: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     wait::until_true("shop/echo is called", PATIENCE, async || {
@@ -155,7 +155,7 @@ async fn draw(world: &World, browser: &mut Browser, root: &str, folder: &Path) -
         Ok(true)
     })
     .await?;
-    // Traffic is what goes on, not what once was.
+    // Keep calling, because the pages show only recent traffic.
     let calls = async {
         loop {
             World::call(&world.east, "echo").await?;
@@ -166,7 +166,7 @@ async fn draw(world: &World, browser: &mut Browser, root: &str, folder: &Path) -
     browser.open(&format!("{root}/ui/")).await?;
     tokio::select! {
         failed = calls => return failed,
-        // Nobody loads the page again, and nothing else is news.
+        // The row must appear without a reload or any other change.
         shown = browser.until(row, SHOWN) => shown?,
     };
     for (name, path) in PAGES {

@@ -1,4 +1,4 @@
-//! Peers that died while something was on its way to them, and peers that live and read nothing.
+//! Dead peer detection: peers that die with data in flight, and live peers that do not read.
 
 use anyhow::{Context, Result, ensure};
 use sealane_tests::{PATIENCE, Pair, beside_others, in_lab, namespace};
@@ -8,12 +8,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-/// How long an application reads nothing: longer than a dead peer is borne.
+/// How long an application does not read: longer than the dead peer timeout.
 const RESTS: Duration = Duration::from_secs(25);
-/// How long a dead peer may be borne.
+/// The time within which a dead peer must be detected.
 const BORNE: Duration = Duration::from_secs(20);
 
-/// Runs the test below as root of a network of its own, where packets can be lost.
+/// Runs the next test as root in its own network namespace, where it can drop packets.
 #[test]
 fn a_peer_that_died_is_given_up_soon_and_one_that_reads_nothing_is_kept() {
     beside_others(async || {
@@ -44,13 +44,13 @@ async fn connected(entry: SocketAddr, application: &TcpListener) -> Result<(TcpS
     Ok((client, server))
 }
 
-/// The application rejects an upload without reading it. Its answer arrives, and ends in order.
+/// The application rejects an upload without reading it. Its response arrives and ends cleanly.
 async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
     let piece = vec![7u8; 64 * 1024];
     for _ in 0..3 {
         let (mut client, mut server) = connected(entry, application).await?;
-        // Until the path is full, so that the proxy's next write fails.
+        // Write until all buffers on the path are full, so that the proxy's next write fails.
         while let Ok(written) = timeout(Duration::from_millis(200), client.write(&piece)).await {
             written?;
         }
@@ -64,14 +64,14 @@ async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<(
     Ok(())
 }
 
-/// All buffers between the two fill up, and nothing is lost.
+/// All buffers between client and application fill up, and no data is lost.
 async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<()> {
     let (mut client, mut server) = connected(entry, application).await?;
     let writing = async {
         let piece = vec![7u8; 64 * 1024];
         let (start, mut sent) = (Instant::now(), 0);
         while start.elapsed() < RESTS {
-            // Without room for it nothing of it is written.
+            // A write that times out has written nothing.
             if let Ok(written) = timeout(Duration::from_secs(1), client.write(&piece)).await {
                 sent += written.context("the connection was cut off")?;
             }
@@ -94,7 +94,7 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
     Ok(())
 }
 
-/// The gateway's machine loses its power with something on its way to it.
+/// The gateway's machine loses power with data in flight to it.
 async fn dies(entry: SocketAddr, application: &TcpListener, gateway: SocketAddr) -> Result<()> {
     let (mut client, mut server) = connected(entry, application).await?;
     client.write_all(b"x").await?;

@@ -1,4 +1,5 @@
-//! The promises to users of released versions: what they stored opens whole and means the same, and their interfaces are all there.
+//! Compatibility with released versions: their stored data opens completely with the same meaning, and all their interfaces
+//! still exist.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, wait};
@@ -9,7 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What differs from one moment to the next.
+/// JSON keys whose values change over time.
 const PASSING: [&str; 11] = [
     "age_ms",
     "certificate_not_after",
@@ -24,10 +25,10 @@ const PASSING: [&str; 11] = [
     "view",
 ];
 
-/// What a restore changes: the id of the server, and whether an agent has confirmed its view to it.
+/// The JSON paths that a restore changes: the server's ID, and whether an agent has confirmed its view to the server.
 const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
 
-/// What was said, by the question.
+/// The JSON output of each query.
 type Said = BTreeMap<String, Value>;
 
 #[test]
@@ -55,7 +56,7 @@ fn no_released_interface_is_gone() {
     });
 }
 
-/// Opens the directories of one version, at the time at which they were left.
+/// Opens one version's directories, with the clock set to when they were written.
 async fn opens(released: &Released, library: &Path) -> Result<()> {
     let library = library.to_string_lossy().into_owned();
     let clock = [("LD_PRELOAD", library), ("SEALANE_CLOCK_SHIFT", released.shift()?.to_string())];
@@ -72,13 +73,13 @@ async fn opens(released: &Released, library: &Path) -> Result<()> {
 
 async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
     let (mut east, mut west) = (Site::at_rest(lab, released::east()), Site::at_rest(lab, released::west()));
-    // Proxies have nothing but what they saved.
+    // Proxies start from their saved state alone.
     east.resume_gateway().await?;
     west.resume_gateway().await?;
     west.resume_pod(released::echo(lab)).await?;
     east.resume_pod(released::client(lab)).await?;
     answered(&east).await?;
-    // Nor have agents: what is imported they know by themselves.
+    // So do agents, which restore their imports without the servers.
     let (then, corrected) = (released.answers()?, released.corrected()?);
     for site in [&mut east, &mut west] {
         lab.directory(&format!("{}/out", site.name()))?;
@@ -102,7 +103,7 @@ async fn every_part(released: &Released, lab: &Lab) -> Result<()> {
     };
     as_then(&federation, &[]).await?;
     history_is_whole(released, &federation).await?;
-    // What is new does not change it, nor does what this version stores of it.
+    // Raising the version, and rewriting the data in this version's format, changes no answer.
     federation.sealane(&["server", "raise-version"]).await?;
     federation.servers[0].process.take().context("it runs")?.terminate().await?;
     federation.start(0).await?;
@@ -143,7 +144,7 @@ async fn answered(east: &Site) -> Result<()> {
     Ok(())
 }
 
-/// A join token that the version made and nobody used.
+/// Checks that an unused join token of that version still works.
 async fn a_token_still_admits(lab: &Lab) -> Result<()> {
     for folder in ["manifests", "out"] {
         lab.directory(&format!("late/{folder}"))?;
@@ -156,7 +157,7 @@ fn is_of_imports(what: &str) -> bool {
     what.contains(" serviceimports ") || what.contains(" endpointslices ")
 }
 
-/// Whether all that was said is said now, but for what was wrong. More may be.
+/// Whether the current answers contain all recorded ones, except the corrected ones. Additional fields are allowed.
 fn same(then: &Said, now: &Said, corrected: &BTreeMap<String, String>, ignored: &[&str]) -> Result<bool> {
     let mut lost = Vec::new();
     for (what, then) in then {
@@ -181,7 +182,7 @@ fn compare(at: &str, then: &Value, now: &Value, lost: &mut Vec<(String, String)>
                 compare(&format!("{at}[{place}]"), then, now, lost);
             }
         }
-        // A sentence may be said better.
+        // Messages may be reworded.
         (Value::String(then), Value::String(now)) if then.contains(' ') && now.contains(' ') => {}
         _ if then == now => {}
         _ => lost.push((at.to_owned(), format!("was {then} and is {now}"))),

@@ -1,4 +1,4 @@
-//! Clusters that wait until they may join, and clusters that come back after their certificates have expired.
+//! Clusters that wait for a valid join token, and clusters that rejoin after their certificates expired.
 
 use anyhow::{Context as _, Result, ensure};
 use data_encoding::BASE64URL_NOPAD;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 const DAY_S: u64 = 24 * 3600;
 
-/// An agent that is started by hand, with a file in which it looks for a join token.
+/// A manually started agent, with the file from which it reads a join token.
 struct Agent {
     home: PathBuf,
     token: PathBuf,
@@ -48,7 +48,7 @@ impl Agent {
         launcher.start("by-hand-agent", &arguments)
     }
 
-    /// Waits until it lives, is not ready, and says this as the reason.
+    /// Waits until the agent is live but not ready, with this reason.
     async fn waits_for(&self, reason: &str) -> Result<()> {
         wait::until_true(&format!("it is not ready: {reason}"), PATIENCE, async || {
             let ready = http::get(self.admin, "/readyz").await?;
@@ -72,7 +72,7 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         let token = text(&agent.token);
         let mut process = agent.start(lab.launcher(), &["--join-token-file", &token])?;
         agent.waits_for("waiting for the join token").await?;
-        // Something else than a token, a token for somebody else, one that ran out: each can be replaced.
+        // Garbage, a token of another kind of member, and an expired token can each be replaced.
         file::write(&agent.token, b"nonsense", Access::Private)?;
         agent.waits_for("cannot use --join-token-file").await?;
         std::fs::remove_file(&agent.token)?;
@@ -83,7 +83,7 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         tokio::time::sleep(std::time::Duration::from_millis(1_200)).await;
         std::fs::rename(&late, &agent.token)?;
         agent.waits_for("the join token expired").await?;
-        // The servers are away.
+        // The servers are down.
         let good = text(&lab.path().join("good"));
         federation.sealane(&["token", "create", "--cluster", "east", "--out", &good]).await?;
         federation.kill_all();
@@ -98,12 +98,12 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
     });
 }
 
-/// A federation and one of its clusters, some days after the cluster was switched off.
+/// A federation and one of its clusters, some days after the cluster was shut down.
 struct Later {
     federation: Federation,
     agent: Agent,
     launcher: Launcher,
-    /// What the federation said of the cluster when it was there.
+    /// The cluster's record from before it was switched off.
     before: Value,
     now_s: u64,
 }
@@ -143,7 +143,7 @@ impl Later {
         self.launcher.run(&[&["--context", &context][..], arguments].concat()).await
     }
 
-    /// Waits until the cluster is there again, as the same one.
+    /// Waits until the cluster has rejoined as the same member.
     async fn is_back(&self, process: &Process) -> Result<()> {
         wait::until_true("west is back", PATIENCE, async || {
             let clusters = self.sealane(&["-o", "json", "clusters"]).await?;
@@ -182,11 +182,11 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_a_new_token_in_its_direct
             ensure!(status.contains(said) && process.said().contains(said), "{status}\n{}", process.said());
         }
         ensure!(!process.said().contains("canceled"), "{}", process.said());
-        // The token of another cluster does not make this one that one, and can still be used there.
+        // Another cluster's token does not change this one's identity, and is not consumed.
         later.sealane(&["token", "create", "--cluster", "east", "--out", &token]).await?;
         later.agent.waits_for("is not for a cluster that is a member already").await?;
         std::fs::remove_file(&later.agent.token)?;
-        // It comes back by the right one, without a restart.
+        // The right token works without a restart.
         later.sealane(&["token", "create", "--cluster", "west", "--out", &token]).await?;
         later.is_back(&process).await
     });
@@ -210,7 +210,7 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
                 "aud": [federation], "iat": at, "nbf": at, "exp": at + 3600});
             anyhow::Ok(file::write(&projected, signer.sign(&claims)?.as_bytes(), Access::Private)?)
         };
-        // As it was left when the cluster was switched off.
+        // The stale token from when the cluster was switched off.
         issue(later.now_s - 40 * DAY_S - 7200)?;
         let path = text(&projected);
         let way = ["--join-token-projected", &path, "--join-cluster", "west", "--join-root", &root];
@@ -222,7 +222,7 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
     });
 }
 
-/// The issuer of a cluster's tokens.
+/// A test issuer of a cluster's ServiceAccount tokens.
 struct Signer(EcdsaKeyPair);
 
 impl Signer {

@@ -1,11 +1,11 @@
-//! The root certificate of a cluster is exchanged, while others call it and while it calls others.
+//! Rotation of a cluster's root certificate under inbound and outbound traffic.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{PodSpec, Site, SiteSpec, Traffic, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use serde_json::Value;
 
-/// How long the proxies' certificates last. An agent is killed and started again within a half of that.
+/// The TTL of the proxies' certificates. An agent restart takes less than half of it.
 const LIFE: &str = "16s";
 
 fn short(name: &str, block: u8) -> SiteSpec {
@@ -18,7 +18,7 @@ async fn rotate(site: &Site, more: &[&str]) -> Result<String> {
     site.launcher().run(&[&["agent", "rotate-root", "--dir", state][..], more].concat()).await
 }
 
-/// Waits until the former root of a cluster is trusted, or is not any more.
+/// Waits until a cluster's previous root is trusted, or no longer is.
 async fn former_trusted(site: &Site, expected: bool) -> Result<()> {
     let what = format!("the former root of {} is trusted: {expected}", site.name());
     wait::until_true(&what, PATIENCE, async || {
@@ -30,7 +30,7 @@ async fn former_trusted(site: &Site, expected: bool) -> Result<()> {
     Ok(())
 }
 
-/// How many roots of `west` the proxy of the calling pod trusts, and their number.
+/// The number of west's roots that the client's proxy trusts, and the bundle's sequence number.
 async fn known(pair: &Pair) -> Result<(u64, u64)> {
     let config: Value = http::get(pair.east.pod("client")?.admin, "/config").await?.json()?;
     let peers = config["peers"].as_array().context("no peers")?;

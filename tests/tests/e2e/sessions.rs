@@ -1,7 +1,7 @@
-//! Sessions between proxies, with the real programs of this version and of the first release, which has none.
+//! Tests sessions between proxies, with the real binaries of this version and of the first release, which has no sessions.
 //!
-//! One federation serves all phases, because it takes longer to start than most of them do. Not here: what single streams do, which
-//! the tests of the proxy show, and applications that others wrote (`applications`).
+//! All phases share one federation, because its start takes longer than most of them. The proxy's own tests cover single
+//! streams, and `applications` covers third-party programs.
 
 #[path = "sessions/load.rs"]
 mod load;
@@ -25,7 +25,7 @@ fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_whi
     if let Some(reason) = former::missing(Release::First) {
         return skip(name, &reason);
     }
-    // Its two dozen busy processes would starve other tests.
+    // This test's two dozen busy processes would starve other tests.
     in_lab_alone(async |lab| {
         let released = tokio::task::spawn_blocking(|| former::find(Release::First)).await??.binary;
         let (world, mut gateways) = World::start(lab, released).await?;

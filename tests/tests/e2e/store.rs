@@ -1,4 +1,4 @@
-//! What the servers promise: an acknowledged write is there, whoever dies.
+//! The store's guarantee: an acknowledged write survives the crash of any server.
 
 use crate::exports::{Stream, both_again, further, nothing_is_lost, silence_both, sites};
 use anyhow::{Context, Result, ensure};
@@ -9,8 +9,8 @@ use sealane_federation::lease::HEARTBEAT;
 use sealane_tests::{PATIENCE, in_lab};
 use std::time::{Duration, Instant};
 
-/// The leader dies six times: under two streams of exports, and with both agents standing still just before, so that
-/// nobody brings again what it had acknowledged.
+/// The leader is killed six times: under two export streams, and with both agents frozen just before, so that no resync
+/// hides a loss.
 #[test]
 fn a_dead_leader_loses_nothing_that_was_acknowledged() {
     in_lab(async |lab| {
@@ -41,7 +41,7 @@ fn a_dead_leader_loses_nothing_that_was_acknowledged() {
     });
 }
 
-/// All three die at one moment under a stream of exports, and start again from their disks.
+/// All three servers die at once during a stream of exports, and restart from their disks.
 #[test]
 fn three_dead_servers_come_back_with_everything_acknowledged() {
     in_lab(async |lab| {
@@ -51,7 +51,7 @@ fn three_dead_servers_come_back_with_everything_acknowledged() {
         further(&streams, 10).await?;
         let before = federation.client()?.status().await?.freshness.revision;
         federation.kill_all();
-        // No agent brings its catalog again: the servers answer from their disks alone.
+        // Stop the agents so that none republishes its catalog: the servers must answer from their disks alone.
         let exported = silence_both(streams).await?;
         federation.start_all().await?;
         nothing_is_lost(&federation, &exported).await?;
@@ -63,8 +63,8 @@ fn three_dead_servers_come_back_with_everything_acknowledged() {
     });
 }
 
-/// A cluster loses its power while the server that it talks to stands still. What it had said until then is read when the
-/// server goes on, and does not bring the cluster back.
+/// A cluster loses power while its server is frozen. The server reads its old heartbeats on resuming, and they must not
+/// revive the cluster.
 #[test]
 fn a_server_that_stood_still_takes_no_old_word_for_a_sign_of_life() {
     in_lab(async |lab| {
@@ -82,9 +82,9 @@ fn a_server_that_stood_still_takes_no_old_word_for_a_sign_of_life() {
         let (process, other) = (&federation.servers[at].process, (at + 1) % 3);
         let process = process.as_ref().context("no process")?;
         process.signal(Signal::STOP)?;
-        // Meanwhile a heartbeat comes to wait in its socket; a little later the agent would go to another server.
+        // Meanwhile a heartbeat queues in the server's socket. Any longer and the agent would fail over.
         stays(&federation, other, LeaseState::Live, HEARTBEAT * 5 / 4).await?;
-        // Without a word: its connection stands.
+        // Freeze the agent, so that its connection stays open.
         east.agent.as_ref().context("no agent")?.signal(Signal::STOP)?;
         wait::until_true("the lease lapsed", PATIENCE, async || {
             Ok(lease(&federation, other).await? == LeaseState::Lapsed)
@@ -95,13 +95,13 @@ fn a_server_that_stood_still_takes_no_old_word_for_a_sign_of_life() {
     });
 }
 
-/// The lease of the only cluster, as one server says.
+/// The lease of the only cluster, according to one server.
 async fn lease(federation: &Federation, at: usize) -> Result<LeaseState> {
     let clusters = federation.client_of(at)?.clusters().await?.clusters;
     Ok(clusters.first().context("no cluster")?.lease.state)
 }
 
-/// The lease is so for a while.
+/// Checks that the lease keeps this state for a period.
 async fn stays(federation: &Federation, at: usize, state: LeaseState, span: Duration) -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < span {
@@ -112,8 +112,8 @@ async fn stays(federation: &Federation, at: usize, state: LeaseState, span: Dura
     Ok(())
 }
 
-/// A server's disk is lost: it is removed, and a new one joins under a new id. The log no longer reaches back to the
-/// beginning, so what it has came by snapshot.
+/// A server loses its disk and is removed, and a new one joins with a new ID. The log has been compacted, so the new server
+/// must get its state from a snapshot.
 #[test]
 fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
     in_lab(async |lab| {
@@ -134,13 +134,13 @@ fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
         let new_id = federation.id_of(new).await?;
         ensure!(new_id > id.max(3), "the new server has the id {new_id}");
         further(&streams, 5).await?;
-        // From here on nobody brings anything again.
+        // From here on no agent resyncs its catalog.
         let exported = silence_both(streams).await?;
         nothing_is_lost(&federation, &exported).await?;
         let metrics = federation.servers[new].metrics;
         let covered = inspect::metric(metrics, "sealane_federation_raft_snapshot_index", &[]).await?;
         ensure!(covered > 0, "the new server has no snapshot: it was rebuilt by the log alone");
-        // It is a full member: the cluster survives the leader's death with it.
+        // The new server is a full member: with it, the store survives the loss of the leader.
         let leader = federation.leader().await?;
         federation.kill(leader);
         federation.leader().await?;

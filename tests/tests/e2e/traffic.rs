@@ -1,4 +1,4 @@
-//! Requests between clusters: by whom they are answered, on what path, and who can read them.
+//! Requests between clusters: which pod answers, over which path, and whether they are encrypted.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -24,8 +24,8 @@ fn the_steps_of_traffic() {
     });
 }
 
-/// A pod that ends is called from other clusters while it still serves, until another is ready. Its cluster has the longest name
-/// that there can be.
+/// A terminating pod still gets calls from other clusters until another pod is ready. Its cluster has the longest possible
+/// name.
 #[test]
 fn a_pod_that_drains_is_called_while_no_other_is_ready() {
     in_lab(async |lab| {
@@ -79,8 +79,7 @@ fn east_imports_from_west_that_imports_nothing() {
     });
 }
 
-/// Who asks about a service that a grant does not let a cluster export, or whose manifest is refused, is told so, wherever
-/// they ask from.
+/// If a grant forbids an export or its manifest is invalid, every query about the service says so, from any cluster.
 #[test]
 fn a_refused_export_is_explained() {
     in_lab(async |lab| {
@@ -134,7 +133,7 @@ async fn exported(pair: &Pair, service: &str) -> Result<()> {
     Ok(())
 }
 
-/// Killing an application kills its process and no other; what it answered is answered by nobody else.
+/// Killing an application kills only its process, and no other pod answers in its place.
 #[test]
 fn an_application_dies_alone() {
     in_lab(async |lab: &Lab| {
@@ -152,7 +151,7 @@ fn an_application_dies_alone() {
     });
 }
 
-/// A proxy whose application died goes on accepting connections, and must not look like the place with the least to do.
+/// A proxy whose application died still accepts connections, and must not look like the least loaded endpoint.
 #[test]
 fn a_dead_application_behind_its_living_proxy_costs_no_call() {
     in_lab(async |lab: &Lab| {
@@ -169,7 +168,7 @@ fn a_dead_application_behind_its_living_proxy_costs_no_call() {
     });
 }
 
-/// Opens lasting connections to shop/echo, and counts them by the pod that answers.
+/// Opens long-lived connections to shop/echo, and counts them by responding pod.
 async fn lasting_connections_by_pod(pair: &Pair, count: usize) -> Result<BTreeMap<String, usize>> {
     let entry = pair.east.pod("client")?.calls("shop/echo:80")?;
     let (mut open, mut by_pod) = (Vec::new(), BTreeMap::new());
@@ -198,7 +197,7 @@ fn lasting_connections_reach_all_pods_and_pass_by_a_frozen_sidecar() {
         .await?;
         let frozen = pair.west.pod("echo-1")?.sidecar.as_ref().context("no sidecar")?;
         frozen.signal(Signal::STOP)?;
-        // Until its session is idle: a call that has sent early data cannot be retried.
+        // Wait until its session is idle: a call that has sent early data cannot be retried.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let by_pod = lasting_connections_by_pod(&pair, 30).await?;
         ensure!(!by_pod.contains_key("west/echo-1"), "{by_pod:?}");
@@ -211,7 +210,7 @@ fn lasting_connections_reach_all_pods_and_pass_by_a_frozen_sidecar() {
     });
 }
 
-/// An application that finishes its work can call others until it is done.
+/// A terminating application can make outbound calls until it is done.
 #[test]
 fn a_proxy_that_is_asked_to_stop_lets_its_application_call_until_it_is_done() {
     in_lab(async |lab: &Lab| {

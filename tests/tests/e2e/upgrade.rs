@@ -1,4 +1,4 @@
-//! `sealane upgrade --check`, asked of real servers and agents.
+//! Tests `sealane upgrade --check` against real servers and agents.
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait;

@@ -1,4 +1,5 @@
-//! Users' files are read in any encoding, their text stays text, and released flags keep working.
+//! Tests that user files are read in any encoding, that user text is never interpreted, and that released flags keep
+//! working.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, Site, SiteSpec, manifests, wait};
@@ -9,7 +10,7 @@ use tokio::net::TcpStream;
 
 const FILE_NAME: &str = "run `sealane cluster remove east` now";
 
-/// Saves a file again as `>` in Windows PowerShell does: UTF-16 with a byte-order mark, and CRLF.
+/// Re-saves a file as `>` does in Windows PowerShell: UTF-16 with a byte-order mark, and CRLF.
 fn save_as_utf16(path: &Path) -> Result<()> {
     let text = format!("\u{feff}{}", std::fs::read_to_string(path)?.replace('\n', "\r\n"));
     Ok(std::fs::write(path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?)
@@ -19,7 +20,7 @@ fn add_bom(path: &Path) -> Result<()> {
     Ok(std::fs::write(path, format!("\u{feff}{}\r\n", std::fs::read_to_string(path)?.trim()))?)
 }
 
-/// The head and body of the response.
+/// Sends a GET request, and returns the response's headers and body.
 async fn get(host: &str, path: &str, cookie: &str) -> Result<String> {
     let mut stream = TcpStream::connect(host).await?;
     stream
@@ -30,7 +31,7 @@ async fn get(host: &str, path: &str, cookie: &str) -> Result<String> {
     Ok(response)
 }
 
-/// A cluster that joined with a token that has a byte-order mark.
+/// Joins a cluster with a token file that has a byte-order mark.
 async fn join_west(lab: &Lab, federation: &Federation) -> Result<Site> {
     for directory in ["west/manifests", "west/out", "west/tokens"] {
         lab.directory(directory)?;

@@ -1,24 +1,24 @@
-//! Which ways lead from one cluster to the endpoints of others: by ports, by networks, gateways and sidecars, and as the owner of
-//! a service chose.
+//! Routing from one cluster to other clusters' endpoints: by port, network, gateway and sidecar, and by the service's
+//! traffic policy.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, PodSpec, Site, SiteSpec, inspect, manifests, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The network of the block in which pods are.
+/// The lab network of the pods.
 const PODS: u8 = 12;
-/// How many calls show who answers.
+/// The number of calls that sample the load balancing.
 const CALLS: usize = 60;
 
-/// A pod that serves `shop/SERVICE`, and the Service.
+/// Creates the Service `shop/SERVICE` and a pod that serves it.
 async fn serve(site: &mut Site, lab: &Lab, service: &str, host: u8) -> Result<()> {
     site.serve("shop", service, 80)?;
     let pod = PodSpec::server(&format!("{service}-1"), service, lab.address(PODS, host), 8080, 15_008);
     site.start_pod(pod.of(service)).await
 }
 
-/// A pod of the caller's cluster whose sidecar goes to these services.
+/// Starts a client pod whose sidecar listens for these services.
 async fn client(site: &mut Site, lab: &Lab, services: &[&str]) -> Result<()> {
     let mut client = PodSpec::client("client", "client", lab.address(PODS, 100), 15_008);
     for (port, service) in (18_001..).zip(services) {
@@ -27,7 +27,7 @@ async fn client(site: &mut Site, lab: &Lab, services: &[&str]) -> Result<()> {
     site.start_pod(client).await
 }
 
-/// Who answers calls to a service of `shop`, and how often.
+/// Counts the responses to calls to a service of `shop`, by pod.
 async fn answers(site: &Site, service: &str) -> Result<BTreeMap<String, usize>> {
     let mut answers = BTreeMap::new();
     for _ in 0..CALLS {
@@ -36,7 +36,7 @@ async fn answers(site: &Site, service: &str) -> Result<BTreeMap<String, usize>> 
     Ok(answers)
 }
 
-/// What `explain`, the import's condition and the caller's proxy make of a service: all the same.
+/// Checks that `explain`, the import's condition and the caller's proxy agree on a service.
 async fn agree(federation: &Federation, east: &Site, service: &str, reached: bool) -> Result<()> {
     let what = format!("shop/{service} is reached: {reached}");
     wait::until_true(&what, PATIENCE, async || {
@@ -56,8 +56,8 @@ async fn agree(federation: &Federation, east: &Site, service: &str, reached: boo
     Ok(())
 }
 
-/// In one network or two, with a gateway or none, with a sidecar at the endpoint or none: what is said to be reached is reached,
-/// and nothing else.
+/// With one network or two, with or without a gateway or a sidecar: exactly the services reported as reachable are
+/// reachable.
 #[test]
 fn what_is_ready_is_reached_in_every_combination() {
     in_lab(async |lab| {
@@ -70,7 +70,7 @@ fn what_is_ready_is_reached_in_every_combination() {
             Site::enrol(&federation, lab, spec("far", 7)),
             Site::enrol(&federation, lab, spec("far-shut", 9).without_gateway()),
         )?;
-        // Each with a sidecar at its endpoint, and without.
+        // Each exporter has one endpoint with a sidecar and one without.
         let mut exporters = [
             (near, [true, true]),
             (near_shut, [true, false]),
@@ -97,7 +97,7 @@ fn what_is_ready_is_reached_in_every_combination() {
     });
 }
 
-/// One pod without a sidecar does not let the gateway read what goes to the others of its service.
+/// One pod without a sidecar does not let the gateway decrypt traffic to the service's other pods.
 #[test]
 fn a_gateway_answers_for_the_pod_without_a_sidecar_and_for_no_other() {
     in_lab(async |lab| {
@@ -115,7 +115,7 @@ fn a_gateway_answers_for_the_pod_without_a_sidecar_and_for_no_other() {
         wait::until_true("each pod is answered for by whom it should be", PATIENCE, async || {
             let answers = answers(&pair.east, "echo").await?;
             let of = |pod: &str| answers.get(pod).copied().unwrap_or(0);
-            // Of 60 calls that go evenly to two, fewer than 12 to one of them are one case in a million.
+            // With 60 calls balanced over two pods, fewer than 12 to one has a chance of one in a million.
             ensure!(of("west/echo-1") >= 12 && of("west/echo-2") >= 12, "{answers:?}");
             let mut records = inspect::connections(admin).await?;
             records.retain(|r| r.direction == "outbound" && r.service.as_deref() == Some("shop/echo"));
@@ -130,7 +130,7 @@ fn a_gateway_answers_for_the_pod_without_a_sidecar_and_for_no_other() {
     });
 }
 
-/// Databases outside the cluster, of which no call is made: one that its operator allows, and one that nobody does.
+/// Two databases outside the cluster, never called: one that the operator allows, and one not.
 const OUTSIDE: &str = "\
 apiVersion: v1
 kind: Service
@@ -147,7 +147,7 @@ endpoints:
 - {addresses: [192.0.2.77]}
 ";
 
-/// A gateway connects to pods, and to what its operator allows: everything else is told by its address.
+/// A gateway connects only to pods and to addresses that its operator allows. Any other endpoint is reported by address.
 #[test]
 fn a_gateway_leads_to_pods_and_to_what_its_operator_allows() {
     in_lab(async |lab| {
@@ -161,7 +161,7 @@ fn a_gateway_leads_to_pods_and_to_what_its_operator_allows() {
         west.export("shop", "cart")?;
         client(&mut east, lab, &["cart"]).await?;
         agree(&federation, &east, "cart", true).await?;
-        // The application goes on, but no Pod states its address any more.
+        // The application keeps running, but no Pod has its address any more.
         west.remove("shop.cart-1.pod")?;
         agree(&federation, &east, "cart", false).await?;
         let pod = &west.pod("cart-1")?.spec;
@@ -194,7 +194,7 @@ fn a_gateway_leads_to_pods_and_to_what_its_operator_allows() {
     });
 }
 
-/// A Service with the slice of its pod, written otherwise.
+/// Replaces text in a Service and its pod's slice.
 fn rewrite(site: &Site, service: &str, from: &str, to: &str) -> Result<()> {
     let pod = &site.pod(&format!("{service}-1"))?.spec;
     let slice = manifests::slice(site.name(), "shop", service, &pod.name, pod.address, 8080);
@@ -204,7 +204,7 @@ fn rewrite(site: &Site, service: &str, from: &str, to: &str) -> Result<()> {
     site.apply(&format!("shop.{service}.{}.slice", pod.name), &slice.replace(from, to))
 }
 
-/// Where no client can connect, neither `explain` nor the import says that one could.
+/// If no client can connect, neither `explain` nor the import claims otherwise.
 #[test]
 fn what_leads_nowhere_is_not_ready() {
     in_lab(async |lab| {
@@ -242,7 +242,7 @@ fn what_leads_nowhere_is_not_ready() {
     });
 }
 
-/// One cluster calls a port `http`, one `web`, and one gives it no name: it is one port, that each of them serves.
+/// One cluster names a port `http`, one `web`, and one not at all. It is one port, served by all three.
 #[test]
 fn a_port_is_the_same_whatever_each_cluster_calls_it() {
     in_lab(async |lab| {
@@ -281,7 +281,7 @@ fn a_port_is_the_same_whatever_each_cluster_calls_it() {
     });
 }
 
-/// Callers go to their own cluster first, or to all alike, as the owner of the service says.
+/// Callers prefer their own cluster or spread over all, as the service's owner configures.
 #[test]
 fn callers_go_first_where_the_owner_chose() {
     in_lab(async |lab| {
@@ -308,7 +308,7 @@ fn callers_go_first_where_the_owner_chose() {
         west.apply("shop.cart.export", &(manifests::export("shop", "cart") + spread))?;
         wait::until_true("both answer alike", PATIENCE, async || {
             let answers = answers(&east, "cart").await?;
-            // Of 60 calls that go evenly to two, fewer than 12 to one of them are one case in a million.
+            // With 60 calls balanced over two pods, fewer than 12 to one has a chance of one in a million.
             Ok(answers.len() == 2 && answers.values().all(|count| *count >= 12))
         })
         .await?;

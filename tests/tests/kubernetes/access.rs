@@ -1,4 +1,5 @@
-//! AccessPolicies through a real API server: a mistake is refused there, or the agent names it and the policy admits nobody.
+//! AccessPolicies through a real API server: an invalid one is rejected there, or the agent reports it and it denies all
+//! callers.
 
 use crate::east::East;
 use anyhow::{Context, Result, ensure};
@@ -16,7 +17,7 @@ fn valid_spec() -> Value {
         "rules": [{"clusters": ["east"], "namespaces": ["web"]}]})
 }
 
-/// The valid policy with one field set.
+/// The valid AccessPolicy, with one field overridden.
 fn with_field(name: &str, parent: &str, field: &str, value: Value) -> Result<Value> {
     let mut object = policy(name, &valid_spec());
     object.pointer_mut(parent).context("no such parent")?[field] = value;
@@ -35,7 +36,7 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
             .await?;
         east.start("a", None)?;
         let file = lab.path().join("policies.json");
-        // Without validation by kubectl, as Helm and most controllers write.
+        // Write without kubectl's validation, as Helm and most controllers do.
         let kubectl = async |verb: &[&str], objects: &[Value]| {
             std::fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string())?;
             let filename = format!("--filename={}", file.display());

@@ -1,4 +1,4 @@
-//! Admissions before a real API server, with the rights that the chart gives: what the objects say is what the servers do.
+//! Admission objects against a real API server with the chart's RBAC: the servers follow the objects.
 
 use crate::enter::hub;
 use anyhow::{Result, ensure};
@@ -14,7 +14,7 @@ fn admission(spec: &Value) -> String {
         .to_string()
 }
 
-/// Waits until the servers let that many clusters join because of an object.
+/// Waits until exactly this many clusters are admitted by Admission objects.
 async fn admitted(federation: &Federation, count: usize) -> Result<()> {
     until_true(&format!("{count} clusters may join"), PATIENCE, async || {
         let added = federation.client()?.clusters().await?.added;

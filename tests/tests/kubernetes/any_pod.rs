@@ -1,8 +1,8 @@
-//! Pods with a proxy and without one call Services of a cluster in another network, which has the same addresses: by their
-//! clusterset names, through the gateways of both clusters. `west` exports, `east` calls.
+//! Pods with and without a sidecar call Services in another network with overlapping addresses. They use clusterset names,
+//! through the gateways of both clusters. `west` exports, and `east` calls.
 //!
-//! Clusters take a minute to begin, so all cases share one pair. Those that take nothing away run at once, while other pods
-//! call without a pause; then come those that do, one after the other.
+//! Clusters take a minute to start, so all cases share one pair. Non-disruptive cases run concurrently under steady
+//! background traffic. Disruptive ones follow, one at a time.
 
 #[path = "any_pod/load.rs"]
 mod load;
@@ -33,13 +33,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// Its pods have no proxy.
+/// The name of a Service whose pods have no proxy.
 const NAME: &str = "echo.shop.svc.clusterset.local.";
 const GATEWAYS: &str = "deployment/sealane-gateway";
 const AGENTS: &str = "statefulset/sealane-agent";
-/// For how long requests may fail after a gateway was killed.
+/// The maximum time for which requests may fail after a gateway is killed.
 const PROMISED: Duration = Duration::from_secs(2);
-/// How long certificates of proxies last: each is renewed every ten seconds.
+/// The lifetime of proxy certificates. Each is renewed every ten seconds.
 const LIFE: &str = "--svid-ttl=20s";
 
 #[test]
@@ -81,10 +81,10 @@ fn any_pod_calls_services_of_another_network() {
     });
 }
 
-/// Two agents in each cluster, so that one is there while the other is replaced; they add sidecars.
+/// Two agents per cluster, so that one stays up during a rollout, with sidecar injection on.
 async fn product(folder: &Path) -> Result<Product> {
     let file = folder.join("cluster.json");
-    // One node hears at once of pods that go.
+    // The single node sees terminating pods at once.
     let values = json!({
         "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [LIFE]},
         "gateway": {"lingerSeconds": 5},
@@ -94,8 +94,8 @@ async fn product(folder: &Path) -> Result<Product> {
     Ok(Product { values: vec![("sealane-cluster".to_owned(), file)], ..Product::of_this_build().await? })
 }
 
-/// In `west` two pods without a proxy, which say their names, and one with a sidecar; in `east` one of the same Service, which it
-/// does not export, and who calls. Gives the first two.
+/// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one with a sidecar.
+/// `east` gets an unexported pod of the same Service, and the clients. Returns the first two names.
 async fn furnish(environment: &Environment) -> Result<BTreeSet<String>> {
     applications(environment).await?;
     environment.apply("east", &shop("another").to_string()).await?;

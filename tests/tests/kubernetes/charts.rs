@@ -1,5 +1,5 @@
-//! The charts before a real API server: what they render is taken, in a namespace that enforces `restricted`; the CRDs are
-//! those that clients expect; foreign ones are left alone.
+//! The charts against a real API server: their output is accepted in a `restricted` namespace, the CRDs match clients'
+//! expectations, and foreign CRDs are not touched.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::{until, until_true};
@@ -22,7 +22,7 @@ fn ready(test: &str) -> bool {
     }
 }
 
-/// Asks the API server to take a manifest, and to keep nothing.
+/// Applies a manifest as a server-side dry run.
 async fn try_out(
     plane: &ControlPlane,
     directory: &std::path::Path,
@@ -36,7 +36,7 @@ async fn try_out(
     plane.kubectl(&words).await.with_context(|| name.to_owned())
 }
 
-/// The namespace of a cautious operator, with the ServiceAccounts and priorities that pods name.
+/// Creates a `restricted` namespace with the ServiceAccounts and PriorityClasses that the pods use.
 async fn furnish(plane: &ControlPlane) -> Result<()> {
     let namespace = json!({
         "apiVersion": "v1",
@@ -49,12 +49,12 @@ async fn furnish(plane: &ControlPlane) -> Result<()> {
     plane.apply(&render("sealane-crds", None, &[])?).await?;
     plane.apply(&render("sealane-federation", None, &[])?).await?;
     plane.apply(&render("sealane-cluster", Some("values-gateway"), &[])?).await?;
-    // They would be changed, and not made, by what is tried out.
+    // Otherwise the dry run would update them instead of creating them.
     plane.kubectl(&["delete", "statefulsets", "--all", "--namespace", NAMESPACE]).await?;
     Ok(())
 }
 
-/// The pods that a workload would make, as manifests.
+/// The manifests of the pods that a workload would create.
 fn pods(render: &str) -> Result<Vec<(String, Value)>> {
     let mut pods = Vec::new();
     for object in objects(render)? {
@@ -64,7 +64,7 @@ fn pods(render: &str) -> Result<Vec<(String, Value)>> {
         }
         let name = format!("{}-0", object["metadata"]["name"].as_str().context("a workload has a name")?);
         let mut spec = template["spec"].clone();
-        // What the StatefulSet's controller adds.
+        // Add the volumes that the StatefulSet controller would add.
         let claims = object["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten();
         for claim in claims {
             let volumes = spec["volumes"].as_array_mut().context("a pod has volumes")?;
@@ -96,7 +96,7 @@ fn an_api_server_takes_every_rendered_manifest_and_its_pods_in_a_restricted_name
             for (pod, manifest) in pods(&render)? {
                 try_out(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
                 tried += 1;
-                // The namespace does look.
+                // Control: the namespace does enforce the standard.
                 let mut bare = manifest;
                 bare["spec"]["containers"][0]["securityContext"] = json!({});
                 let refused = try_out(&plane, &directory, &pod, &bare.to_string()).await;
@@ -116,7 +116,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
     }
     in_lab(async |lab| {
         let plane = ControlPlane::start(lab, Shape::new("crds", 3)).await?;
-        // The files are whole, without Helm.
+        // The CRD files are complete without Helm.
         let files = format!("--filename={}", path("sealane-crds").join("files").display());
         plane.kubectl(&["apply", "--server-side", &files]).await?;
         plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
@@ -147,7 +147,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
             ensure!(format!("{refused:#}").contains(said), "{refused:#}");
         }
 
-        // Status is a part of its own, and is what the columns show.
+        // Status is a subresource, and feeds the printer columns.
         let condition = json!({
             "type": "Ready", "status": "True", "reason": "Ready", "message": "",
             "lastTransitionTime": "2026-11-21T00:00:00Z",
@@ -174,7 +174,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
     });
 }
 
-/// An uninstall cleans up, and whoever applies what is rendered does not uninstall.
+/// An uninstall cleans up, but applying a render does not run the cleanup.
 #[test]
 fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
     if !ready("a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook") {
@@ -191,7 +191,7 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
             Ok(all.iter().map(|o| json!([o["kind"], o["metadata"]["annotations"]["helm.sh/hook"]])).collect())
         };
         let expected = ["Role", "RoleBinding", "Job"].map(|kind| json!([kind, "pre-delete"]));
-        // Its namespace is not there yet while it is rendered.
+        // The namespace does not exist yet at render time.
         run(&["install", "sealane-cluster", &chart, "--create-namespace"])?;
         ensure!(hooks()? == expected, "after the install: {:?}", hooks()?);
         run(&["upgrade", "sealane-cluster", &chart, "--reuse-values"])?;
@@ -204,7 +204,7 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
 
 const WEBHOOK: &str = "mutatingwebhookconfiguration/sealane-injection";
 
-/// Does what AKS's admissions enforcer does, and returns whether it changed the webhooks.
+/// Emulates the admissions enforcer of AKS, and returns whether it changed the webhooks.
 async fn run_admissions_enforcer(plane: &ControlPlane) -> Result<bool> {
     let live: Value = serde_json::from_str(&plane.kubectl(&["get", WEBHOOK, "--output=json"]).await?)?;
     if live["metadata"]["annotations"]["admissions.enforcer/disabled"] == "true" {
@@ -228,7 +228,7 @@ async fn upgrades_survive_the_aks_admissions_enforcer(plane: &ControlPlane, char
         || helm(&["upgrade", "sealane-cluster", chart, "--namespace", NAMESPACE, &kubeconfig, values]);
     upgrade()?;
     ensure!(!run_admissions_enforcer(plane).await?, "the enforcer changes a new installation");
-    // An installation by a chart without the annotation.
+    // Simulate an installation from a chart without the annotation.
     plane.kubectl(&["annotate", WEBHOOK, "admissions.enforcer/disabled-"]).await?;
     ensure!(run_admissions_enforcer(plane).await?);
     upgrade().context("after the enforcer's change")?;
@@ -236,7 +236,7 @@ async fn upgrades_survive_the_aks_admissions_enforcer(plane: &ControlPlane, char
     upgrade().map(drop)
 }
 
-/// With their defaults, the charts install where Services have IPv6 addresses alone, and upgrade what only hears IPv4.
+/// With default values, the charts install in IPv6-only clusters and upgrade releases that listen only on IPv4.
 #[test]
 fn the_defaults_suit_the_address_family_of_the_cluster() {
     if !ready("the_defaults_suit_the_address_family_of_the_cluster") {
@@ -298,7 +298,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
                 "--output=jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{'\\n'}{end}";
             plane.kubectl(&["get", &kinds.join(","), "--all-namespaces", names]).await
         };
-        // An API server that is ready may still be making its own objects.
+        // A ready API server may still be creating its own objects.
         let (unchanged, _) = until("the API server is at rest", PATIENCE, async || {
             let earlier = all().await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -309,7 +309,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         let labels = "--output=jsonpath={.metadata.labels}";
         let exports = "crd/serviceexports.multicluster.x-k8s.io";
 
-        // Another product brought one of them, an older one.
+        // Another product installed an older version of one CRD.
         let file = path("sealane-crds").join("files/serviceexports.yaml");
         let foreign = std::fs::read_to_string(file)?.replace("v0.5.2", "v0.4.0");
         plane.apply(&foreign).await?;
@@ -325,7 +325,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             ])
             .await?;
 
-        // Ours was raised by hand since; it is not lowered, and not deleted for being left out.
+        // Our CRD was upgraded by hand since. It is not downgraded, and not deleted when it is left out.
         let imports = "crd/serviceimports.multicluster.x-k8s.io";
         let newer = "multicluster.x-k8s.io/crd-schema-revision=7";
         plane.kubectl(&["label", "--overwrite", imports, newer]).await?;
@@ -345,7 +345,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             let now = all().await?;
             let more: Vec<&str> = now.lines().filter(|line| !unchanged.contains(line)).collect();
             let less: Vec<&str> = unchanged.lines().filter(|line| !now.contains(line)).collect();
-            // The order of the lines can differ from one look to the next.
+            // The order of the lines can differ between reads.
             ensure!(more.is_empty() && less.is_empty(), "there is more: {more:?}, and less: {less:?}");
             Ok(true)
         })

@@ -1,4 +1,4 @@
-//! Whole clusters: pods, Services and names work within one and between two, and nothing of them stays behind.
+//! Tests of the cluster harness: pods, Services and DNS work within and between clusters, and nothing is left behind.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -13,7 +13,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// How long a pod may take to run on a busy machine.
+/// The timeout for a pod to start on a busy machine.
 pub(crate) const POD: Duration = Duration::from_secs(90);
 
 #[test]
@@ -41,7 +41,7 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
         };
         clusters::down(&place).await?;
         result?;
-        // A look that sees nothing would prove nothing.
+        // A check that finds nothing would prove nothing.
         ensure!(
             held.groups.len() > before.groups.len() && held.mounts.len() > before.mounts.len(),
             "{held:?}"
@@ -52,7 +52,7 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
     });
 }
 
-/// As people use it, with networks that only nodes cross; and what a SIGKILL left of one start is gone with the next.
+/// Runs the `clusters` command as users do, with separate networks. The next start removes what a SIGKILL left.
 #[test]
 fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
     let name = "the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind";
@@ -92,7 +92,7 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
                 said(&["exec", "--", "kubectl", "--context", "east", "get", "nodes", "--output=name"])
                     .await?;
             ensure!(nodes == "node/east", "{nodes}");
-            // That its networks are apart the command has proven itself, by pods that are still there.
+            // The command has verified the network isolation itself, with pods that are still running.
             let there = Environment::running(Place::at(&place)?)?.shell("west", "echo here").await?;
             ensure!(there.trim() == "here", "{there:?}");
             Ok(())
@@ -106,7 +106,7 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
     });
 }
 
-/// An application in each cluster, that runs, and says what it is called.
+/// Starts an application in each cluster that responds with the given name.
 pub(crate) async fn settle(environment: &Environment, called: [&str; 2]) -> Result<()> {
     for (cluster, called) in ["east", "west"].into_iter().zip(called) {
         environment.apply(cluster, &shop(called).to_string()).await?;
@@ -122,14 +122,14 @@ pub(crate) async fn settle(environment: &Environment, called: [&str; 2]) -> Resu
 
 async fn exercise(environment: &Environment) -> Result<()> {
     settle(environment, ["east", "west"]).await?;
-    // The address of a Service, by name and by address, and each of a dual-stack one.
+    // Call a Service by name and by address, and a dual-stack Service at each of its addresses.
     answers(environment, "west", "echo.shop.svc.cluster.local", "west").await?;
     let addresses = field(environment, "east", "service/both", "{.spec.clusterIPs[*]}").await?;
     ensure!(addresses.split(' ').count() == 2 && addresses.contains(':'), "no two families: {addresses}");
     for address in addresses.split(' ') {
         answers(environment, "east", address, "east").await?;
     }
-    // A pod of the other cluster, both ways.
+    // Call a pod of the other cluster, in both directions.
     for (from, to) in [("east", "west"), ("west", "east")] {
         let address = field(environment, to, "pod/echo", "{.status.podIP}").await?;
         answers(environment, from, &address, to).await?;
@@ -144,7 +144,7 @@ async fn exercise(environment: &Environment) -> Result<()> {
     outage(environment).await
 }
 
-/// The second node of east is a node of its own, whose pods everybody reaches.
+/// East's second node works, and its pods are reachable from everywhere.
 async fn worker(environment: &Environment) -> Result<()> {
     let addresses = environment.node("east-2", &["ip", "-brief", "address", "show", "eth0"]).await?;
     ensure!(addresses.contains("10.87.0.21/24"), "{addresses}");
@@ -165,7 +165,7 @@ async fn worker(environment: &Environment) -> Result<()> {
     answers(environment, "west", address, "east-2").await
 }
 
-/// A cluster whose node dies is named, and the other one is there.
+/// A dead node is reported by name, and the other cluster stays usable.
 async fn lose(environment: &Environment, place: &Place) -> Result<()> {
     ensure!(Environment::left(place.clone())?.lost().count() == 0, "a cluster is lost");
     environment.signal_program("west", "containerd", Signal::KILL)?;
@@ -182,7 +182,7 @@ async fn lose(environment: &Environment, place: &Place) -> Result<()> {
     Ok(())
 }
 
-/// An API server that was killed comes back with what it held; pods do not notice.
+/// A killed API server restarts with its data, and pods are not affected.
 async fn outage(environment: &Environment) -> Result<()> {
     environment.signal_program("west", "kube-apiserver", Signal::KILL)?;
     let get = ["get", "--namespace=shop", "pod/echo", "--output=name"];
@@ -218,7 +218,7 @@ async fn field(environment: &Environment, cluster: &str, object: &str, path: &st
     environment.kubectl(cluster, &["get", "--namespace=shop", object, "--output", &path]).await
 }
 
-/// What an environment could leave on a machine.
+/// A snapshot of the machine's resources that an environment could leak.
 #[derive(Debug, PartialEq, Eq)]
 struct Machine {
     mounts: BTreeSet<String>,
@@ -255,7 +255,7 @@ impl Machine {
     }
 }
 
-/// Whoever is in a control group of ours.
+/// The processes in our cgroups.
 fn processes() -> BTreeSet<String> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ours = entries.filter(|e| {

@@ -1,4 +1,4 @@
-//! The control plane on loopback is a real one, in what the tests of the agent rely on.
+//! The loopback control plane behaves like a real one, where the agent's tests rely on it.
 
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::control_plane::{ControlPlane, Shape};
@@ -28,7 +28,7 @@ fn an_api_server_keeps_what_it_holds_and_refuses_who_may_not() {
             "configmap/a\n"
         );
 
-        // What was before its start the archive knows, and it alone.
+        // Only the uncached API server has the events from before the restart.
         let since =
             format!("/api/v1/namespaces/shop/configmaps?watch=1&timeoutSeconds=6&resourceVersion={before}");
         let known = east.kubectl(&["get", "--raw", &since]).await;
@@ -43,7 +43,7 @@ fn an_api_server_keeps_what_it_holds_and_refuses_who_may_not() {
             east.kubectl(&["--kubeconfig", &tenant, "get", "secrets"]).await.unwrap_err().to_string();
         assert!(refused.contains(r#"User "tenant" cannot list resource "secrets""#), "{refused}");
 
-        // Only the controllers end a namespace.
+        // Only the controller manager finishes deleting a namespace.
         east.kubectl(&["delete", "namespace", "shop", "--wait=false"]).await?;
         until_true("the namespace is gone", PATIENCE, async || {
             Ok(!east.kubectl(&["get", "namespaces", "--output=name"]).await?.contains("namespace/shop"))

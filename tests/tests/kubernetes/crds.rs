@@ -1,4 +1,4 @@
-//! The Job that installs the CRDs of a rendered chart, before a real API server and with the rights that the chart gives it.
+//! The Job that installs a rendered chart's CRDs, against a real API server with the chart's RBAC.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::Lab;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 const EXPORTS: &str = "crd/serviceexports.multicluster.x-k8s.io";
 const IMPORTS: &str = "crd/serviceimports.multicluster.x-k8s.io";
 
-/// What the Job does: the arguments of its container, its files, its rights.
+/// Emulates the CRD Job, with its container's arguments, its files and its permissions.
 struct Job {
     words: Vec<String>,
 }
@@ -54,13 +54,13 @@ fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
             Ok(serde_json::from_str(&plane.kubectl(&["get", crd, "--output=json"]).await?)?)
         };
 
-        // Where there is none, all are installed and served when it ends.
+        // Without existing CRDs, all are installed and served when the Job ends.
         auto.run(lab).await?;
         plane
             .kubectl(&["get", "serviceexports,serviceimports,clusterproperties", "--all-namespaces"])
             .await?;
 
-        // Somebody else's, which has a field more, is left as it is, be it newer or older.
+        // A foreign CRD with an extra field is left unchanged, whether newer or older.
         let file = std::fs::read_to_string(path("sealane-crds").join("files/serviceexports.yaml"))?;
         let more = "              properties:\n                theirs: {type: string}\n                exportedLabels:";
         for release in ["v0.9.0", "v0.4.0"] {
@@ -77,7 +77,7 @@ fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
             );
         }
 
-        // Ours that was raised since keeps its schema, and is marked for tools that prune.
+        // Our CRD that was upgraded since keeps its schema, and is marked against pruning.
         let raise = "multicluster.x-k8s.io/crd-schema-revision=7";
         plane.kubectl(&["label", "--overwrite", IMPORTS, raise]).await?;
         let mark = "kustomize.toolkit.fluxcd.io/prune";
@@ -87,7 +87,7 @@ fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
         ensure!(metadata["labels"]["multicluster.x-k8s.io/crd-schema-revision"] == "7", "{metadata}");
         ensure!(metadata["annotations"][mark] == "disabled", "{metadata}");
 
-        // Who wants this chart's gets them in the place of older ones only.
+        // Even when asked to always install, the Job replaces only older CRDs.
         let refused = always.run(lab).await.err().context("a schema was lowered")?;
         ensure!(format!("{refused:#}").contains("would lower it"), "{refused:#}");
         ensure!(

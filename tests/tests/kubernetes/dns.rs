@@ -1,4 +1,4 @@
-//! `sealane dns`, before a real API server and with a real CoreDNS.
+//! Tests `sealane dns` against a real API server and a real CoreDNS.
 
 use crate::clusters::{answers, exec};
 use crate::rendered::{restart_dns, run};
@@ -11,7 +11,7 @@ use sealane_tests::{PATIENCE, nslookup};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// As kubeadm writes it, but for people's comment and the missing line end.
+/// kubeadm's Corefile, plus a user's comment and without the final newline.
 const KUBEADM: &str = ".:53 {\n    errors\n    kubernetes cluster.local in-addr.arpa ip6.arpa {\n\tpods insecure\n    }\n    \
                        forward . /etc/resolv.conf\n    reload\n}\n# ours: do not touch";
 const OF_AKS: &str = ".:53 {\n    kubernetes cluster.local\n    reload\n}\nimport custom/*.server\n";
@@ -24,7 +24,7 @@ fn config_map(name: &str, key: &str, value: &str) -> Value {
     })
 }
 
-/// CoreDNS that reads these ConfigMaps.
+/// A CoreDNS that reads these ConfigMaps.
 fn coredns(config_maps: &[&str]) -> Value {
     let labels = json!({"k8s-app": "kube-dns"});
     let volumes: Vec<Value> =
@@ -46,7 +46,7 @@ async fn get(plane: &ControlPlane, name: &str) -> Result<Value> {
     Ok(serde_json::from_str(&plane.kubectl(&[&GET[..], &[name]].concat()).await?)?)
 }
 
-/// Runs `sealane dns`, which then did, or would do, changes of these kinds.
+/// Runs `sealane dns`, and checks the kinds of change that it made or would make.
 async fn dns(lab: &Lab, plane: &ControlPlane, words: &[&str], expected: &[&str]) -> Result<()> {
     let kubeconfig = plane.kubeconfig().display().to_string();
     let all = [&["dns"], words, &["--output=json", "--kubeconfig", &kubeconfig]].concat();
@@ -80,7 +80,7 @@ async fn in_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
     let corefile = async || -> Result<String> {
         Ok(get(plane, "coredns").await?["data"]["Corefile"].as_str().context("no Corefile")?.to_owned())
     };
-    // Who only asks changes nothing.
+    // A plan or dry run changes nothing.
     for asked in [&["plan"][..], &["apply", "--dry-run"]] {
         dns(lab, plane, asked, &["grant", "config_map"]).await?;
         let text = corefile().await?;
@@ -101,7 +101,7 @@ async fn in_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
     let text = corefile().await?;
     ensure!(text.contains("forward . 10.96.0.53"), "{text}");
 
-    // What others change meanwhile stays.
+    // Other users' changes are preserved.
     let log = |text: &str| text.replace("    reload\n", "    reload\n    log\n");
     let changed = json!({"data": {"Corefile": log(&text), "theirs": "x"}}).to_string();
     let patch =
@@ -117,7 +117,7 @@ async fn in_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
     Ok(())
 }
 
-/// Where a provider writes the Corefile, the block is in a ConfigMap that may not be there before and after.
+/// Where the provider owns the Corefile, the block goes in a separate ConfigMap, which may not exist before and after.
 async fn beside_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
     let before = get(plane, "coredns").await?;
     dns(lab, plane, &["apply"], &["grant", "config_map"]).await?;
@@ -132,8 +132,8 @@ async fn beside_the_corefile(lab: &Lab, plane: &ControlPlane) -> Result<()> {
     Ok(())
 }
 
-/// CoreDNS, with the rights of an installer's role, answers for an import after `apply` and not after `undo`; for the cluster's
-/// own names it does all the time.
+/// With an installer's RBAC role: CoreDNS resolves an import after `apply` and not after `undo`, and always resolves the
+/// cluster's own names.
 pub(crate) async fn names_resolve(environment: &Environment) -> Result<()> {
     let corefile = async || -> Result<String> {
         let map: Value =

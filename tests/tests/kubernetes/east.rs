@@ -1,4 +1,4 @@
-//! A cluster of one API server with replicas of an agent, and the federation of one server that it joins.
+//! A fixture: one API server with agent replicas, and the one-server federation that it joins.
 
 use anyhow::{Context, Result};
 use sealane_demo::harness::{Federation, Lab, Process, inspect, wait};
@@ -10,33 +10,33 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The network of a lab in which the replicas listen.
+/// The lab network in which the agent replicas listen.
 const NETWORK: u8 = 14;
 
-/// The cluster. Dropping it ends it.
+/// The test cluster with its agent replicas. Dropping it stops them.
 pub(crate) struct East {
-    // In this order: whoever asks ends before who is asked.
+    // Dropped in this order, so that clients stop before their servers.
     pub(crate) replicas: BTreeMap<&'static str, Process>,
     pub(crate) plane: ControlPlane,
     pub(crate) federation: Federation,
-    /// By what it joins: arguments of the agent.
+    /// The agent's arguments for joining.
     entry: Vec<String>,
-    /// How the cluster was added to the federation: arguments of `sealane cluster add`.
+    /// The arguments of `sealane cluster add` with which the cluster was added.
     added: Vec<String>,
     pub(crate) token: PathBuf,
     lab: Lab,
 }
 
-/// Where the federation has the keys of the cluster's issuer from.
+/// Where the federation gets the keys of the cluster's issuer.
 pub(crate) enum Issuer {
-    /// From a file.
+    /// The issuer's keys come from a file.
     Stated,
-    /// From the API server itself.
+    /// The issuer's keys are fetched from the API server.
     Fetched,
 }
 
 impl East {
-    /// A cluster without an agent, and with a token for one.
+    /// Creates a cluster with a join token, but without a running agent.
     pub(crate) async fn new(lab: &Lab) -> Result<Self> {
         let mut east = East::bare(lab, Shape::new("east", 1)).await?;
         let out = east.token.to_string_lossy().into_owned();
@@ -45,7 +45,7 @@ impl East {
         Ok(east)
     }
 
-    /// A cluster without an agent, and with no way in.
+    /// A cluster without an agent or any join credential.
     async fn bare(lab: &Lab, shape: Shape) -> Result<Self> {
         let federation = Federation::found(lab, &[]).await?;
         let plane = ControlPlane::start(lab, shape).await?;
@@ -57,7 +57,7 @@ impl East {
         Ok(East { replicas, plane, federation, entry, added, token, lab })
     }
 
-    /// A cluster that may join by tokens of its ServiceAccount `sealane-agent`; there is none in the file yet.
+    /// Creates a cluster that may join with tokens of its ServiceAccount `sealane-agent`. The token file has no token yet.
     pub(crate) async fn added(lab: &Lab, issuer: Issuer) -> Result<Self> {
         let shape = match issuer {
             Issuer::Stated => Shape::new("east", 1),
@@ -84,7 +84,7 @@ impl East {
         Ok(east)
     }
 
-    /// Adds the cluster to the federation, or once more, and has its agents join by what that printed.
+    /// Adds the cluster to the federation, or updates it, and configures its agents with the printed arguments.
     pub(crate) async fn add(&mut self) -> Result<()> {
         let mut words = vec!["-o", "json", "cluster", "add", "east"];
         words.extend(self.added.iter().map(String::as_str));
@@ -106,12 +106,12 @@ impl East {
         stated.unwrap_or_default().to_owned()
     }
 
-    /// Puts a new token of a ServiceAccount of `sealane-system` where the agent finds it, as the kubelet does.
+    /// Writes a new token for a ServiceAccount of `sealane-system` to the agent's token file, as the kubelet does.
     pub(crate) async fn project(&self, account: &str, audience: &str) -> Result<()> {
         self.project_of(&self.plane, account, audience).await
     }
 
-    /// The same, of another cluster.
+    /// Projects a token issued by another cluster.
     pub(crate) async fn project_of(&self, plane: &ControlPlane, account: &str, audience: &str) -> Result<()> {
         let audience = format!("--audience={audience}");
         let words = ["create", "token", account, "--namespace=sealane-system", "--duration=10m", &audience];
@@ -119,14 +119,14 @@ impl East {
         Ok(file::write(&self.token, token.as_bytes(), Access::Private)?)
     }
 
-    /// With the CRDs.
+    /// A cluster with the CRDs installed.
     pub(crate) async fn with_crds(lab: &Lab) -> Result<Self> {
         let east = East::new(lab).await?;
         east.define(&["v1beta1", "v1alpha1"]).await?;
         Ok(east)
     }
 
-    /// Defines ServiceExport in these versions; the first one is stored.
+    /// Installs the ServiceExport CRD with these versions. The first is the storage version.
     pub(crate) async fn define(&self, versions: &[&str]) -> Result<()> {
         let schema = json!({"openAPIV3Schema": {
             "type": "object", "x-kubernetes-preserve-unknown-fields": true,
@@ -159,13 +159,13 @@ impl East {
             .await
     }
 
-    /// Puts slices of `shop/cart` in place.
+    /// Applies these EndpointSlices of `shop/cart`.
     pub(crate) async fn slices(&self, slices: &[(&str, &str)]) -> Result<()> {
         let slices: Vec<Value> = slices.iter().map(|(name, address)| slice(name, address)).collect();
         self.plane.apply(&list(&slices)).await
     }
 
-    /// Starts a replica, as an admin of the cluster or as whoever the kubeconfig is of.
+    /// Starts a replica with this kubeconfig, or as the cluster's admin.
     pub(crate) fn start(&mut self, replica: &'static str, kubeconfig: Option<&Path>) -> Result<()> {
         let kubeconfig = kubeconfig.unwrap_or_else(|| self.plane.kubeconfig()).display().to_string();
         let directory = self.lab.path().join(format!("east-{replica}")).display().to_string();
@@ -216,12 +216,12 @@ impl East {
         self.address(replica, 7451)
     }
 
-    /// What a replica says of itself.
+    /// A replica's status.
     pub(crate) async fn status(&self, replica: &str) -> Result<Value> {
         inspect::agent(self.admin(replica)).await
     }
 
-    /// Waits until a replica says what is expected of it.
+    /// Waits until a replica's status passes the check.
     pub(crate) async fn until(
         &self,
         what: &str,
@@ -242,12 +242,12 @@ fn brief(status: &Value) -> Value {
         "exports": status["exports"], "not_ready": status["not_ready"]})
 }
 
-/// How many endpoints of `shop/cart` are known.
+/// The number of `shop/cart` endpoints in an agent's status.
 pub(crate) fn endpoints(status: &Value) -> Option<u64> {
     status["exports"]["shop/cart"]["endpoints"].as_u64()
 }
 
-/// What can not be read.
+/// The status text about resources that the agent cannot read.
 pub(crate) fn unavailable(status: &Value) -> &str {
     status["source"]["unavailable"].as_str().unwrap_or_default()
 }
@@ -263,7 +263,7 @@ fn list(items: &[Value]) -> String {
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
 
-/// Who holds the agents' Lease; empty if nobody does.
+/// The holder of the agents' Lease, or empty if there is none.
 pub(crate) async fn holder(plane: &ControlPlane) -> Result<String> {
     let holder = "--output=jsonpath={.spec.holderIdentity}";
     plane.kubectl(&["get", "lease/sealane-agent", "--namespace=sealane-system", holder]).await

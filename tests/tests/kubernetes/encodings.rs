@@ -1,4 +1,4 @@
-//! Kubeconfigs and Helm values that were saved on Windows, with the real kubectl, Helm and API server.
+//! Tests kubeconfigs and Helm values that were saved on Windows, with the real kubectl, Helm and API server.
 
 use anyhow::{Context, Result, ensure};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
@@ -9,7 +9,7 @@ fn utf16(text: &str) -> Vec<u8> {
     text.replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// The same kubeconfig with a byte-order mark, and with its CA in a file beside it that has one too.
+/// A copy of the kubeconfig with its CA in a separate file. Both files have a byte-order mark.
 fn with_ca_file(plane: &ControlPlane, directory: &std::path::Path) -> Result<String> {
     let mut config: Value = serde_json::from_slice(&std::fs::read(plane.kubeconfig())?)?;
     let cluster = &mut config["clusters"][0]["cluster"];
@@ -54,7 +54,7 @@ fn kubeconfigs_and_values_are_read_in_every_encoding() {
             let proxies = sealane.output(&["proxies", "--kube-context=hub"]).await?;
             let stderr = String::from_utf8_lossy(&proxies.stderr);
             ensure!(stderr.contains("has no agent in the namespace"), "{encoding}: {stderr}");
-            // Our own client opens them.
+            // Sealane's own Kubernetes client reads the files.
             sealane.run(&["uninstall", "--kubeconfig", &config_path]).await.context(encoding)?;
         }
         Ok(())

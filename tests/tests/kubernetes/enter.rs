@@ -1,5 +1,5 @@
-//! The founding of a federation in Kubernetes: `sealane kubernetes enter` before a real API server, with the rights that the
-//! chart gives, and real servers on what it makes.
+//! Founding a federation on Kubernetes: `sealane kubernetes enter` against a real API server with the chart's RBAC, and real
+//! servers on its output.
 
 use anyhow::{Context, Result, ensure};
 use sealane_client::credentials::Context as AdminContext;
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 const COUNT: usize = 3;
-/// The network of the lab that the servers have their addresses in.
+/// The lab network of the servers' addresses.
 const NETWORK: u8 = 14;
 
-/// Three pods, as far as a server can tell.
+/// Simulates three server pods.
 struct Pods<'a> {
     lab: &'a Lab,
     kubeconfig: String,
@@ -35,7 +35,7 @@ impl Pods<'_> {
         self.lab.launcher().run(&self.entering(at)).await.map(drop)
     }
 
-    /// The command line by which a pod enters.
+    /// The `sealane kubernetes enter` command line of a pod.
     fn entering(&self, at: usize) -> Vec<String> {
         let server = |i: usize| {
             let host = u8::try_from(i + 1).unwrap_or(u8::MAX);
@@ -60,7 +60,7 @@ impl Pods<'_> {
         self.lab.launcher().start(&format!("pod-{at}"), &["federation", "run", "--dir", &dir])
     }
 
-    /// The ids of the voters, as one server tells them.
+    /// The ids of the voters, as one server reports them.
     async fn voters(&self, at: usize) -> Result<BTreeSet<u64>> {
         let client = StatusClient::new(AdminContext::load(&self.admin(at))?).consistent(true);
         let servers = client.servers().await?.servers;
@@ -75,7 +75,7 @@ impl Pods<'_> {
     }
 }
 
-/// A cluster with what the chart makes there, and the kubeconfig of its pods, with the rights that it gives them.
+/// A cluster with the chart's objects, and a kubeconfig with the server pods' RBAC.
 pub(crate) async fn hub(lab: &Lab) -> Result<(ControlPlane, String)> {
     let plane = ControlPlane::start(lab, Shape::new("home", 5)).await?;
     plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
@@ -85,7 +85,7 @@ pub(crate) async fn hub(lab: &Lab) -> Result<(ControlPlane, String)> {
     Ok((plane, kubeconfig))
 }
 
-/// The same, and its pods.
+/// That cluster with its simulated server pods.
 async fn home(lab: &Lab) -> Result<(ControlPlane, Pods<'_>)> {
     let (plane, kubeconfig) = hub(lab).await?;
     Ok((plane, Pods { lab, kubeconfig }))
@@ -104,7 +104,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
             plane.kubectl(&["--namespace", NAMESPACE, "get", "secret/sealane-federation", id]).await
         };
 
-        // The second comes before there is a federation, and waits for it.
+        // The second server starts before the federation exists, and waits for it.
         let founding = async {
             pods.enter(0).await?;
             pods.run(0)
@@ -122,7 +122,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
             plane.kubectl(&["--namespace", NAMESPACE, "get", "secret/sealane-federation", mark]).await?;
         ensure!(mark.contains("sealane.dev/federation"), "{mark}");
 
-        // The pod is made anew: the disk is left as it is, and so is the Secret, whose render somebody applies again and again.
+        // The pod is recreated. Its disk stays unchanged, and so does the Secret, although the render is applied repeatedly.
         plane.apply(&render("sealane-federation", None, &[])?).await?;
         let version = "--output=jsonpath={.metadata.resourceVersion}";
         let version = ["--namespace", NAMESPACE, "get", "secret/sealane-federation", version];
@@ -132,7 +132,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         ensure!(std::fs::read(pods.dir(1).join("server.json"))? == before);
         ensure!(plane.kubectl(&version).await? == written, "the Secret was written again");
 
-        // The founder's volume is lost.
+        // The founding server loses its volume.
         drop(first);
         std::fs::remove_dir_all(pods.dir(0))?;
         pods.enter(0).await?;
@@ -140,14 +140,15 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         pods.voting(1, &[2, 3, 4]).await?;
         ensure!(recorded().await? == federation, "another federation is recorded");
 
-        // And again another's, whom the one who came back can admit, because it holds the root's key.
+        // Another server loses its volume. The rejoined one can admit it, because it has the root key.
         drop(_second);
         std::fs::remove_dir_all(pods.dir(1))?;
         pods.enter(1).await?;
         let _second = pods.run(1)?;
         pods.voting(0, &[3, 4, 5]).await?;
 
-        // The Secret loses its content, and the first server its disk: nothing is founded. One with its disk records again.
+        // With an emptied Secret and the first server's disk lost, no federation is founded. A server with its disk writes
+        // the record again.
         let emptied = ["patch", "secret/sealane-federation", "--type=merge", r#"--patch={"data":null}"#];
         plane.kubectl(&[&["--namespace", NAMESPACE][..], &emptied].concat()).await?;
         drop(_first);
@@ -161,7 +162,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         let _first = pods.run(0)?;
         pods.voting(1, &[3, 5, 6]).await.context("the one that came back")?;
 
-        // Somebody put another federation's record there.
+        // The Secret has another federation's record.
         let other = r#"--patch={"stringData":{"federation":"00000000000000000000000000000000"}}"#;
         plane.kubectl(&["--namespace", NAMESPACE, "patch", "secret/sealane-federation", other]).await?;
         let refused = pods.enter(2).await.err().context("a foreign record was taken")?;
@@ -175,7 +176,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
     });
 }
 
-/// Of the servers nothing is left but the Secret and a backup.
+/// Only the Secret and a backup remain of the servers.
 #[test]
 fn a_first_server_restores_the_backup_where_no_server_is_left() {
     let needed = [&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM];
@@ -215,7 +216,7 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
     });
 }
 
-/// Only the Secret that an install makes may be founded upon, whatever becomes of the release.
+/// A federation may be founded only on the Secret that an install creates, whatever happens to the release.
 #[test]
 fn the_chart_says_of_no_secret_but_that_of_an_install_that_it_is_new() {
     let name = "the_chart_says_of_no_secret_but_that_of_an_install_that_it_is_new";

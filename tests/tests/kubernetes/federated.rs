@@ -1,6 +1,6 @@
-//! Two Kubernetes API servers, an agent in each, one federation: what one exports is imported by the other.
+//! Tests a federation of two Kubernetes API servers with one agent each. Each imports the other's exports.
 //!
-//! API servers are not cheap to begin, so all cases share one pair. Each begins with an empty namespace.
+//! API servers are slow to start, so all cases share one pair. Each begins with an empty namespace.
 
 use super::member::{Member, pair};
 use anyhow::{Context, Result, ensure};
@@ -30,7 +30,7 @@ fn what_one_cluster_exports_the_other_imports_whatever_happens() {
     });
 }
 
-/// Leaves nothing of the last case in the namespace, and names the next one for whoever reads a failure.
+/// Empties the namespace, and prints the next case's name for failure logs.
 async fn emptied(next: &str, east: &Member, west: &Member) -> Result<()> {
     for member in [east, west] {
         member.plane.kubectl(&["delete", "serviceexports", "--all", "--namespace=shop"]).await?;
@@ -57,7 +57,7 @@ async fn a_service_goes_from_cluster_to_cluster_and_back(east: &Member, west: &M
     east.plane.kubectl(&wait).await?;
     east.condition("web", "Conflict", "NoConflicts").await?;
 
-    // The own endpoints come first; with none left the others' do.
+    // Local endpoints come first, and remote ones when there are none.
     west.serve("web", 80, "10.2.0.1").await?;
     west.export("web").await?;
     west.imports("web", &["10.2.0.1"]).await?;
@@ -67,7 +67,7 @@ async fn a_service_goes_from_cluster_to_cluster_and_back(east: &Member, west: &M
     west.serve("web", 80, "10.2.0.1").await?;
     west.imports("web", &["10.2.0.1"]).await?;
 
-    // Both are told when they disagree, and when they agree again.
+    // Both exports report a conflict, and clear it when they agree again.
     west.serve("web", 81, "10.2.0.1").await?;
     west.plane.kubectl(&["patch", "service/web", "--namespace=shop", "--type=json", "--patch",
         r#"[{"op": "replace", "path": "/spec/ports", "value": [{"name": "http", "port": 81, "protocol": "TCP"}]}]"#]).await?;
@@ -91,7 +91,7 @@ async fn a_namespace_that_is_absent_gets_nothing_until_it_is_there(
     west: &Member,
 ) -> Result<()> {
     west.plane.kubectl(&["delete", "namespace", "shop", "--wait=false"]).await?;
-    // Without controllers a namespace does not end by itself.
+    // Without controllers, a namespace is not finalized automatically.
     let end = r#"{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}, "spec": {"finalizers": []}}"#;
     let file = lab.path().join("end.json");
     std::fs::write(&file, end)?;
@@ -123,7 +123,7 @@ async fn an_agent_that_comes_back_finds_everything_as_it_was(
     if let Some(agent) = west.agents.remove("a") {
         agent.kill();
     }
-    // The store is away, too: the agent serves from its last view, and takes nothing away.
+    // The store is down too. The agent serves its last view and deletes nothing.
     federation.kill_all();
     west.plane.kill_server();
     west.plane.restart_server().await?;
@@ -154,7 +154,7 @@ async fn a_removed_cluster_takes_out_what_it_imported(
     Ok(())
 }
 
-/// A ServiceImport under `shop/web` that no controller made.
+/// A ServiceImport named `shop/web` that no controller created.
 const STRANGER: &str = r#"{"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport",
     "metadata": {"name": "web", "namespace": "shop"},
     "spec": {"type": "ClusterSetIP", "ports": [{"port": 80, "protocol": "TCP"}]}}"#;
@@ -203,14 +203,14 @@ async fn an_export_whose_name_no_service_can_have_is_not_valid(east: &Member) ->
         east.condition(name, "Valid", "NoService").await?;
         east.condition(name, "Ready", "Pending").await?;
     }
-    // One whose name is good is none the worse for them.
+    // An export with a valid name is not affected.
     east.serve("web", 80, "10.1.0.1").await?;
     east.export("web").await?;
     east.condition("web", "Ready", "Exported").await?;
     Ok(())
 }
 
-/// Whoever may write one object of one namespace may also say when its fields were written.
+/// Anyone who can write one object can also set its `managedFields` timestamps.
 async fn an_object_that_was_written_at_an_impossible_time_stops_nothing(
     lab: &Lab,
     east: &Member,
@@ -228,7 +228,7 @@ async fn an_object_that_was_written_at_an_impossible_time_stops_nothing(
     std::fs::write(&file, odd.to_string())?;
     west.plane.kubectl(&["replace", "--filename", &file.to_string_lossy()]).await?;
     ensure!(west.plane.kubectl(&get).await?.contains("9999-12-31"), "the API server takes no such time");
-    // Also for who reads everything anew.
+    // The same for an agent that relists everything.
     east.serve("web", 80, "10.1.0.1").await?;
     east.export("web").await?;
     west.imports("web", &["10.1.0.1"]).await?;

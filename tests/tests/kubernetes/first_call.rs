@@ -1,4 +1,4 @@
-//! From two clusters without Sealane to the first call between them, by the commands that the documentation begins with.
+//! Runs the documentation's first commands, from two clusters without Sealane to the first call between them.
 
 use crate::clusters::{POD, answers, exec};
 use anyhow::{Context, Result, ensure};
@@ -12,16 +12,16 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// How long a command may take that installs something on a busy machine.
+/// The timeout for an install command on a busy machine.
 pub(crate) const INSTALL: Duration = Duration::from_secs(600);
-/// The CRD by which the servers let clusters join.
+/// The Admission CRD, with which the servers admit clusters.
 const ADMISSIONS: &str = "customresourcedefinition/admissions.sealane.dev";
 
-/// Both clusters have pods of the namespace `shop`, and nothing of Sealane but its CRDs and its image.
+/// Starts from two clusters that have pods in the namespace `shop`, and only Sealane's CRDs and image.
 pub(crate) async fn four_commands(environment: &Environment, product: &Product) -> Result<()> {
     let user = User::new(environment, product);
 
-    // A hub that never was a member does not have it. CoreDNS follows the kinds of the other CRDs, so they stay.
+    // A hub that never was a member lacks this CRD. The other CRDs stay, because CoreDNS watches their kinds.
     environment.kubectl("east", &["delete", ADMISSIONS]).await?;
     let founded = user.json(&["federation", "install", "--kube-context", "east"]).await?;
     environment
@@ -47,13 +47,13 @@ pub(crate) async fn four_commands(environment: &Environment, product: &Product) 
     Ok(())
 }
 
-/// As the documentation has it: each cluster is a network of its own, and pods call through the gateways.
+/// The documented `cluster add` arguments: each cluster is its own network, and pods call through the gateways.
 pub(crate) fn add<'a>(cluster: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     let words = ["cluster", "add", cluster, "--kube-context", cluster, "--federation-context", "east"];
     [&words[..], more].concat()
 }
 
-/// Whoever has the program, helm, kubectl and a kubeconfig.
+/// A user with `sealane`, helm, kubectl and a kubeconfig.
 pub(crate) struct User<'a> {
     environment: &'a Environment,
     program: String,
@@ -75,15 +75,15 @@ impl<'a> User<'a> {
         serde_json::from_str(&said).with_context(|| format!("sealane {words:?} prints {said}"))
     }
 
-    /// What a command says that fails.
+    /// The error text of a command that must fail.
     pub(crate) async fn refused(&self, words: &[&str]) -> Result<String> {
         let failed = self.sealane(words).await.err();
         Ok(format!("{:#}", failed.with_context(|| format!("sealane {words:?} does not fail"))?))
     }
 }
 
-/// What is wrong with `west` is said before the servers hear of it, and an image that is missing soon after. Gives the values by
-/// which the cluster gets the right image again.
+/// Problems in `west` are reported before the servers are contacted, and a missing image soon after. Returns the values that
+/// restore the right image.
 async fn what_is_wrong_is_said(user: &User<'_>, folder: &Path) -> Result<String> {
     let environment = user.environment;
     let says = async |more: &[&str], expected: &[&str]| -> Result<()> {
@@ -119,14 +119,14 @@ async fn what_is_wrong_is_said(user: &User<'_>, folder: &Path) -> Result<String>
     let known = user.json(&["clusters", "--federation-context", "east"]).await?;
     ensure!(known["added"].as_array().is_some_and(|added| added.len() == 1), "{known}");
 
-    // Nobody is asked for this image.
+    // This image is never pulled.
     let image = values("missing.json", json!({"image": {"tag": "missing", "pullPolicy": "Never"}}))?;
     let more = ["--expose", "load-balancer", "--values", &image];
     says(&more, &["cannot start the agent", "the nodes have no image sealane:missing"]).await?;
     values("right.json", json!({"image": {"tag": "", "pullPolicy": "IfNotPresent"}}))
 }
 
-/// What a cloud does for a Service: here the load balancer is the node.
+/// Acts as a cloud controller: gives a Service the node as its load balancer.
 pub(crate) async fn balance(environment: &Environment, cluster: &str, service: &str) -> Result<()> {
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": node(environment, cluster)?}]}}});
     let (service, patch) = (format!("service/{service}"), format!("--patch={status}"));
@@ -154,13 +154,13 @@ pub(crate) async fn called(environment: &Environment) -> Result<()> {
     answers(environment, "east", name, "west").await
 }
 
-/// The servers follow the objects that the command wrote, as they follow those of Terraform and GitOps.
+/// Checks that the servers accept the Admission objects that the command wrote, as they do those from Terraform and GitOps.
 async fn admitted(environment: &Environment) -> Result<()> {
     let wait = ["wait", "--for=condition=Accepted", "--timeout=50s", "admission/east", "admission/west"];
     environment.kubectl("east", &[&wait[..], &["--namespace", NAMESPACE]].concat()).await.map(drop)
 }
 
-/// A plan for the servers has the CRDs too, and their Job has the image that all others have.
+/// A plan for the servers includes the CRDs, and their Job uses the same image as the rest.
 async fn planned(user: &User<'_>, folder: &Path) -> Result<()> {
     let file = folder.join("registry.json");
     std::fs::write(&file, json!({"global": {"imageRegistry": "registry.example.org"}}).to_string())?;
@@ -175,7 +175,7 @@ async fn planned(user: &User<'_>, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A plan and a second run change nothing, and nothing is left of how the gateways met.
+/// A plan and a second run change nothing, and the gateway connectivity check leaves nothing behind.
 async fn unchanged(user: &User<'_>) -> Result<()> {
     let environment = user.environment;
     let objects = async || {

@@ -1,4 +1,4 @@
-//! What pods tell only their own host, read as people read it: by `kubectl port-forward`.
+//! Reads pods' loopback-only endpoints through `kubectl port-forward`, as users do.
 
 use anyhow::{Context, Result, anyhow};
 use sealane_demo::harness::http;
@@ -11,7 +11,7 @@ use std::process::{Child, Stdio};
 /// A port of a pod: the cluster, the namespace, the pod and the port.
 pub(crate) type Port<'a> = (&'a str, &'a str, &'a str, u16);
 
-/// What a pod answers to a GET that comes from within it, as JSON.
+/// The JSON response to a GET on a pod's loopback port.
 pub(crate) async fn from_within(
     environment: &Environment,
     (cluster, namespace, pod, port): Port<'_>,
@@ -31,14 +31,14 @@ pub(crate) async fn from_within(
     tokio::task::spawn_blocking(ask).await.context("nobody waited")?
 }
 
-/// The answer through what `kubectl port-forward` opened.
+/// Sends the request through a running `kubectl port-forward`.
 fn forwarded(environment: &Environment, forward: &mut Child, path: &str) -> Result<Value> {
     let mut said = String::new();
     BufReader::new(forward.stdout.as_mut().context("no output")?).read_line(&mut said)?;
     let address = said.split(' ').find_map(|word| word.parse::<SocketAddr>().ok());
     let address = address.with_context(|| format!("kubectl says {said:?}"))?;
     std::thread::scope(|scope| {
-        // A thread of its own, because it stays in the clusters' network.
+        // Use a separate thread, because it stays in the clusters' network namespace.
         let ask = scope.spawn(|| {
             environment.enter()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,4 +1,4 @@
-//! An API server that only an HTTP proxy leads to.
+//! An API server that is reachable only through an HTTP proxy.
 
 use crate::east::{East, endpoints};
 use anyhow::ensure;
@@ -7,7 +7,7 @@ use sealane_tests::control_plane::with_plane;
 use sealane_tests::tunnels::Tunnels;
 use serde_json::{Value, json};
 
-/// The kubeconfig names the proxy, as for kubectl: all that the agent asks the API server goes there, and nothing else does.
+/// The kubeconfig names the proxy, as for kubectl. All API requests of the agent use it, and nothing else does.
 #[test]
 fn an_api_server_is_reached_through_the_proxy_of_its_kubeconfig() {
     with_plane("an_api_server_is_reached_through_the_proxy_of_its_kubeconfig", async |lab| {

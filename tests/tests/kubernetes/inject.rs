@@ -1,4 +1,4 @@
-//! Sidecars that come by themselves: what a real API server and the real kernel make of what the agent and the pod are told.
+//! Sidecar injection and traffic capture, against a real API server and the real kernel.
 
 #[path = "inject/admission.rs"]
 mod admission;
@@ -25,10 +25,10 @@ use tokio::process::Command;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// By what name the API server knows the webhook.
+/// The webhook's DNS name for the API server.
 const NAME: &str = "sealane-webhook.sealane-system.svc";
 
-/// Asks the webhook about a pod of the namespace `shop` as an API server does, by the roots that it was told. Gives the changes.
+/// Calls the webhook for a pod in `shop` as an API server does, trusting its CA bundle. Returns the patch.
 async fn ask(plane: &ControlPlane, webhook: SocketAddr) -> Result<Value> {
     let path = "--output=jsonpath={.webhooks[0].clientConfig.caBundle}";
     let bundle = plane.kubectl(&["get", "mutatingwebhookconfiguration/sealane-injection", path]).await?;
@@ -54,7 +54,7 @@ async fn ask(plane: &ControlPlane, webhook: SocketAddr) -> Result<Value> {
     Ok(serde_json::from_slice(&BASE64.decode(patch.as_bytes())?)?)
 }
 
-/// The containers that are added, and what the pod says of them.
+/// The added containers, and the pod's injection status.
 fn added(changes: &Value) -> (Vec<&str>, String) {
     let all = changes.as_array().into_iter().flatten();
     let value = |path: &str| all.clone().find(|change| change["path"] == path).map(|change| &change["value"]);
@@ -91,7 +91,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             let changes = ask(&east.plane, webhook).await?;
             let (containers, status) = added(&changes);
             ensure!(containers == ["sealane-capture", "sealane-proxy"], "{changes}");
-            // What the control planes of tests give their Services.
+            // This is the Service CIDR of test control planes.
             Ok(status == "\"injected\"" && changes.to_string().contains("--range=10.96.0.0/16"))
         })
         .await?;
@@ -140,7 +140,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
     });
 }
 
-/// Runs the test below as root of namespaces of its own.
+/// Runs the next test as root in its own namespaces.
 #[test]
 fn the_kernel_leads_connections_to_the_sidecar_and_waits_for_it() {
     beside_others(async || {
@@ -183,7 +183,7 @@ fn inside_the_namespace() {
         let refused = TcpStream::connect("10.96.0.1:80").await.map(drop).map_err(|error| error.kind());
         ensure!(refused == Err(ErrorKind::ConnectionRefused), "without a sidecar it is {refused:?}");
 
-        // Again, with other rules: they replace the former ones.
+        // A second run with other rules replaces the first.
         let _sidecar = TcpListener::bind("[::]:15001").await?;
         lab.launcher().run(&[&capture[..], &["--exclude-port=80"]].concat()).await?;
         let excluded = TcpStream::connect("10.96.0.1:80").await.map(drop).map_err(|error| error.kind());
@@ -202,7 +202,7 @@ fn inside_the_namespace() {
     });
 }
 
-/// Runs the test below as root of namespaces of its own.
+/// Runs the next test as root in its own namespaces.
 #[test]
 fn the_kernel_leads_callers_of_a_pod_to_its_sidecar() {
     beside_others(async || {
@@ -213,7 +213,7 @@ fn the_kernel_leads_callers_of_a_pod_to_its_sidecar() {
     });
 }
 
-/// Calls ports of the pod from a network of its own, as another pod does, and gives what is heard there.
+/// Calls the pod's ports from another network namespace, as another pod would, and returns the responses.
 async fn called(ports: &str) -> Result<String> {
     // The kernel activates the ends of a veth pair asynchronously, and drops packets until both are in the state UP.
     let script = format!(
@@ -240,7 +240,7 @@ fn called_inside_the_namespace() {
             let listener = TcpListener::bind(("0.0.0.0", port)).await?;
             tokio::spawn(async move {
                 while let Ok((mut stream, _)) = listener.accept().await {
-                    // Whoever called reads it, or is gone.
+                    // The caller may be gone.
                     let _ = stream.write_all(format!("{name}\n").as_bytes()).await;
                 }
             });

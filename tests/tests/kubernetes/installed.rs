@@ -17,10 +17,11 @@ use sealane_tests::clusters::{Environment, Product, export, in_clusters, two};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// CoreDNS looks for new kinds now and then.
+/// CoreDNS discovers new resource kinds only periodically.
 const NAMES: Duration = Duration::from_secs(60);
 
-/// What stays after `helm uninstall`, as docs/kubernetes/uninstall.md says: what people made, and what the federation is.
+/// What remains after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the federation's
+/// state.
 const KEPT: [&str; 3] = [
     "Secret sealane-system sealane-join-token",
     "Secret sealane-system sealane-federation",
@@ -45,7 +46,7 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
             told(&environment).await?;
             lost_volume(&environment).await?;
             let mut recording = Recording::begin(&environment, "west").await?;
-            // A cluster leaves as people are told to let it leave; the other one as badly as it can.
+            // One cluster leaves as documented, and the other in the worst possible way.
             environment.sealane("east", &["cluster", "remove", "west"]).await?;
             recording.shows("what is taken away", Change::takes_away).await?;
             drop(recording);
@@ -61,7 +62,7 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
             tokio::try_join!(east.returned(&environment, "east"), west.returned(&environment, "west"))?;
             every_file(&environment).await?;
             tokio::try_join!(east.returned(&environment, "east"), west.returned(&environment, "west"))?;
-            // So they are as good as new ones, but for an export whose pods would answer first.
+            // The clusters are now like new ones, except for an export whose pods would answer first.
             environment.kubectl("east", &["delete", "serviceexport/echo", "--namespace=shop"]).await?;
             four_commands(&environment, &product).await?;
             tokio::try_join!(site("east").end(&both), site("west").end(&one))?;
@@ -71,12 +72,12 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
     );
 }
 
-/// What people have in their clusters: an application, its export, and who calls it.
+/// Deploys a user's workload: an application, its export and a client.
 async fn furnish(environment: &Environment) -> Result<()> {
     settle(environment, ["east", "west"]).await?;
     environment.apply("east", &export("echo").to_string()).await?;
     for cluster in ["east", "west"] {
-        // Whoever may label a pod like an agent holds no uninstall up.
+        // A foreign pod labelled like an agent must not block the uninstall.
         let label = ["label", "--namespace=shop", "pod/client", "app.kubernetes.io/name=sealane"];
         let label = [&label[..], &["app.kubernetes.io/component=agent"]].concat();
         environment.kubectl(cluster, &label).await?;
@@ -84,7 +85,7 @@ async fn furnish(environment: &Environment) -> Result<()> {
     Ok(())
 }
 
-/// The federation's own view: both clusters are there, and one exports.
+/// Checks that the federation reports both clusters, and that one of them exports.
 async fn alive(environment: &Environment) -> Result<()> {
     until_true("both clusters are alive", PATIENCE, async || {
         let status = environment.sealane("east", &["clusters", "--output=json"]).await?;
@@ -113,7 +114,7 @@ async fn reached(environment: &Environment) -> Result<()> {
         Ok(true)
     })
     .await?;
-    // The name that is of the cluster alone leads to its own pod.
+    // The `cluster.local` name still resolves to the local pod.
     answers(environment, "west", "echo.shop.svc.cluster.local", "west").await?;
     answers(environment, "west", name, "east").await?;
     for cluster in ["east", "west"] {
@@ -122,7 +123,7 @@ async fn reached(environment: &Environment) -> Result<()> {
     Ok(())
 }
 
-/// Sealane's own DNS says the addresses of the import, at each address of its Service.
+/// Sealane's DNS server returns the import's addresses, at each address of its Service.
 async fn named(environment: &Environment, cluster: &str, name: &str) -> Result<()> {
     let get = |namespace: &'static str, object: &'static str, path: &'static str| async move {
         let words = ["get", "--namespace", namespace, object, "--output", path];
@@ -142,7 +143,7 @@ async fn named(environment: &Environment, cluster: &str, name: &str) -> Result<(
     Ok(())
 }
 
-/// What an agent says of itself is read as the documentation says, and by nobody from outside of its pod.
+/// An agent's status can be read as documented, and not from outside its pod.
 async fn told(environment: &Environment) -> Result<()> {
     let status = from_within(environment, ("west", NAMESPACE, "sealane-agent-0", 7451), "/status").await?;
     ensure!(status["cluster"] == "west" && status["session"]["synced"] == true, "{status}");
@@ -153,7 +154,7 @@ async fn told(environment: &Environment) -> Result<()> {
     Ok(())
 }
 
-/// Lets the agent of a cluster crash again and again, from now on.
+/// Puts a cluster's agent into a crash loop.
 async fn crash(environment: &Environment, cluster: &str) -> Result<()> {
     let chart = sealane_tests::charts::path("sealane-cluster").display().to_string();
     let words = [

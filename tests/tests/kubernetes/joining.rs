@@ -1,4 +1,4 @@
-//! Joining without a secret: an agent proves itself by tokens that its own, real API server issues.
+//! Tests joining without a secret: an agent authenticates with tokens that its own, real API server issues.
 
 use crate::east::{East, Issuer};
 use anyhow::{Context, Result, ensure};
@@ -7,12 +7,12 @@ use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
 use serde_json::Value;
 
-/// What the federation says of its clusters.
+/// The federation's list of clusters.
 async fn clusters(east: &East) -> Result<Value> {
     Ok(serde_json::from_str(&east.federation.sealane(&["-o", "json", "clusters"]).await?)?)
 }
 
-/// Waits until an agent's log has a text.
+/// Waits until an agent's log contains a text.
 async fn says(east: &East, replica: &str, text: &str) -> Result<()> {
     let what = format!("{replica} says {text:?}");
     let said = until_true(&what, PATIENCE, async || {
@@ -27,7 +27,7 @@ async fn synced(east: &East, replica: &str) -> Result<Value> {
     east.until("the session is synced", replica, |s| s["session"]["synced"] == true).await
 }
 
-/// The identity is lost with the pod: what joining brought and where it is kept.
+/// Kills a replica and deletes the Secret with its identity.
 async fn lose_identity(east: &mut East, replica: &str) -> Result<()> {
     let lost = east.replicas.remove(replica).with_context(|| format!("no replica {replica} runs"))?;
     lost.kill();
@@ -53,7 +53,7 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
             ensure!(member["uid"] == east.plane.kubectl(&of).await?.as_str(), "{member}");
             ensure!(added["member"] == true && added["last_joined"].is_string(), "{added}");
 
-            // A token that was used is not used by another key, and the next one is.
+            // A used token is refused for another key, and the next token works.
             lose_identity(&mut east, "a").await?;
             east.start("b", None)?;
             says(&east, "b", "the token was already used with another key").await?;
@@ -63,7 +63,7 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
             ensure!(after["clusters"][0]["id"] == member["id"], "it is another member: {after}");
             ensure!(after["clusters"][0]["exports"] == 1, "{after}");
 
-            // Removed, it stays out until it is added again; then it is another member, by itself.
+            // A removed cluster stays out until it is added again. Then it rejoins by itself as a new member.
             east.federation.sealane(&["cluster", "remove", "east"]).await?;
             says(&east, "b", "removed from the federation").await?;
             east.project("sealane-agent", &east.audience()).await?;
@@ -135,7 +135,7 @@ fn the_keys_of_a_real_api_server_are_fetched() {
         let mut east = East::added(lab, Issuer::Fetched).await?;
         east.project("sealane-agent", &east.audience()).await?;
         east.start("a", None)?;
-        // Nobody lets strangers look yet.
+        // Anonymous access to the issuer's keys is not allowed yet.
         says(&east, "a", "cannot fetch the keys of the cluster's issuer").await?;
         let role = "--clusterrole=system:service-account-issuer-discovery";
         let group = "--group=system:unauthenticated";
@@ -178,7 +178,7 @@ fn another_cluster_under_the_same_name_is_refused() {
     });
 }
 
-/// The Secrets without what belongs to the cluster that they come from.
+/// The Secrets without their cluster-specific metadata.
 fn bare(list: &str) -> Result<String> {
     let mut list: Value = serde_json::from_str(list)?;
     for item in list["items"].as_array_mut().context("items")? {

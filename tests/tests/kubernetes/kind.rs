@@ -1,5 +1,5 @@
-//! The lab that people run on clusters of kind, `kind-configs/lab`. There is no Docker here: kind itself checks the configs, and
-//! the script runs on the test clusters, which one file of it stands for.
+//! Tests `kind-configs/lab`, the lab that users run on kind. Docker is unavailable here, so kind only validates the configs,
+//! and the script runs on the test clusters through one replaced file.
 
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::root;
@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The clusters of every layout.
+/// The cluster names in every layout.
 const CLUSTERS: [&str; 3] = ["east", "west", "north"];
-/// What kind fails with when it has found nothing wrong: the stand-in for docker has no networks.
+/// kind's error after the config has passed validation: the stub for docker has no networks.
 const ACCEPTED: &str = "failed to ensure docker network";
-/// How long a command of the lab may take on a busy machine.
+/// The timeout for a lab command on a busy machine.
 const COMMAND: Duration = Duration::from_secs(1200);
 
 #[test]
@@ -42,7 +42,7 @@ fn kind_accepts_the_configs_of_the_lab() -> Result<()> {
     refused()
 }
 
-/// Kind does look: it names what is wrong.
+/// Control: kind does validate, and names the error.
 fn refused() -> Result<()> {
     let good = std::fs::read_to_string(root().join("kind-configs/disjoint/east.yaml"))?;
     let file = tempfile::NamedTempFile::new()?;
@@ -56,7 +56,7 @@ fn refused() -> Result<()> {
     Ok(())
 }
 
-/// What kind says when it is to create a cluster where there is no Docker.
+/// kind's output when it creates a cluster without Docker.
 fn kind(config: &Path) -> Result<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(root().join("tests/kind/bin")).chain(std::env::split_paths(&path));
@@ -100,7 +100,7 @@ fn the_lab_says_how_it_is_used() -> Result<()> {
 #[test]
 fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Result<()> {
     let (too_old, fails) = ("needs glibc 2.36 or newer", "does not run on this machine");
-    // The C library, the image that is named, what the lab says, and whether it builds before.
+    // Each case: the C library, the given image, the lab's message, and whether it builds first.
     for (library, image, expected, builds) in [
         ("glibc 2.35", "", too_old, false),
         ("", "", too_old, false),
@@ -108,7 +108,7 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
         ("glibc 2.35", "sealane:static", fails, false),
     ] {
         let folder = tempfile::tempdir()?;
-        // Functions of the shell stand in for the programs. This docker copies nothing out of an image.
+        // Shell functions stub the programs. This docker copies nothing out of an image.
         let output = std::process::Command::new(script())
             .arg("up")
             .env("SEALANE_LAB", folder.path().join("lab"))
@@ -207,7 +207,7 @@ fn the_lab_shows_what_it_claims_and_leaves_nothing() {
     });
 }
 
-/// Whoever runs the script, on the test clusters.
+/// Runs the lab script on the test clusters.
 struct Lab {
     state: PathBuf,
     clusters: PathBuf,
@@ -215,13 +215,13 @@ struct Lab {
 }
 
 impl Lab {
-    /// What a command of the lab prints.
+    /// Runs a lab command, and returns its output.
     async fn run(&self, word: &str) -> Result<String> {
         self.output(Command::new(script()).arg(word), &format!("lab {word}")).await
     }
 
-    /// Runs the commands of the pages about Kubernetes. `pages.sh` gets each in a file, and removes those that it has run or has a
-    /// reason not to run.
+    /// Runs the commands from the Kubernetes docs. `pages.sh` gets each command in a file, and removes the files that it has
+    /// run or deliberately skipped.
     async fn pages(&self) -> Result<()> {
         let folder = tempfile::tempdir()?;
         let pages = tools::files(&root().join("docs/kubernetes"), &["md"])?;
@@ -240,7 +240,7 @@ impl Lab {
         Ok(())
     }
 
-    /// What a command prints that uses the lab.
+    /// Runs a command that uses the lab, and returns its output.
     async fn output(&self, command: &mut Command, what: &str) -> Result<String> {
         command
             .env("SEALANE_LAB", &self.state)

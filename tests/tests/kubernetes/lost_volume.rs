@@ -1,6 +1,6 @@
-//! The server that founded the federation loses its volume: it joins as another one, of the same federation. Then two of three
-//! lose theirs while they run, and the federation is made anew from the third, as docs/kubernetes/servers.md says. Nothing
-//! is withdrawn from any cluster, then or until three leases later; a cluster that hangs after it is.
+//! The founding server loses its volume and rejoins the same federation as a new server. Then two of three lose theirs while
+//! running, and the federation is recovered from the third, as docs/kubernetes/servers.md describes. Nothing is withdrawn
+//! then or for three leases after, but a cluster that hangs later is.
 
 use crate::clusters::exec;
 use crate::history::Change;
@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// How long a server may take to come back without its volume.
+/// The timeout for a server to rejoin after losing its volume.
 const LOST: Duration = Duration::from_secs(90);
 
-/// Takes volumes of three servers in `east`, which both clusters are members of, while `west` calls what `east` exports.
+/// Deletes volumes of the three servers in `east`, while `west` calls an export of `east`. Both clusters are members.
 pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
     let mut recordings =
         [Recording::begin(environment, "east").await?, Recording::begin(environment, "west").await?];
@@ -30,7 +30,7 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
         let taken: Vec<Change> = recording.changes()?.into_iter().filter(Change::takes_away).collect();
         ensure!(taken.is_empty(), "{taken:#?}");
     }
-    // The same recordings show what is taken away, where something is.
+    // Control: the same recordings do show a real removal.
     environment.apply("east", &export("both").to_string()).await?;
     for recording in &mut recordings {
         recording.shows("the import", |change| change.object["metadata"]["name"] == "both").await?;
@@ -43,7 +43,7 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
     withdrawn(environment).await
 }
 
-/// The federation that was made anew withdraws a cluster that hangs, and has it back after that.
+/// The recovered federation withdraws a hanging cluster, and restores it afterwards.
 async fn withdrawn(environment: &Environment) -> Result<()> {
     let mut recording = Recording::begin(environment, "east").await?;
     environment.apply("west", &export("echo").to_string()).await?;
@@ -70,7 +70,7 @@ async fn withdrawn(environment: &Environment) -> Result<()> {
     environment.kubectl("west", &["delete", "--namespace=shop", "serviceexport/echo"]).await.map(drop)
 }
 
-/// Calls from `west` to `east`, until one fails.
+/// Makes calls from `west` to `east` until one fails.
 async fn called(environment: &Environment) -> Result<Infallible> {
     let ask = ["nc", "-w", "3", "echo.shop.svc.clusterset.local", "42"];
     loop {
@@ -80,7 +80,7 @@ async fn called(environment: &Environment) -> Result<Infallible> {
     }
 }
 
-/// Loses one volume and then two, and waits for three times the life of a lease after each.
+/// Deletes one volume and then two, and waits three lease TTLs after each loss.
 async fn lose(environment: &Environment) -> Result<()> {
     let federation = status(environment).await?["status"]["federation"].clone();
     let without = async |objects: &[&str]| {
@@ -91,15 +91,15 @@ async fn lose(environment: &Environment) -> Result<()> {
     back(environment, &federation, |ids| ids == [2, 3, 4]).await?;
     without(&["pvc/state-sealane-federation-0", "pvc/state-sealane-federation-2"]).await?;
     without(&["pod/sealane-federation-0", "pod/sealane-federation-2"]).await?;
-    // Servers without a volume can join no majority, and say so in vain.
+    // Servers without a volume cannot join without a majority, and keep failing.
     tokio::time::sleep(2 * TTL).await;
     recover(environment).await?;
-    // The ids of a new generation begin far beyond all that the lost servers may have given.
+    // The server IDs of a new generation start far above any that the lost servers may have assigned.
     let anew = |ids: &[u64]| ids.len() == 3 && ids[0] < 4 && ids[1] > 1_000_000 && ids[2] == ids[1] + 1;
     back(environment, &federation, anew).await
 }
 
-/// Makes the federation anew from the volume of the second server, the only one that is left.
+/// Recovers the federation from the second server's volume, the only one left.
 async fn recover(environment: &Environment) -> Result<()> {
     let kubectl = async |words: &[&str]| {
         environment.kubectl("east", &[&["--namespace", NAMESPACE], words].concat()).await
@@ -121,7 +121,7 @@ async fn recover(environment: &Environment) -> Result<()> {
     kubectl(&["scale", "statefulset/sealane-federation", "--replicas=3"]).await.map(drop)
 }
 
-/// Waits until the same federation has the servers that it should have, all of them ready, and both clusters.
+/// Waits until the same federation has the expected servers, all ready, and both clusters.
 async fn back(environment: &Environment, federation: &Value, expected: fn(&[u64]) -> bool) -> Result<()> {
     until_true("the servers are back", LOST, async || {
         let status = status(environment).await?;

@@ -1,4 +1,4 @@
-//! A member of a federation: a Kubernetes API server on loopback, and the replicas of its agent.
+//! A member cluster fixture: a Kubernetes API server on loopback, and the replicas of its agent.
 
 use super::sink::{crds, object};
 use anyhow::{Context, Result, ensure};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// A cluster: its API server and the replicas of its agent, by name.
 pub(crate) struct Member {
-    // In this order: whoever asks ends before who is asked.
+    // Drop order matters: the agents stop before the API server.
     pub(crate) agents: BTreeMap<&'static str, Process>,
     pub(crate) plane: ControlPlane,
     lab: Lab,
@@ -23,7 +23,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// A cluster with a token, and without an agent yet. Places of members are apart by two.
+    /// Creates a cluster with a join token, but no agent yet. The `place` values of members must be two apart.
     pub(crate) async fn enrol(federation: &Federation, lab: &Lab, shape: Shape, place: u8) -> Result<Self> {
         let plane = ControlPlane::start(lab, shape).await?;
         crds(&plane).await?;
@@ -36,12 +36,12 @@ impl Member {
         Ok(Member { agents: BTreeMap::new(), plane, lab: lab.clone(), place, token })
     }
 
-    /// Starts a replica that does not run, as an admin of the cluster or as whoever the kubeconfig is of.
+    /// Starts a stopped replica, as cluster admin or as the user of `kubeconfig`.
     pub(crate) async fn start(&mut self, replica: &'static str, kubeconfig: Option<&Path>) -> Result<()> {
         self.start_with(replica, kubeconfig, &[]).await
     }
 
-    /// The same, with further arguments of the agent.
+    /// Like `start`, with extra agent arguments.
     pub(crate) async fn start_with(
         &mut self,
         replica: &'static str,
@@ -64,17 +64,17 @@ impl Member {
         self.agents.get_mut(replica).context("it was just started")?.ready().await
     }
 
-    /// A replica that runs.
+    /// The process of a running replica.
     pub(crate) fn agent(&self, replica: &str) -> Result<&Process> {
         self.agents.get(replica).with_context(|| format!("no replica {replica} runs"))
     }
 
-    /// The directory of a replica.
+    /// The state directory of a replica.
     pub(crate) fn state(&self, replica: &str) -> Result<PathBuf> {
         Ok(self.lab.directory(self.plane.name())?.join(replica))
     }
 
-    /// Where a replica serves proxies.
+    /// The address on which a replica serves proxies.
     pub(crate) fn listens(&self, replica: &str) -> String {
         self.address(replica, 15_000).to_string()
     }
@@ -88,12 +88,12 @@ impl Member {
         self.address(replica, 15_100)
     }
 
-    /// What a replica says of itself.
+    /// The status that a replica reports.
     pub(crate) async fn status(&self, replica: &str) -> Result<Value> {
         inspect::agent(self.admin(replica)).await
     }
 
-    /// Waits until a replica says what is expected of it.
+    /// Waits until a replica's status satisfies the predicate.
     pub(crate) async fn says(&self, what: &str, replica: &str, so: impl Fn(&Value) -> bool) -> Result<()> {
         until_true(what, PATIENCE, async || {
             let status = self.status(replica).await?;
@@ -106,7 +106,7 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until replica `a` counts so many, in the sum over these labels.
+    /// Waits until a metric of replica `a`, summed over these labels, has the expected value.
     pub(crate) async fn counts(&self, metric: &str, labels: &[(&str, &str)], expected: u64) -> Result<()> {
         let name = format!("sealane_agent_{metric}");
         let what = format!("{name}{labels:?} of {} is {expected}", self.plane.name());
@@ -119,7 +119,7 @@ impl Member {
         Ok(())
     }
 
-    /// A slice of `shop/NAME`, `NAME-1`, with these addresses.
+    /// The EndpointSlice `NAME-1` of `shop/NAME`, with these addresses.
     pub(crate) fn slice(name: &str, addresses: &[&str]) -> Value {
         let endpoints: Vec<Value> =
             addresses.iter().map(|a| json!({"addresses": [a], "conditions": {"ready": true}})).collect();
@@ -129,7 +129,7 @@ impl Member {
             "endpoints": endpoints, "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]})
     }
 
-    /// Serves `shop/NAME` at an address, by a Service and its slice.
+    /// Creates the Service `shop/NAME` and an EndpointSlice with one address.
     pub(crate) async fn serve(&self, name: &str, port: u16, address: &str) -> Result<()> {
         let service = json!({"apiVersion": "v1", "kind": "Service",
             "metadata": {"name": name, "namespace": "shop"},
@@ -138,12 +138,12 @@ impl Member {
         self.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).await
     }
 
-    /// Exports it.
+    /// Creates the ServiceExport `shop/NAME`.
     pub(crate) async fn export(&self, name: &str) -> Result<()> {
         self.plane.apply(&export(name).to_string()).await
     }
 
-    /// Waits until the import is ready and its slices, for kube-proxy, have exactly these addresses.
+    /// Waits until the import is ready and its EndpointSlices for kube-proxy have exactly these addresses.
     pub(crate) async fn imports(&self, name: &str, addresses: &[&str]) -> Result<()> {
         let what = format!("{} imports shop/{name} at {addresses:?}", self.plane.name());
         until_true(&what, PATIENCE, async || {
@@ -158,7 +158,7 @@ impl Member {
         Ok(())
     }
 
-    /// The addresses that kube-proxy is shown.
+    /// The addresses in the import's EndpointSlices for kube-proxy.
     pub(crate) async fn served(&self, name: &str) -> Result<Vec<String>> {
         let import = object(&self.plane, &format!("serviceimport/{name}")).await?;
         let derived = &import["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"];
@@ -174,7 +174,7 @@ impl Member {
         Ok(addresses)
     }
 
-    /// Waits until a condition of an export is so.
+    /// Waits until a condition of a ServiceExport has this reason.
     pub(crate) async fn condition(&self, name: &str, condition: &str, reason: &str) -> Result<()> {
         let what = format!("{condition} of the export shop/{name} in {} is {reason}", self.plane.name());
         until_true(&what, PATIENCE, async || {
@@ -188,7 +188,7 @@ impl Member {
         Ok(())
     }
 
-    /// What of ours there is in the namespace.
+    /// The objects that Sealane manages in the namespace.
     pub(crate) async fn ours(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (kind, label) in [
@@ -203,12 +203,12 @@ impl Member {
     }
 }
 
-/// Two members, each with one replica.
+/// Starts two member clusters, each with one agent replica.
 pub(crate) async fn pair(lab: &Lab) -> Result<(Federation, Member, Member)> {
     pair_of(lab, &[]).await
 }
 
-/// The same, whose API servers have further arguments.
+/// Like `pair`, with extra API server arguments.
 pub(crate) async fn pair_of(lab: &Lab, arguments: &[&str]) -> Result<(Federation, Member, Member)> {
     let federation = Federation::of(lab, 1).await?;
     let shape = |name, place| arguments.iter().fold(Shape::new(name, place), |shape, word| shape.with(word));

@@ -1,6 +1,6 @@
-//! What the Terraform modules would install, installed. Helm's values and the objects come from the state that Terraform has
-//! after a run with stand-ins for the providers. Two clusters federate so. The servers' CronJob backs them up into buckets of three
-//! clouds. When the servers are lost, one bucket and the root key are enough to rebuild them.
+//! Installs what the Terraform modules would install. The Helm values and objects come from Terraform's state after an apply
+//! with mock providers. Two clusters federate this way. The servers' CronJob writes backups to buckets of three clouds. When
+//! the servers are lost, one bucket and the root key are enough to rebuild them.
 
 use crate::clusters::{POD, settle};
 use crate::first_call::{balance, called, node};
@@ -21,12 +21,12 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::task::{JoinHandle, block_in_place, spawn_blocking};
 
-/// Where Terraform finds the configuration `tests/terraform`: where examples are.
+/// The path to which `tests/terraform` is copied, next to the examples.
 const CONFIGURATION: &str = "examples/tested";
 const FEDERATION: &str = "sealane-federation";
-/// The domain of the servers, which the clusters' own DNS answers for.
+/// The servers' domain, which the clusters' own DNS resolves.
 const DOMAIN: &str = "sealane.default.svc.cluster.local";
-/// What the stand-in says of every load balancer.
+/// The host name that the mock provider reports for every load balancer.
 const MADE: &str = "made-hostname";
 /// The Secret with the credentials for the buckets.
 const CREDENTIALS: &str = "bucket-credentials";
@@ -42,12 +42,13 @@ fn the_terraform_modules_install_back_up_and_rebuild_a_federation() {
     });
 }
 
-/// Downloads and builds what is needed, while something else is tested: the first time, that takes minutes.
+/// Downloads and builds the tools while other tests run. The first run takes minutes.
 fn prepare() -> JoinHandle<Result<Bench>> {
     spawn_blocking(|| buckets::install().and_then(|_| Bench::new()))
 }
 
-/// Both clusters have pods of the namespace `shop`, and nothing of Sealane but its CRDs and its image.
+/// Runs the scenario. Requires that both clusters have pods in the namespace `shop`, and nothing of Sealane but its CRDs and
+/// image.
 async fn by_modules(
     environment: &Environment,
     product: &Product,
@@ -70,7 +71,7 @@ async fn by_modules(
     platform.is_rebuilt().await.with_context(|| buckets.said())
 }
 
-/// What people's DNS says of the first server: here its load balancer is a node.
+/// The DNS record of the first server. Here a node stands in for its load balancer.
 fn record(address: &str) -> Value {
     let metadata = json!({"name": "sealane", "namespace": "default"});
     let mut labelled = metadata.clone();
@@ -87,19 +88,19 @@ fn record(address: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [service, slice]})
 }
 
-/// The cluster whose provider has a resource. The right to join is an object of the hub.
+/// The cluster whose provider owns a resource. An Admission is an object of the hub.
 fn cluster(address: &str) -> &'static str {
     let is_of_west = address.starts_with("module.join_west") && !address.ends_with(".admission");
     if is_of_west { "west" } else { "east" }
 }
 
-/// Whoever manages both clusters by the modules.
+/// Manages both clusters with the Terraform modules.
 struct Platform<'a> {
     environment: &'a Environment,
     trial: Trial<'a>,
-    /// The inputs of the configuration.
+    /// The inputs of the Terraform configuration.
     inputs: Value,
-    /// What Terraform said at last.
+    /// The latest Terraform state.
     state: Value,
 }
 
@@ -120,12 +121,12 @@ impl<'a> Platform<'a> {
         Ok(platform)
     }
 
-    /// What Terraform says to these words.
+    /// Runs Terraform with these arguments and returns its output.
     fn terraform(&self, words: &[&str]) -> Result<String> {
         block_in_place(|| self.trial.terraform(CONFIGURATION, words)?.good())
     }
 
-    /// First the servers, then both clusters, as the examples tell people to do it.
+    /// Installs the servers, then joins both clusters, as the examples describe.
     async fn federates(&mut self) -> Result<()> {
         let environment = self.environment;
         self.apply(&Value::Null).await?;
@@ -137,7 +138,7 @@ impl<'a> Platform<'a> {
         let keys = json!({"east": key("east").await?, "west": key("west").await?});
         self.inputs["joining"] = json!({"federation": described, "keys": keys});
         self.apply(&Value::Null).await?;
-        // It fails where there is something to change.
+        // Fails if the plan has changes.
         self.terraform(&["plan", "-detailed-exitcode"]).context("a second plan is not empty")?;
         tokio::try_join!(
             environment.rolled_out("east", "statefulset/sealane-agent"),
@@ -149,7 +150,7 @@ impl<'a> Platform<'a> {
         called(environment).await
     }
 
-    /// What the federation says of itself, by the command that an output names.
+    /// The federation's description, fetched with the command from a Terraform output.
     async fn described(&self) -> Result<String> {
         let line = self.terraform(&["output", "-raw", "describe_command"])?;
         let mut command = self.environment.command("sh")?;
@@ -157,7 +158,7 @@ impl<'a> Platform<'a> {
         run(&mut command.into(), QUICK).await.with_context(|| line.clone())
     }
 
-    /// Applies the configuration, and installs in the clusters what is new in the state, or other than before.
+    /// Applies the configuration, and installs the new or changed parts of the state in the clusters.
     async fn apply(&mut self, root_key: &Value) -> Result<()> {
         let file = self.trial.path(CONFIGURATION).join("inputs.auto.tfvars.json");
         std::fs::write(file, self.inputs.to_string()).context("can not write the inputs")?;
@@ -169,7 +170,7 @@ impl<'a> Platform<'a> {
         tokio::try_join!(self.install("east", &former), self.install("west", &former)).map(drop)
     }
 
-    /// The objects that Terraform makes by itself.
+    /// Creates the Kubernetes objects that Terraform manages without Helm.
     async fn make(&self, former: &Value, root_key: &Value) -> Result<()> {
         let former = objects(former);
         for mut object in objects(&self.state).into_iter().filter(|object| !former.contains(object)) {
@@ -186,7 +187,7 @@ impl<'a> Platform<'a> {
         Ok(())
     }
 
-    /// What Helm installs in a cluster, with the values as they are, but for the addresses that no cloud has given.
+    /// Installs a cluster's Helm releases. The values are unchanged, except for addresses that a cloud would assign.
     async fn install(&self, at: &str, former: &[Release]) -> Result<()> {
         let is_new = |release: &Release| cluster(&release.address) == at && !former.contains(release);
         for release in releases(&self.state).into_iter().filter(is_new) {
@@ -201,7 +202,7 @@ impl<'a> Platform<'a> {
         Ok(())
     }
 
-    /// The cluster of the servers loses all that they had. What is left is the bucket, and the root key in another place.
+    /// Rebuilds the hub after it loses all server data. Only the bucket and the separately stored root key remain.
     async fn is_rebuilt(&mut self) -> Result<()> {
         let environment = self.environment;
         let federation = status(environment).await?["status"]["federation"].clone();
@@ -227,7 +228,7 @@ impl<'a> Platform<'a> {
     }
 }
 
-/// The CronJob runs once for each cloud. A copy of the federation begins with what it wrote.
+/// Runs the CronJob once for each cloud, and restores a copy of the federation from each backup.
 async fn backed_up(environment: &Environment, product: &Product, buckets: &Buckets) -> Result<()> {
     Site { environment, cluster: "east" }.may_back_up().await?;
     let chart = charts::path(FEDERATION).display().to_string();
@@ -237,7 +238,7 @@ async fn backed_up(environment: &Environment, product: &Product, buckets: &Bucke
         let job = format!("backup-{cloud}");
         let create = ["create", "job", &job, "--from=cronjob/sealane-backup", "--namespace", NAMESPACE];
         environment.kubectl("east", &create).await?;
-        // The CronJob keeps few of its Jobs, so each is waited for before the next one.
+        // The CronJob retains few Jobs, so wait for each before starting the next.
         let job = format!("job/{job}");
         let wait = ["wait", &job, "--for=condition=Complete", "--timeout=50s", "--namespace", NAMESPACE];
         let what = format!("the backup in {folder} is made");
@@ -247,7 +248,7 @@ async fn backed_up(environment: &Environment, product: &Product, buckets: &Bucke
     Ok(())
 }
 
-/// Makes a server of a copy, from the newest backup of a folder.
+/// Restores a server from the newest backup in a folder, as a copy of the federation.
 async fn copied(environment: &Environment, program: &Path, buckets: &Buckets, folder: &str) -> Result<()> {
     let copy = tempfile::tempdir()?;
     let (server, admin) = (copy.path().join("server"), copy.path().join("admin"));

@@ -1,4 +1,4 @@
-//! API servers that are away, or forget: nothing is taken away meanwhile, and what differs afterwards is found.
+//! API server outages and etcd compaction: nothing is deleted meanwhile, and changes are detected afterwards.
 
 use super::history;
 use super::member::{Member, pair, pair_of};
@@ -9,11 +9,11 @@ use sealane_tests::PATIENCE;
 use sealane_tests::control_plane::with_plane;
 use std::time::Duration;
 
-/// For how long API servers are away: twelve leases of the store.
+/// The length of the API server outage: twelve store leases.
 const AWAY: Duration = Duration::from_secs(60);
 
-/// The API server of the exporter, and later that of the importer too, are killed and away for a minute. All that etcd
-/// recorded over that time is looked at, in both clusters.
+/// Kills the exporter's API server, and later also the importer's, for a minute. Checks the whole etcd history of that time
+/// in both clusters.
 #[test]
 fn a_minute_without_api_servers_deletes_and_empties_nothing() {
     with_plane("a_minute_without_api_servers_deletes_and_empties_nothing", async |lab| {
@@ -44,7 +44,7 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
         for member in [&east, &west] {
             member.says("the outage is over", "a", |s| s["source"]["unavailable"].is_null()).await?;
         }
-        // Something passes through, so that the agents have looked.
+        // Propagate a change, to be sure that the agents have reconciled.
         east.serve("web", 80, "10.1.0.3").await?;
         for (member, since) in [(&east, &since[0]), (&west, &since[1])] {
             member.imports("web", &["10.1.0.3"]).await?;
@@ -53,7 +53,7 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
             ensure!(taken.is_empty(), "{}: {taken:#?}", member.plane.name());
             ensure!(!changes.is_empty(), "the change is in the history");
         }
-        // The history does hold what is taken away.
+        // Control: the history does record deletions.
         east.plane.kubectl(&["delete", "serviceexport/web", "--namespace=shop"]).await?;
         let archive = west.plane.archive(lab).await?;
         until_true("the import's end is in the history", PATIENCE, async || {
@@ -64,8 +64,8 @@ fn a_minute_without_api_servers_deletes_and_empties_nothing() {
     });
 }
 
-/// etcd forgets what was while the agents are cut off: their watches can not go on, and what differs is found all the
-/// same, in what is exported and in what was written.
+/// etcd is compacted while the agents are disconnected, so their watches cannot resume. The agents still detect changes to
+/// exports and to the objects they wrote.
 #[test]
 fn watches_that_were_compacted_away_find_what_differs() {
     with_plane("watches_that_were_compacted_away_find_what_differs", async |lab| {
@@ -85,7 +85,7 @@ fn watches_that_were_compacted_away_find_what_differs() {
         east.plane.kubectl(&["delete", "serviceexport/cart", "--namespace=shop"]).await?;
         let derived = derived(&west, "web").await?;
         west.plane.kubectl(&["delete", "--namespace=shop", &format!("service/{derived}")]).await?;
-        // What the API server itself remembers began with it.
+        // The API server's own watch cache starts empty.
         let archive = west.plane.archive(lab).await?;
         until_true("the history was compacted", PATIENCE, async || {
             Ok(history::changes(&archive, &before).await.is_err())

@@ -1,6 +1,7 @@
-//! `sealane federation install`, `cluster add` and `check --pre` against an API server that shows what EKS and AKS show.
+//! `sealane federation install`, `cluster add` and `check --pre` against an API server that imitates EKS and AKS.
 //!
-//! No pod runs here, so each command is stopped when it begins to wait for pods. No agent joins, so nobody contacts the issuer.
+//! No pod runs here, so each command is stopped when it starts to wait for pods. No agent joins, so the issuer is never
+//! contacted.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
@@ -15,7 +16,7 @@ const ISSUER: &str = "https://oidc.eks.test-1.amazonaws.com/id/0A";
 const ANNOTATION: &str = "service.beta.kubernetes.io/aws-load-balancer-";
 const WEBHOOK: &str = "mutatingwebhookconfiguration/sealane-injection";
 const INSTALL: [&str; 5] = ["federation", "install", "--kube-context", "eks", "--servers=1"];
-/// How long a command may take on a busy machine.
+/// The timeout for a command on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[test]
@@ -41,7 +42,7 @@ struct EksCluster {
 impl EksCluster {
     async fn start(lab: &Lab) -> Result<Self> {
         let plane = ControlPlane::start(lab, Shape::new("eks", 1).with_issuer(ISSUER)).await?;
-        // It has no rules, so the API server never calls it.
+        // The webhook has no rules, so the API server never calls it.
         let webhook = json!({
             "name": "mpod.elbv2.k8s.aws", "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "clientConfig": {"service": {"name": "aws-load-balancer-webhook-service", "namespace": "kube-system"}},
@@ -92,7 +93,7 @@ impl EksCluster {
         let namespace = self.get(&format!("namespace/{NAMESPACE}")).await?;
         assert_eq!(namespace["metadata"]["labels"]["elbv2.k8s.aws/pod-readiness-gate-inject"], "enabled");
 
-        // The history has the address of a load balancer that is gone. The next one exists already, and is internal.
+        // The history has the address of a deleted load balancer. Its replacement already exists, and is internal.
         let kubeconfig = format!("--kubeconfig={}", self.plane.kubeconfig().display());
         helm(&[
             "uninstall",
@@ -148,7 +149,7 @@ impl EksCluster {
         let added = &clusters["added"][0];
         assert_eq!(json!([added["issuer"], added["fetched"]]), json!([ISSUER, true]));
 
-        // A person makes the load balancer internal, and the admissions enforcer of AKS extends the webhook's selector.
+        // A user makes the load balancer internal, and the admissions enforcer of AKS extends the webhook's selector.
         let internal = format!("{ANNOTATION}scheme=internal");
         let annotate = ["annotate", "service/sealane-gateway", "-n", NAMESPACE, "--overwrite", &internal];
         self.plane.kubectl(&annotate).await?;
@@ -164,7 +165,7 @@ impl EksCluster {
     }
 }
 
-/// Waits until a command begins a step. Fails if it ends before.
+/// Waits until a command starts a step. Fails if the command exits first.
 async fn wait_for_step(command: &mut Process, step: &str) -> Result<()> {
     let begun = |command: &Process| command.said().lines().any(|line| line == step);
     let waited =

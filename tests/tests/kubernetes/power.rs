@@ -1,5 +1,5 @@
-//! A whole cluster of one flat network, without gateways, hangs or is lost: the others withdraw it. Its agent alone is
-//! not it.
+//! When a whole cluster on a flat network without gateways hangs or loses power, the others withdraw it. Losing only its
+//! agent does not withdraw it.
 
 use crate::cluster_outages;
 use anyhow::Result;
@@ -9,7 +9,7 @@ use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::Losing;
 use std::time::Duration;
 
-/// Within so much time the others withdraw a cluster: that is promised (docs/failure-modes.md).
+/// The documented time within which the other clusters withdraw a lost one (docs/failure-modes.md).
 pub(crate) const PROMISED: Duration = Duration::from_secs(10);
 
 #[test]

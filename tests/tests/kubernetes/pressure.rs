@@ -1,4 +1,5 @@
-//! An API server that has one seat for the agent, and a holder of the Lease that is frozen while everything moves.
+//! Load tests: an API server that throttles the agent to one seat (API Priority and Fairness), and a lease holder that is
+//! frozen during endpoint churn.
 
 use super::east::holder;
 use super::history::Audit;
@@ -19,17 +20,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How many Services are exported at once.
+/// The number of Services exported at once.
 const SERVICES: usize = 40;
-/// How many changes may be on their way to an API server.
+/// The maximum number of writes in flight to an API server.
 const AT_ONCE: usize = 8;
-/// How long they may take with one seat.
+/// The time allowed for all exports to propagate with one seat.
 const LONG: Duration = Duration::from_secs(90);
-/// Services that change once, when a change is easily lost, and the address that each then has: nothing that comes later
-/// makes up for it.
+/// Services that change exactly once, at a moment when a change is easily lost, and their new addresses. No later change can
+/// hide a lost one.
 const ONCE: [(&str, &str); 2] = [("frozen", "10.2.0.1"), ("replaced", "10.2.0.2")];
 
-/// The agent may have one request at a time, and two that wait.
+/// Flow control objects that allow the agent one request in flight and two queued.
 fn one_seat(user: &str) -> Value {
     let flow = "flowcontrol.apiserver.k8s.io";
     let level = json!({"apiVersion": format!("{flow}/v1"), "kind": "PriorityLevelConfiguration",
@@ -57,7 +58,7 @@ async fn rejected(plane: &ControlPlane) -> Result<f64> {
 fn with_one_seat_everything_arrives_a_little_later() {
     with_plane_alone("with_one_seat_everything_arrives_a_little_later", async |lab| {
         let federation = Federation::of(lab, 1).await?;
-        // So few seats in all that one share of them is one seat.
+        // Limit the total seats so that one share equals one seat.
         let few = ["--max-requests-inflight=60", "--max-mutating-requests-inflight=40"];
         let shape = few.iter().fold(Shape::new("west", 3), |shape, word| shape.with(word));
         let (mut east, mut west) = tokio::try_join!(
@@ -90,8 +91,8 @@ fn with_one_seat_everything_arrives_a_little_later() {
     });
 }
 
-/// Changes the address of `shop/web` in east fifty times a second, until told to stop. Gives the last address, and how many
-/// changes a second there were.
+/// Changes the address of `shop/web` in east fifty times a second, until stopped. Returns the last address and the achieved
+/// changes per second.
 async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) -> Result<(String, f64)> {
     let args = sealane_agent_k8s::Kubernetes {
         kubeconfig: Some(kubeconfig.to_owned()),
@@ -122,15 +123,15 @@ async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) 
     while let Some(written) = writing.join_next().await {
         written??;
     }
-    // Any of the others may have overtaken another.
+    // The concurrent writes may have been reordered, so end with a known address.
     let last = "10.3.0.1".to_owned();
     write(&last).await?;
     Ok((last, rate))
 }
 
-/// Two replicas on each side. Both holders are frozen while an endpoint changes fifty times a second, and go on after
-/// others took over: nothing is lost, and whoever was replaced writes nothing any more. Of two other Services one changes
-/// before somebody else holds the Lease, and one before the former holder goes on; neither changes again.
+/// Each cluster has two replicas. Both lease holders are frozen while an endpoint changes fifty times a second, and resume
+/// after a takeover. No change is lost, and the replaced holders write nothing more. Two other Services change exactly once:
+/// one before the takeover, and one before the previous holder resumes.
 #[test]
 fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards() {
     let name = "holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards";
@@ -197,7 +198,7 @@ fn holders_that_are_frozen_under_load_lose_nothing_and_write_nothing_afterwards(
     });
 }
 
-/// Replica `a` wrote nothing once `b` held the Lease.
+/// Checks that replica `a` wrote nothing once `b` held the Lease.
 fn replaced_writes_nothing(audit: &Audit, cluster: &str) -> Result<()> {
     let writes = |user: &str| -> Result<Vec<Value>> {
         let mut events = audit.of(user)?;
@@ -211,7 +212,7 @@ fn replaced_writes_nothing(audit: &Audit, cluster: &str) -> Result<()> {
     });
     let taken = took.context("a write that took the Lease")?["stageTimestamp"].as_str();
     ensure!(!old.is_empty(), "the audit log knows the former holder");
-    // What it tries with a version that is not the latest any more is refused, and is no write.
+    // An attempt with a stale resource version is rejected, and does not count as a write.
     let late = |e: &&Value| e["requestReceivedTimestamp"].as_str() > taken;
     let wrote = |e: &&Value| e["responseStatus"]["code"].as_u64().is_some_and(|code| code < 300);
     let after: Vec<&Value> = old.iter().filter(late).filter(wrote).collect();

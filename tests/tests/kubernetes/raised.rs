@@ -1,5 +1,5 @@
-//! The way back ends where the federation's command version is raised: a server of the former version stops and says so,
-//! whatever it finds on its disk, and the newer one goes on with that.
+//! Raising the federation's command version ends the option to roll back. A server of the previous version exits with an
+//! explanation, whatever is on its disk, and the newer version continues with that disk.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Launcher};
@@ -26,7 +26,7 @@ fn a_server_of_the_former_version_refuses_a_federation_whose_version_was_raised(
             "the restart image needs version 5 of the command set, and this build has 3",
         )
         .await?;
-        // The image is derived, and may be lost: the log says the same.
+        // The state image is derived and may be lost. The Raft log alone gives the same result.
         let image = federation.servers[0].directory.join("store/state");
         std::fs::rename(&image, image.with_extension("away"))?;
         refuses(&launcher, &federation, "needs version 5, and this process understands up to 3").await?;
@@ -37,7 +37,7 @@ fn a_server_of_the_former_version_refuses_a_federation_whose_version_was_raised(
     });
 }
 
-/// A server of these binaries ends on the first server's disk, and says why.
+/// Checks that a server of these binaries exits on the first server's data directory, with this reason.
 async fn refuses(launcher: &Launcher, federation: &Federation, why: &str) -> Result<()> {
     let server = &federation.servers[0];
     let mut words: Vec<OsString> = ["federation", "run", "--dir"].map(OsString::from).into();

@@ -1,4 +1,4 @@
-//! Watches that run beside a test and write down every change of what agents write into a cluster.
+//! Background watches that record every change to the objects that agents write into a cluster.
 
 use crate::history::{Change, KINDS};
 use anyhow::{Context, Result, ensure};
@@ -10,17 +10,17 @@ use std::process::Stdio;
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
 
-/// Longer than any test.
+/// The watch duration in seconds, longer than any test.
 const SECONDS: u32 = 3600;
 
-/// A cluster's changes from the time on when this was made.
+/// Records a cluster's changes from the moment of its creation.
 pub(crate) struct Recording {
     cluster: String,
     watches: Vec<(Child, NamedTempFile)>,
 }
 
 impl Recording {
-    /// Begins to record.
+    /// Starts recording.
     pub(crate) async fn begin(environment: &Environment, cluster: &str) -> Result<Self> {
         let mut watches = Vec::new();
         for kind in KINDS {
@@ -37,20 +37,20 @@ impl Recording {
         Ok(Recording { cluster: cluster.to_owned(), watches })
     }
 
-    /// Waits until there was such a change.
+    /// Waits until a matching change is recorded.
     pub(crate) async fn shows(&mut self, what: &str, is: impl Fn(&Change) -> bool) -> Result<()> {
         let what = format!("{} shows {what}", self.cluster);
         until_true(&what, PATIENCE, async || Ok(self.changes()?.iter().any(&is))).await.map(drop)
     }
 
-    /// What changed until now.
+    /// The changes recorded so far.
     pub(crate) fn changes(&mut self) -> Result<Vec<Change>> {
         let mut changes = Vec::new();
         for (kubectl, file) in &mut self.watches {
             let ended = kubectl.try_wait()?;
             ensure!(ended.is_none(), "a watch of {} ended: {ended:?}", self.cluster);
             let text = std::fs::read_to_string(file.path())?;
-            // The last line may not be whole yet.
+            // The last line may be incomplete.
             let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
             for line in whole.lines() {
                 changes.push(Change::read(line)?);

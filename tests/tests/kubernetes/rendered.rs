@@ -1,5 +1,5 @@
-//! Charts that are rendered and applied, as Argo CD, Flux and `kubectl apply` use them: the installation works, with CoreDNS in
-//! its standard role, and after its objects are deleted one command removes what they leave.
+//! Charts that are rendered and applied, as by Argo CD, Flux and `kubectl apply`. The installation works with CoreDNS's
+//! standard role. After its objects are deleted, one command removes the leftovers.
 
 use crate::clusters::{POD, answers, exec};
 use crate::dns::names_resolve;
@@ -15,11 +15,11 @@ use sealane_tests::{PATIENCE, binary};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// CoreDNS looks for new kinds now and then.
+/// The time allowed for names to resolve. CoreDNS discovers new kinds only periodically.
 const NAMES: Duration = Duration::from_secs(90);
-/// The role of CoreDNS.
+/// The ClusterRole of CoreDNS.
 const ROLE: &str = "clusterrole/system:coredns";
-/// What the command leaves, because people made it.
+/// Objects that the command keeps, because users created them.
 const KEPT: [&str; 1] = ["Secret sealane-system sealane-join-token"];
 
 #[test]
@@ -52,7 +52,7 @@ fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
         })
         .await?;
         answers(&environment, "east", "echo.shop.svc.clusterset.local", "east alone").await?;
-        // Applied again, it stays what it is.
+        // Applying again changes nothing.
         environment.apply("east", &rendered).await?;
         environment.kubectl("east", &ready).await?;
 
@@ -65,7 +65,8 @@ fn a_rendered_installation_works_and_one_command_removes_what_it_leaves() {
     });
 }
 
-/// CoreDNS begins with the rights that Kubernetes' installers give it, and answers for the cluster itself all the same.
+/// Checks that CoreDNS, started with the standard RBAC permissions of Kubernetes installers, still resolves the cluster's
+/// own names.
 async fn standard_dns(environment: &Environment) -> Result<()> {
     let role: Value =
         serde_json::from_str(&environment.kubectl("east", &["get", ROLE, "--output=json"]).await?)?;
@@ -79,12 +80,12 @@ async fn standard_dns(environment: &Environment) -> Result<()> {
     answers(environment, "east", "echo.shop.svc.cluster.local", "east alone").await
 }
 
-/// Ends when the only CoreDNS that runs began with the configuration and the rights of now.
+/// Restarts CoreDNS, and waits until only a pod with the current configuration and permissions runs.
 pub(crate) async fn restart_dns(environment: &Environment) -> Result<()> {
     let at = ["--namespace=kube-system", "deployment/coredns"];
     environment.kubectl("east", &[&["rollout", "restart"], &at[..]].concat()).await?;
     environment.kubectl("east", &[&["rollout", "status", "--timeout=55s"], &at[..]].concat()).await?;
-    // A rollout is complete while the old pod is still ending, and that pod may still answer.
+    // A rollout is complete while the old pod is still terminating, and that pod may still answer.
     let ending = ["get", "pods", at[0], "--output=jsonpath={.items[*].metadata.deletionTimestamp}"];
     until_true("the old CoreDNS is gone", POD, async || {
         Ok(environment.kubectl("east", &ending).await?.trim().is_empty())
@@ -93,7 +94,7 @@ pub(crate) async fn restart_dns(environment: &Environment) -> Result<()> {
     .map(drop)
 }
 
-/// The CRDs' Job ends well, and what is deleted with it are not the CRDs.
+/// Checks that the CRD Job succeeds, and that deleting it keeps the CRDs.
 async fn crds(environment: &Environment) -> Result<()> {
     let rendered = render("sealane-crds", None, &[])?;
     environment.apply("east", &rendered).await?;
@@ -107,7 +108,7 @@ async fn crds(environment: &Environment) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the objects of a render, as tools do that know nothing else of them.
+/// Deletes the rendered objects without any hooks, as GitOps tools do.
 async fn delete(environment: &Environment, rendered: &str) -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), rendered)?;
@@ -115,7 +116,7 @@ async fn delete(environment: &Environment, rendered: &str) -> Result<()> {
     environment.kubectl("east", &["delete", "--ignore-not-found", &filename]).await.map(drop)
 }
 
-/// What the program prints that people run on their own machine, as docs/kubernetes/uninstall.md and dns.md tell them.
+/// Runs the CLI as users do on their own machine (docs/kubernetes/uninstall.md and dns.md), and returns its output.
 pub(crate) async fn run(environment: &Environment, arguments: &[&str]) -> Result<String> {
     let program = tokio::task::spawn_blocking(binary::path).await??;
     let mut command = environment.command(&program.display().to_string())?;

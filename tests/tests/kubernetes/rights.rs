@@ -1,4 +1,4 @@
-//! The rights that the chart gives: each of them is used, none is missed, and what becomes of an agent that loses them.
+//! The chart's RBAC permissions: each is used, none is missing, and an agent survives losing them.
 
 use super::history::{self, Audit};
 use super::member::Member;
@@ -12,15 +12,15 @@ use sealane_tests::{PATIENCE, skip, tools};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The user that the agent is.
+/// The agent's user name.
 pub(crate) const AGENT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 
-/// Gives the agent the rights of the chart, and nothing else.
+/// Grants the agent exactly the chart's permissions.
 pub(crate) async fn grant(plane: &ControlPlane) -> Result<()> {
     grant_for(plane, false).await
 }
 
-/// Gives the rights that the chart gives always, or those that it adds while an uninstall runs.
+/// Grants the chart's permanent permissions, or those that it adds during an uninstall.
 async fn grant_for(plane: &ControlPlane, uninstall: bool) -> Result<()> {
     let rendered = objects(&render("sealane-cluster", None, &[RELEASE])?)?;
     let rights = ["Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"];
@@ -32,7 +32,7 @@ async fn grant_for(plane: &ControlPlane, uninstall: bool) -> Result<()> {
     plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).await
 }
 
-/// One right: a verb on a resource (`serviceexports/status.multicluster.x-k8s.io`), and on which names alone.
+/// One RBAC permission: a verb on a resource (`serviceexports/status.multicluster.x-k8s.io`), optionally limited to names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Right {
     resource: String,
@@ -44,7 +44,7 @@ fn qualified(resource: &str, group: &str) -> String {
     if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") }
 }
 
-/// The rights of the agent and of the one who cleans up after it, as the chart renders them.
+/// The permissions of the agent and of the uninstall Job, as the chart renders them.
 fn granted() -> Result<BTreeSet<Right>> {
     let mut rights = BTreeSet::new();
     for role in objects(&render("sealane-cluster", None, &[RELEASE])?)? {
@@ -67,17 +67,17 @@ fn granted() -> Result<BTreeSet<Right>> {
     Ok(rights)
 }
 
-/// What a request used.
+/// The permission that a request used.
 struct Use {
     resource: String,
     verb: String,
     name: Option<String>,
     forbidden: bool,
-    /// A verb that is asked for besides.
+    /// A second verb that the request needs.
     also: Option<&'static str>,
 }
 
-/// Rights that this test has no use of, and which it would take luck to have.
+/// Permissions that this test does not exercise, or only by chance, each with the reason.
 const SELDOM: [(&str, &str, &str); 6] = [
     ("serviceexports.multicluster.x-k8s.io", "get", "its status was changed in the moment of a write"),
     ("serviceimports.multicluster.x-k8s.io", "get", "somebody made or changed it in the moment of a write"),
@@ -100,9 +100,9 @@ fn uses(event: &Value) -> Option<Use> {
         name: text(&object["name"]),
         forbidden: event["responseStatus"]["code"] == 403,
         also: match event["verb"].as_str() {
-            // An apply that makes an object needs both.
+            // A server-side apply that creates an object needs both `patch` and `create`.
             Some("patch") if event["responseStatus"]["code"] == 201 => Some("create"),
-            // An API server that can not begin a watch with what is there is asked for a list.
+            // The client falls back to a list if the API server does not support `sendInitialEvents`.
             Some("watch") if event["requestURI"].to_string().contains("sendInitialEvents=true") => {
                 Some("list")
             }
@@ -119,8 +119,8 @@ impl Right {
     }
 }
 
-/// An agent joins, imports, exports, withdraws and is taken out, with the rights of the chart alone: nothing is refused,
-/// and the audit log shows a use of every right.
+/// An agent joins, imports, exports, withdraws and is uninstalled with only the chart's permissions. No request is
+/// forbidden, and the audit log shows that every permission is used.
 #[test]
 fn every_right_is_used_and_none_is_missed() {
     let name = "every_right_is_used_and_none_is_missed";
@@ -136,7 +136,7 @@ fn every_right_is_used_and_none_is_missed() {
         )?;
         grant(&west.plane).await?;
         upgraded(&west.plane).await?;
-        // What this replica said before it started again, and says no more.
+        // A stale report from before this replica restarted.
         let reports = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "{}"},
             "metadata": {"name": "sealane-agent-reports", "namespace": "sealane-system"}});
         west.plane.apply(&reports.to_string()).await?;
@@ -144,7 +144,7 @@ fn every_right_is_used_and_none_is_missed() {
         east.start("a", None).await?;
         west.start("a", Some(&kubeconfig)).await?;
         exercise(&east, &west).await?;
-        // All of the rest may be done before the Lease is due.
+        // The other steps may finish before the Lease is due for renewal.
         let last = [
             ("update", "leases.coordination.k8s.io"),
             ("get", "services"),
@@ -184,7 +184,7 @@ fn every_right_is_used_and_none_is_missed() {
     });
 }
 
-/// The gateway of an earlier chart, and those in its place, which are ready.
+/// Creates the gateway StatefulSet of an earlier chart, and the ready Deployment that replaces it.
 async fn upgraded(plane: &ControlPlane) -> Result<()> {
     let set = "gateway.enabled=true,gateway.service.type=ClusterIP";
     let rendered = objects(&render("sealane-cluster", None, &[set])?)?;
@@ -220,7 +220,7 @@ async fn exercise(east: &Member, west: &Member) -> Result<()> {
         Ok(west.ours().await?.iter().all(|name| !name.ends_with("/web") && name != slice))
     })
     .await?;
-    // Somebody else's are where a slice and a Service of imports should be.
+    // Foreign objects occupy the names of an import's EndpointSlice and Service.
     let mut theirs = Member::slice("theirs", &["10.3.0.1"]);
     theirs["metadata"]["name"] = json!(slice.rsplit('/').next());
     west.plane.apply(&theirs.to_string()).await?;
@@ -231,7 +231,7 @@ async fn exercise(east: &Member, west: &Member) -> Result<()> {
     east.export("late").await
 }
 
-/// The agents of both clusters lose all their rights on the clusters' objects and are given them back.
+/// The agents of both clusters lose all their permissions on cluster objects, and then regain them.
 #[test]
 fn rights_that_are_taken_away_and_given_back_take_nothing_with_them() {
     let name = "rights_that_are_taken_away_and_given_back_take_nothing_with_them";
@@ -246,7 +246,7 @@ fn rights_that_are_taken_away_and_given_back_take_nothing_with_them() {
         let since = history::now(&west.plane).await?;
         for member in [&mut east, &mut west] {
             member.plane.kubectl(&["delete", "clusterrolebinding/sealane-agent"]).await?;
-            // Watches that are open go on without the right: they are ended.
+            // Open watches outlive the permission, so end them.
             member.plane.kill_server();
             member.plane.restart_server().await?;
             let lost = |s: &Value| {
@@ -270,7 +270,7 @@ fn rights_that_are_taken_away_and_given_back_take_nothing_with_them() {
     });
 }
 
-/// Two members whose agents have the rights of the chart.
+/// Two members whose agents have only the chart's permissions.
 async fn restricted(lab: &Lab) -> Result<(Federation, Member, Member)> {
     let federation = Federation::of(lab, 1).await?;
     let member = async |name: &'static str, place: u8| -> Result<Member> {

@@ -1,4 +1,4 @@
-//! An API server that was away for longer than nodes may be silent takes them all for dead when it is back.
+//! After an API server outage longer than the node monitor grace period, Kubernetes considers all nodes dead.
 
 use super::cluster_outages;
 use super::history::Change;
@@ -10,7 +10,7 @@ use sealane_tests::PATIENCE;
 use sealane_tests::clusters::{Environment, Losing, READY};
 use std::time::Duration;
 
-/// Longer than the node controller waits for a node, which is 50 s, and than one of its rounds.
+/// Longer than the node controller's grace period (50 s) plus one of its sync rounds.
 const AWAY: Duration = Duration::from_secs(60);
 
 #[test]
@@ -25,11 +25,11 @@ pub(crate) async fn scenario(losing: &Losing) -> Result<()> {
     let mut recording = Recording::begin(environment, "east").await?;
     environment.signal_program("west", "kube-apiserver", Signal::KILL)?;
     tokio::time::sleep(AWAY).await;
-    // The kubelet may otherwise be back before the node controller has looked.
+    // Otherwise the kubelet may report back before the node controller checks.
     environment.signal_program("west", "kubelet", Signal::STOP)?;
     environment.restart("west", "kube-apiserver").await?;
     says(environment, &["pod", "echo"], READY, "False").await?;
-    // A controller that goes on asks the API server again within a minute, one that begins at once.
+    // A running controller takes up to a minute to retry the API server. A restarted one connects at once.
     environment.signal_program("west", CONTROLLERS, Signal::KILL)?;
     environment.restart("west", CONTROLLERS).await?;
     let slices = ["endpointslices", "--selector=kubernetes.io/service-name=echo"];
@@ -46,7 +46,7 @@ pub(crate) async fn scenario(losing: &Losing) -> Result<()> {
 const CONTROLLERS: &str = "kube-controller-manager";
 const ENDPOINT: &str = "jsonpath={.items[*].endpoints[*].conditions.ready}";
 
-/// Waits until the cluster itself says this of an object.
+/// Waits until a field of an object in `west` has the expected value.
 async fn says(environment: &Environment, object: &[&str], path: &str, expected: &str) -> Result<()> {
     until_true(&format!("west says {expected} of {object:?}"), PATIENCE, async || {
         let words = [&["get", "--namespace=shop", "--output", path], object].concat();

@@ -1,4 +1,4 @@
-//! The sink of a Kubernetes cluster against a real API server: what becomes of its server-side applies.
+//! The Kubernetes sink and its server-side applies, against a real API server.
 
 #[path = "sink/altered.rs"]
 mod altered;
@@ -42,13 +42,13 @@ use tokio_util::sync::CancellationToken;
 
 /// The kinds that the sink writes.
 const KINDS: &str = "serviceimports,services,endpointslices";
-/// For how long somebody keeps changing an object: we write at 0, 1, 3, 7 and 15 seconds.
+/// How long another writer keeps changing an object. The sink repairs it at 0, 1, 3, 7 and 15 seconds.
 const FIGHT: Duration = Duration::from_secs(16);
 
-/// How often a derived Service is removed; who does that all the time is answered ever more seldom.
+/// How many times a derived Service is deleted. Repeated deletions are repaired with increasing backoff.
 const REMOVALS: usize = 4;
 
-/// A sink at work in a cluster, fed by hand.
+/// A sink that runs against a cluster, with inputs set by the test.
 struct Bench {
     plane: ControlPlane,
     common: watch::Sender<Option<Arc<Common>>>,
@@ -96,7 +96,7 @@ impl Bench {
         Ok(bench)
     }
 
-    /// A client as the agent has it.
+    /// A Kubernetes client configured like the agent's.
     async fn client(&self) -> Result<Client> {
         let args = sealane_agent_k8s::Kubernetes {
             kubeconfig: Some(self.plane.kubeconfig().to_owned()),
@@ -107,7 +107,7 @@ impl Bench {
         Ok(sealane_agent_k8s::client(&args).await?)
     }
 
-    /// Starts the sink, which is not running.
+    /// Starts the sink, which must be stopped.
     async fn start(&mut self) -> Result<()> {
         let client = self.client().await?;
         self.start_with(client)
@@ -143,7 +143,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Why the sink does not write, where it does not.
+    /// The error that keeps the sink from writing, if any.
     fn output_error(&self) -> Option<String> {
         self.outcome.borrow().error().map(str::to_owned)
     }
@@ -156,7 +156,7 @@ impl Bench {
         Ok(())
     }
 
-    /// These, and no others, are imported now.
+    /// Replaces the set of imports.
     fn imports(&mut self, imports: &[Import]) {
         self.revision += 1;
         let mut common = Common::default();
@@ -185,7 +185,7 @@ impl Bench {
         Ok(found.await?.0)
     }
 
-    /// The version of each object of ours, by kind and name.
+    /// The version of each managed object, by kind and name.
     async fn versions(&self) -> Result<BTreeMap<String, (String, String)>> {
         let list: Value = serde_json::from_str(
             &self.plane.kubectl(&["get", KINDS, "--namespace=shop", "--output=json"]).await?,
@@ -209,7 +209,7 @@ pub(crate) async fn crds(plane: &ControlPlane) -> Result<()> {
     Ok(())
 }
 
-/// An object of the namespace `shop`.
+/// Gets an object from the namespace `shop`.
 pub(crate) async fn object(plane: &ControlPlane, what: &str) -> Result<Value> {
     let text = plane.kubectl(&["get", what, "--namespace=shop", "--output=json"]).await?;
     Ok(serde_json::from_str(&text)?)
@@ -279,7 +279,7 @@ fn imports_become_objects_that_are_written_once() {
             address.as_str()
         );
 
-        // What is as it should be is not written again, whatever else changes.
+        // Up-to-date objects are not rewritten when something else changes.
         let before = bench.versions().await?;
         bench.imports(&[web.clone(), cart]);
         bench.ready("cart").await?;
@@ -287,7 +287,7 @@ fn imports_become_objects_that_are_written_once() {
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
 
-        // Nor by another sink that finds it.
+        // A restarted sink does not rewrite them either.
         bench.stop().await?;
         bench.start().await?;
         let third = import("third", &["10.2.0.4"]);
@@ -297,7 +297,7 @@ fn imports_become_objects_that_are_written_once() {
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
 
-        // Somebody's change is undone, and what it beside ours adds stays.
+        // Another writer's change to a managed field is reverted. The fields that it adds stay.
         bench
             .plane
             .kubectl(&["label", "serviceimport/web", "--namespace=shop", "team=z", "mine=1", "--overwrite"])
@@ -326,7 +326,7 @@ fn a_service_keeps_its_address_until_somebody_else_has_it() {
         let address = found["spec"]["ips"][0].as_str().context("an address")?.to_owned();
         let derived = found["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"].clone();
         let derived = derived.as_str().context("a derived Service")?.to_owned();
-        // The API server tells that it is gone before its address is free.
+        // The API server reports the deletion before it frees the address.
         for _ in 0..REMOVALS {
             let uid = bench.get(&format!("service/{derived}")).await?["metadata"]["uid"].clone();
             bench.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
@@ -378,7 +378,7 @@ fn what_others_made_is_not_touched() {
             Ok(notes.lines().filter(|n| n.contains("it is not taken over")).map(str::to_owned).collect())
         };
         until_true("it is told", PATIENCE, async || Ok(told().await?.len() == 1)).await?;
-        // What else there is to say for the same reason is an Event of its own.
+        // A different message with the same reason gets its own Event.
         let mark = ["label", "serviceimport/web", "team=b", "--field-manager=another", "--namespace=shop"];
         bench.plane.kubectl(&mark).await?;
         until_true("the other writer is told", PATIENCE, async || {
@@ -391,7 +391,7 @@ fn what_others_made_is_not_touched() {
         until_true("ours is gone", PATIENCE, async || Ok(bench.versions().await?.len() == 1)).await?;
         assert_eq!(bench.get("serviceimport/web").await?, before);
 
-        // The derived Service, where somebody was before.
+        // A foreign Service already has the derived Service's name.
         let name =
             sealane_agent_sink::kubernetes::objects::derived::name(&ServiceKey::parse("shop/late").unwrap());
         bench
@@ -415,7 +415,7 @@ fn an_import_that_the_api_server_refuses_to_make_is_told_until_it_is_made() {
     let name = "an_import_that_the_api_server_refuses_to_make_is_told_until_it_is_made";
     with_plane(name, async |lab| {
         let mut bench = Bench::new(lab, 22).await?;
-        // As an agent exports it that does not know better.
+        // An invalid label, as exported by an agent that does not validate it.
         let labels = BTreeMap::from([("team".to_owned(), "a b".to_owned())]);
         bench.imports(&[Import { labels, ..import("web", &["10.2.0.1"]) }]);
         let web = ServiceKey::parse("shop/web")?;
@@ -473,14 +473,14 @@ fn who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told() {
         let (began, mut theirs) = (Instant::now(), 0);
         while began.elapsed() < FIGHT {
             theirs += 1;
-            // Never what it is.
+            // Always differs from the current value.
             let seconds = 100 + theirs;
             let patch = json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}}})
                 .to_string();
             let words = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
             bench.plane.kubectl(&words).await?;
         }
-        // Each change of the spec is a generation, whoever made it.
+        // Every spec change increments the generation, regardless of the writer.
         let ours = generation(&bench.get("serviceimport/web").await?).saturating_sub(before + theirs);
         ensure!((1..=7).contains(&ours), "{ours} of our writes beside {theirs} of theirs in {FIGHT:?}");
 
@@ -491,7 +491,7 @@ fn who_keeps_changing_what_is_ours_is_answered_ever_more_seldom_and_told() {
         })
         .await?;
 
-        // What should be something else now is not held up by it, and takes the rest along.
+        // A change of the desired state skips the backoff, and repairs the other fields too.
         let mut web = import("web", &["10.2.0.1"]);
         web.labels = BTreeMap::from([("team".to_owned(), "b".to_owned())]);
         bench.imports(&[web]);
@@ -524,7 +524,7 @@ fn an_api_server_that_is_away_loses_nothing() {
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after, "nothing was deleted, made again or rewritten");
 
-        // While it is away something goes and something changes.
+        // During the outage one import is removed and one changes.
         bench.plane.kill_server();
         bench.imports(&[import("web", &["10.2.0.1", "10.2.0.2"]), import("late", &["10.2.0.4"])]);
         bench.plane.restart_server().await?;
@@ -539,7 +539,7 @@ fn an_api_server_that_is_away_loses_nothing() {
         })
         .await?;
 
-        // And nothing at all: then no watch has anything to tell.
+        // An outage without any change, so no watch event signals the recovery.
         bench.plane.kill_server();
         let unread = || bench.output_error().is_some_and(|error| error.contains("cannot read"));
         until_true("the outage is told", PATIENCE, async || Ok(unread())).await?;
@@ -585,7 +585,7 @@ fn another_cluster_s_name_or_controller_stops_the_sink() {
         bench.plane.kubectl(&["delete", "clusterproperty/cluster.clusterset.k8s.io"]).await?;
         bench.ready("web").await?;
 
-        // What changes while it writes is seen too, and what goes is made again.
+        // The running sink also notices changes, and recreates deleted properties.
         let get = ["get", "clusterproperty/clusterset.k8s.io", "--output=jsonpath={.spec.value}"];
         let ours = bench.plane.kubectl(&get).await?;
         let patch = r#"{"spec": {"value": "another"}}"#;
@@ -601,7 +601,7 @@ fn another_cluster_s_name_or_controller_stops_the_sink() {
     });
 }
 
-/// Has a CRD serve its first version, which is the newest, no longer.
+/// Makes a CRD stop serving its first version, which is the newest.
 async fn unserve(plane: &ControlPlane, crd: &str) -> Result<()> {
     let patch = r#"[{"op": "replace", "path": "/spec/versions/0/served", "value": false}]"#;
     plane.kubectl(&["patch", "crd", crd, "--type=json", "--patch", patch]).await.map(drop)
@@ -635,8 +635,8 @@ fn an_older_crd_gets_what_it_declares() {
         assert_eq!(found["spec"]["trafficDistribution"], Value::Null);
         assert_eq!(found["spec"]["sessionAffinity"], "ClientIP");
 
-        // Exports of an older age than imports, as where another product brought them; then the version goes that it writes
-        // imports in, as an upgrade of the CRDs may have it.
+        // The ServiceExport CRD is older than the ServiceImport CRD, as when another product installed it. Then the version
+        // in which the sink writes imports stops being served, as a CRD upgrade may cause.
         unserve(&bench.plane, "serviceexports.multicluster.x-k8s.io").await?;
         bench.stop().await?;
         bench.start().await?;

@@ -1,15 +1,16 @@
-//! All that a cluster is, before and after: every object of every API resource, and the packet filter of its node.
+//! Snapshots of a whole cluster for before/after comparison: every object of every API resource, and the node's packet
+//! filter.
 //!
-//! What is not compared, because it is another's and changes by itself:
-//! - Events: they say what happened, and the API server deletes them after an hour;
-//! - the Leases of nodes: a kubelet makes its own some time after its node, and again whenever it is missing;
-//! - of every object `metadata.resourceVersion`, and when each entry of `metadata.managedFields` was last written;
-//! - of every Lease `spec.renewTime`, of every Node's condition `lastHeartbeatTime`: heartbeats;
-//! - of every Pod `status.resources`, which its kubelet writes some time after it started;
-//! - of the packet filter the numbers of its objects, in which order they were made, what counters count, and chains that
-//!   are empty: kube-proxy empties the chains of a Service at once and deletes them when it next has something to do.
+//! These are not compared, because Kubernetes changes them by itself:
+//! - Events: the API server deletes them after an hour;
+//! - node Leases: a kubelet creates its Lease some time after its node, and again whenever it is missing;
+//! - every object's `metadata.resourceVersion`, and the timestamps in `metadata.managedFields`;
+//! - heartbeats: `spec.renewTime` of Leases, and `lastHeartbeatTime` of Node conditions;
+//! - `status.resources` of Pods, which the kubelet writes some time after the start;
+//! - in the packet filter: handles, creation order, counter values, and empty chains. kube-proxy empties a Service's chains
+//!   at once, but deletes them only at its next sync.
 //!
-//! Whoever deletes an object and makes it again is seen: UIDs and times of creation are compared.
+//! UIDs and creation timestamps are compared, so an object that was deleted and recreated is detected.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until;
@@ -18,18 +19,18 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long Kubernetes may take to follow: garbage collection, volumes, kube-proxy's next look.
+/// How long Kubernetes may take to settle: garbage collection, volumes, kube-proxy's next sync.
 const SETTLED: Duration = Duration::from_secs(90);
-/// Between two looks: one asks for every object there is, and takes time from whoever follows.
+/// The interval between snapshots. Each one lists every object, which slows the controllers down.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A cluster at one time.
+/// The state of a cluster at one moment.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Snapshot(BTreeMap<String, Value>);
 
 impl Snapshot {
-    /// Waits until a cluster is at rest: no object is being deleted, and two looks in a row see the same. A cluster can not
-    /// return to a state that it only passed through.
+    /// Waits until a cluster is stable: no object is being deleted, and two consecutive snapshots are equal. A transient
+    /// state would be useless as a baseline.
     pub(crate) async fn at_rest(environment: &Environment, cluster: &str) -> Result<Self> {
         let mut earlier = Self::of(environment, cluster).await?;
         let rested = until(&format!("{cluster} is at rest"), SETTLED, async || {
@@ -44,7 +45,7 @@ impl Snapshot {
         rested.map(|_| earlier)
     }
 
-    /// Looks at a cluster.
+    /// Takes a snapshot of a cluster.
     async fn of(environment: &Environment, cluster: &str) -> Result<Self> {
         let resources =
             environment.kubectl(cluster, &["api-resources", "--verbs=list", "--output=name"]).await?;
@@ -69,12 +70,12 @@ impl Snapshot {
         Ok(Snapshot(parts))
     }
 
-    /// Waits until a cluster is again what it was.
+    /// Waits until a cluster matches this snapshot again.
     pub(crate) async fn returned(&self, environment: &Environment, cluster: &str) -> Result<()> {
         self.returned_but(environment, cluster, &[]).await
     }
 
-    /// The same, but for objects whose names contain one of these.
+    /// Like `wait_until_restored`, but ignores objects whose names contain one of `kept`.
     pub(crate) async fn returned_but(
         &self,
         environment: &Environment,
@@ -96,7 +97,7 @@ impl Snapshot {
         .map(drop)
     }
 
-    /// What has changed in a later one or is being deleted there, a line each.
+    /// The objects that changed or are being deleted in a later snapshot, one per line.
     fn unrest(&self, later: &Self) -> Vec<String> {
         let ending = later.0.iter().filter(|(_, object)| !object["metadata"]["deletionTimestamp"].is_null());
         let mut lines = self.difference(later);
@@ -104,7 +105,7 @@ impl Snapshot {
         lines
     }
 
-    /// What is more, less or other in a later one, a line each.
+    /// The objects that were added, removed or changed in a later snapshot, one per line.
     fn difference(&self, later: &Self) -> Vec<String> {
         let mut lines = Vec::new();
         for (name, before) in &self.0 {
@@ -134,7 +135,7 @@ fn name(object: &Value) -> String {
     [&object["apiVersion"], &object["kind"], &metadata["namespace"], &metadata["name"]].map(text).join(" ")
 }
 
-/// An object without what changes by itself.
+/// An object without the fields that change by themselves.
 fn plain(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("resourceVersion");
@@ -162,7 +163,7 @@ fn remove(value: &mut Value, key: &str) {
     }
 }
 
-/// Adds a part of the packet filter. The rules of a chain are in their order, the elements of a set are in none.
+/// Adds an entry of the packet filter. The rules of a chain are ordered; the elements of a set are not.
 fn filter(parts: &mut BTreeMap<String, Value>, rule: &Value) {
     let Some((kind, body)) = rule.as_object().and_then(|o| o.iter().next()) else { return };
     if kind == "chain" && body["hook"].is_null() {
@@ -184,7 +185,7 @@ fn filter(parts: &mut BTreeMap<String, Value>, rule: &Value) {
     }
 }
 
-/// Where two values of one name differ.
+/// Appends a line for each difference between two values at `path`.
 fn compare(lines: &mut Vec<String>, path: &str, before: &Value, after: &Value) {
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {

@@ -1,4 +1,5 @@
-//! The agent reads its cluster from a real API server: what it lacks is named, and what fails takes nothing away.
+//! The agent reads its cluster from a real API server. It reports missing permissions and CRDs, and read failures delete
+//! nothing.
 
 use crate::east::{East, endpoints, holder, unavailable};
 use anyhow::{Context, Result, ensure};
@@ -6,10 +7,10 @@ use sealane_tests::control_plane::with_plane;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// How long the API server is away: longer than a lease of the store and than the agent's right to write.
+/// The length of the API server outage: longer than a store lease and than the agent's permission to write.
 const AWAY: Duration = Duration::from_secs(15);
 
-/// What the agent may do, but for the resources that are left out.
+/// The agent's RBAC role, without these resources.
 fn role(without: &[&str]) -> String {
     let read: Vec<&str> = ["namespaces", "nodes", "services", "pods", "endpointslices", "serviceexports"]
         .into_iter()
@@ -32,7 +33,7 @@ fn role(without: &[&str]) -> String {
     .to_string()
 }
 
-/// A role without pods and a cluster without CRDs: both are named, waited for, and picked up when they come.
+/// A role without pods and a cluster without CRDs: the agent reports both, waits, and recovers when they are fixed.
 #[test]
 fn what_the_agent_may_not_or_can_not_read_is_named_until_it_can() {
     with_plane("what_the_agent_may_not_or_can_not_read_is_named_until_it_can", async |lab| {
@@ -65,8 +66,8 @@ fn what_the_agent_may_not_or_can_not_read_is_named_until_it_can() {
     });
 }
 
-/// The API server is killed and comes back: nothing is deleted and the session goes on. Then it comes back while the
-/// agent was frozen and things changed, so that no watch can go on where it was: what differs is found.
+/// The API server is killed and restarted: nothing is deleted and the session continues. Then it restarts while the agent is
+/// frozen and objects change, so no watch can resume. The agent detects the changes.
 #[test]
 fn an_api_server_that_is_away_takes_nothing_away() {
     with_plane("an_api_server_that_is_away_takes_nothing_away", async |lab| {
@@ -105,8 +106,8 @@ fn an_api_server_that_is_away_takes_nothing_away() {
     });
 }
 
-/// etcd is put back to an earlier state: what was written since is forgotten, though nobody says so, and what comes next is seen
-/// although the API server gives it versions that the agent has passed.
+/// etcd is restored to an earlier state. The agent forgets later writes without any deletion event. It also sees new writes,
+/// although they reuse resource versions that it has already passed.
 #[test]
 fn an_api_server_that_was_restored_from_a_backup_is_listed_anew() {
     with_plane("an_api_server_that_was_restored_from_a_backup_is_listed_anew", async |lab| {
@@ -136,8 +137,8 @@ fn an_api_server_that_was_restored_from_a_backup_is_listed_anew() {
     });
 }
 
-/// Two replicas share keys and take turns: a frozen holder is replaced, and finds itself replaced when it goes on; one that was
-/// killed is followed at once by the next process that has its directory.
+/// Two replicas share keys and fail over. A frozen lease holder is replaced, and notices this when it resumes. A killed
+/// holder is succeeded at once by the next process with its state directory.
 #[test]
 fn replicas_share_their_keys_and_one_at_a_time_exports() {
     with_plane("replicas_share_their_keys_and_one_at_a_time_exports", async |lab| {
@@ -168,7 +169,7 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
         east.until("a takes what b gave back", "a", |s| s["lease"]["term"] == 2).await?;
         east.until("a exports again", "a", |s| s["session"]["synced"] == true).await?;
 
-        // Whoever does not know that the holder is dead waits for as long as the Lease says.
+        // A replica that cannot know that the holder is dead waits for the Lease to expire.
         east.replicas.remove("a").context("a is gone")?.kill();
         let hour = r#"{"spec": {"leaseDurationSeconds": 3600}}"#;
         let words = ["patch", "lease/sealane-agent", "--namespace=sealane-system", "--type=merge", "--patch"];
@@ -180,14 +181,14 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
     });
 }
 
-/// The versions of the agent's Secrets: they change with every write.
+/// The resource versions of the agent's Secrets, which change with every write.
 async fn secrets(east: &East) -> Result<String> {
     let names = ["secret/sealane-agent-ca", "secret/sealane-agent-identity"];
     let version = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     east.plane.kubectl(&["get", "--namespace=sealane-system", names[0], names[1], version]).await
 }
 
-/// Whether a replica's process holds the Lease, by what another one sees of it.
+/// Whether a replica's process holds the Lease, according to another replica's status.
 fn held_by(status: &serde_json::Value, replica: &str) -> bool {
     status["lease"]["holder"].as_str().is_some_and(|holder| holder.starts_with(&format!("{replica}_")))
 }

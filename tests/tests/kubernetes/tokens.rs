@@ -1,5 +1,5 @@
-//! Workload tokens where an agent has replicas: made by one, taken by another, once. And ServiceAccount tokens, by which a pod
-//! has an identity for as long as it exists.
+//! Workload tokens with agent replicas: one replica issues a token and another redeems it, once. Also ServiceAccount tokens,
+//! which give a pod an identity for as long as it exists.
 
 use super::member::Member;
 use super::rights::{AGENT, grant};
@@ -13,7 +13,7 @@ use sealane_trust::pem;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// A gateway that has nothing but a token and the address of one replica.
+/// Starts a gateway with only a token and the address of one replica.
 fn gateway(lab: &Lab, name: &str, host: u8, token: &Path, agent: &str) -> Result<Process> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let (state, token) = (text(&lab.directory(name)?.join("state")), text(token));
@@ -53,13 +53,13 @@ fn a_workload_token_of_one_replica_is_taken_by_another_and_then_by_nobody() {
             ensure!(said.contains("the token was used already"), "{said}");
         }
 
-        // What identifies the agent is beside the tokens, and stays.
+        // The agent's identity is stored next to the tokens, and must survive.
         drop(east.agents.remove("b"));
         east.start("b", Some(&kubeconfig)).await
     });
 }
 
-/// Makes a pod of the ServiceAccount `cart`. No kubelet runs: the test says which address it has.
+/// Creates a pod with the ServiceAccount `cart`. No kubelet runs, so the test sets its address.
 async fn pod(plane: &ControlPlane, namespace: &str, name: &str, address: &str) -> Result<()> {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": namespace},
         "spec": {"serviceAccountName": "cart", "containers": [{"name": "app", "image": "app"}]}});
@@ -70,7 +70,7 @@ async fn pod(plane: &ControlPlane, namespace: &str, name: &str, address: &str) -
     plane.kubectl(&[&words[..], &["--patch", &status]].concat()).await.map(drop)
 }
 
-/// A sidecar that has nothing but the token that the kubelet would give its pod, and the cluster's root.
+/// Starts sidecars that have only their pod's ServiceAccount token and the cluster's root certificate.
 struct Sidecars<'a> {
     lab: &'a Lab,
     plane: &'a ControlPlane,
@@ -79,7 +79,7 @@ struct Sidecars<'a> {
 }
 
 impl Sidecars<'_> {
-    /// With a token of a pod, `NAMESPACE/NAME`.
+    /// Starts a sidecar with a token of the pod `NAMESPACE/NAME`.
     async fn start(&self, host: u8, pod: &str, audience: &str) -> Result<Process> {
         let (namespace, name) = pod.split_once('/').context("the pod has no namespace")?;
         let (object, audience) = (format!("pod/{name}"), format!("--audience={audience}"));
@@ -93,7 +93,7 @@ impl Sidecars<'_> {
         self.start_with(host, &token)
     }
 
-    /// Where the token of a sidecar is.
+    /// The path of a sidecar's token.
     fn token(&self, host: u8) -> Result<PathBuf> {
         Ok(self.lab.directory("tokens")?.join(format!("sidecar-{host}")))
     }
@@ -109,8 +109,8 @@ impl Sidecars<'_> {
     }
 }
 
-/// With the rights of the chart, the agent issues to a pod by its ServiceAccount token, renews while the pod exists, and says why
-/// it does so no longer, or not at all.
+/// With the chart's permissions, the agent issues a certificate for a pod's ServiceAccount token and renews it while the pod
+/// exists. It gives the reason when it refuses to issue or renew.
 #[test]
 fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
     let name = "a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists";
@@ -127,7 +127,7 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         for namespace in ["shop", "bank"] {
             east.plane.kubectl(&["create", "serviceaccount", "cart", "--namespace", namespace]).await?;
         }
-        // Whoever dials an address of loopback comes from this one.
+        // Connections to any loopback address come from this address.
         pod(&east.plane, "shop", "cart-0", "127.0.0.1").await?;
         pod(&east.plane, "shop", "cart-1", "10.0.0.9").await?;
         pod(&east.plane, "bank", "cart-0", "10.0.0.8").await?;
@@ -153,7 +153,7 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
             (2, "shop/cart-1", &*audience, "came from 127.0.0.1, but the pod has the address 10.0.0.9"),
             (3, "bank/cart-0", &*audience, "came from 127.0.0.1, but the pod has the address 10.0.0.8"),
             (4, "shop/cart-0", "https://kubernetes.default.svc", "of the pod's projected token"),
-            // Only the ServiceAccount of gateways may show such a token.
+            // Only the gateways' ServiceAccount may present a token with this audience.
             (5, "shop/cart-0", "sealane.dev/gateway", "sealane.dev/gateway"),
         ];
         for (host, pod, audience, why) in refused {

@@ -1,4 +1,4 @@
-//! `sealane uninstall` before a real API server, with the rights that the chart gives to the Job that runs it.
+//! `sealane uninstall` against a real API server, with the permissions that the chart gives the uninstall Job.
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::Lab;
@@ -21,7 +21,7 @@ fn import(name: &str, manager: &str) -> Value {
     })
 }
 
-/// What an agent would have written.
+/// The objects that an agent would have written.
 fn written() -> Vec<Value> {
     let of_shop = |name: &str, label: &str| json!({"name": name, "namespace": "shop", "labels": {label: "sealane-agent"}});
     let own =
@@ -50,7 +50,7 @@ fn written() -> Vec<Value> {
     ]
 }
 
-/// What others wrote, some of it with our label on it.
+/// Objects of other writers, some with Sealane's label.
 fn foreign() -> Vec<Value> {
     vec![
         import("forged", "sealane-agent"),
@@ -62,7 +62,7 @@ fn foreign() -> Vec<Value> {
     ]
 }
 
-/// What others made under the names of what is ours in our namespace.
+/// Foreign objects that use the names of Sealane's objects in its namespace.
 fn namesakes() -> Vec<Value> {
     let own = |name: &str| json!({"name": name, "namespace": NAMESPACE, "labels": {MANAGED_BY: "another"}});
     let labels = json!({"app": "another"});
@@ -94,10 +94,10 @@ async fn write(
     plane.kubectl(&words).await.map(drop)
 }
 
-/// What is refused, or only asked, touches nothing.
+/// Checks that a refused uninstall or a dry run changes nothing.
 async fn untouched(lab: &Lab, plane: &ControlPlane, asked: &[&str]) -> Result<()> {
     let all = "serviceimports,services,endpointslices,secrets,leases,statefulsets";
-    // The API server renews a Lease of its own there.
+    // The API server renews its own Lease in kube-system.
     let elsewhere = "--field-selector=metadata.namespace!=kube-system";
     let versions = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     let get = ["get", all, "--all-namespaces", elsewhere, versions];
@@ -177,7 +177,7 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
         ensure!(shop == left, "{shop}");
         let kinds = "configmaps,secrets,leases,statefulsets";
         let own = plane.kubectl(&["get", kinds, "--namespace", NAMESPACE, name]).await?;
-        // The ConfigMap is the chart's, and goes with it.
+        // The ConfigMap belongs to the chart, and is deleted with it.
         ensure!(own == "configmap/sealane-agent-reports\nsecret/sealane-join-token\n", "{own}");
         let properties = plane.kubectl(&["get", "clusterproperties", name]).await?;
         ensure!(properties.is_empty(), "{properties}");
@@ -187,7 +187,7 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
             ensure!(!status.contains("Valid"), "{judged}: {status}");
         }
 
-        // Again, where nothing is left to do but what others made under our names.
+        // Run again, with only foreign objects under Sealane's names left.
         write(&plane, &directory, "another", namesakes(), &[]).await?;
         let again = lab.launcher().output(&words).await?;
         let said = String::from_utf8_lossy(&again.stderr);
@@ -196,7 +196,7 @@ fn an_uninstall_takes_out_what_is_ours_and_nothing_else() {
             plane.kubectl(&["get", "secrets,leases,statefulsets", "--namespace", NAMESPACE, name]).await?;
         let left = "secret/sealane-agent-ca\nsecret/sealane-agent-identity\nsecret/sealane-join-token\nlease.coordination.k8s.io/sealane-agent\nstatefulset.apps/sealane-agent\n";
         ensure!(own == left, "{own}");
-        // Those four, and the import that bears our label.
+        // Those four, and the foreign import with Sealane's label.
         ensure!(said.matches("left an object as it is").count() == 5, "{said}");
         Ok(())
     });

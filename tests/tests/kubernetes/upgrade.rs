@@ -1,8 +1,8 @@
-//! Sealane is upgraded from the packaged charts and the image of the former version to those of this build, and taken
-//! back, while pods of one cluster call a Service of the other and ask Sealane's DNS for it: no request fails. The gateway of
+//! Upgrades Sealane from the previous version's packaged charts and image to this build, and rolls it back. Meanwhile pods
+//! of one cluster call a Service of the other and resolve it through Sealane's DNS, and no request may fail. The gateway of
 //! `west` is a StatefulSet in the first release, and a Deployment in later ones.
 //!
-//! Agents that go answer until nobody asks them any more, so that not one datagram is lost.
+//! Terminating agents answer DNS queries until no more arrive, so no datagram is lost.
 
 use crate::clusters::POD;
 use crate::recording::Recording;
@@ -20,18 +20,18 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::{NamedTempFile, TempDir};
 
-/// The image of the applications.
+/// The image of the test applications.
 pub(crate) const IMAGE: &str = "docker.io/library/traffic:test";
 const NAME: &str = "echo.shop.svc.clusterset.local.";
-/// The pods of `west` that ask, fifty times a second each.
+/// The client pods in `west`. Each sends fifty requests a second.
 const CLIENTS: [&str; 2] = ["caller", "resolver"];
-/// How many requests of each there are at least, whatever else the machine has to do.
+/// The minimum number of requests per client, however busy the machine is.
 const REQUESTS: u64 = 2000;
-/// How long a change may take while pods are replaced and their images are new.
+/// How long a change may take to propagate while pods are replaced with new images.
 const CHANGE: Duration = Duration::from_secs(60);
-/// How long it may take until the gateway of the other version has gone, which waits for its successors.
+/// How long the other version's gateway may take to terminate. It waits for its replacements.
 const SUCCESSION: Duration = Duration::from_secs(180);
-/// The gateways of `west`, and how many pods they are.
+/// The gateway workload of `west`, and its number of pods.
 const FORMER_GATEWAY: (&str, usize) = ("statefulset.apps/sealane-gateway", 1);
 const GATEWAYS: (&str, usize) = ("deployment.apps/sealane-gateway", 2);
 
@@ -86,7 +86,7 @@ fn upgrade_and_roll_back(name: &str, release: Release) {
     });
 }
 
-/// What is upgraded from, and to; in packages, as people get it.
+/// The versions to upgrade from and to, packaged as users get them.
 struct Versions {
     former: Product,
     now: Product,
@@ -117,8 +117,8 @@ fn product(binary: &Path, charts: &Path, folder: &Path, version: &str) -> Result
     })
 }
 
-/// Waits until the released version's gateways are ready. That of the first release needs a token, after an install and after a
-/// rollback.
+/// Waits until the released version's gateways are ready. The first release's gateway needs a token, after an install and
+/// after a rollback.
 async fn admit_former_gateway(environment: &Environment, release: Release) -> Result<()> {
     if release != Release::First {
         return environment.rolled_out("west", GATEWAYS.0).await;
@@ -129,13 +129,13 @@ async fn admit_former_gateway(environment: &Environment, release: Release) -> Re
     let used = ["delete", "secret/sealane-gateway-token", "--namespace", NAMESPACE, "--ignore-not-found"];
     environment.kubectl("west", &used).await?;
     environment.secret("west", "sealane-gateway-token", &token).await?;
-    // Its pod would hear of the Secret only after a minute.
+    // Otherwise its pod would see the Secret only after a minute.
     let pod = ["delete", "pod/sealane-gateway-0", "--namespace", NAMESPACE, "--grace-period=1"];
     environment.kubectl("west", &pod).await?;
     environment.rolled_out("west", FORMER_GATEWAY.0).await
 }
 
-/// The image of this build, and the application with its export.
+/// Loads this build's image, and deploys and exports the application.
 async fn furnish(environment: &Environment, now: &Product) -> Result<()> {
     environment.load(now.image().await?.path()).await?;
     applications(environment).await?;
@@ -146,7 +146,7 @@ async fn furnish(environment: &Environment, now: &Product) -> Result<()> {
     imported(environment, 2).await
 }
 
-/// Gives every node the image of the applications.
+/// Loads the application image on every node.
 pub(crate) async fn applications(environment: &Environment) -> Result<()> {
     let (archive, folder) = (NamedTempFile::new()?, TempDir::new()?);
     let traffic = binary::stripped(Path::new(env!("CARGO_BIN_EXE_traffic")), folder.path());
@@ -161,7 +161,7 @@ fn application() -> Value {
         "spec": {"replicas": 2, "selector": {"matchLabels": labels}, "template": {
             "metadata": {"labels": labels},
             "spec": {
-                // It answers until then: its clients hear later than itself that it goes.
+                // The pod keeps serving for this long, because its clients learn of the termination later than it does.
                 "terminationGracePeriodSeconds": 25,
                 "containers": [{
                     "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent",
@@ -178,14 +178,14 @@ fn application() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [deployment, service, export("echo")]})
 }
 
-/// Another number of pods in `east`, and `west` knows it.
+/// Scales the application in `east`, and waits until `west` sees it.
 async fn scale(environment: &Environment, pods: usize) -> Result<()> {
     let replicas = format!("--replicas={pods}");
     environment.kubectl("east", &["scale", "--namespace=shop", "deployment/echo", &replicas]).await?;
     imported(environment, pods).await
 }
 
-/// As many endpoints of `east` are in the slices of `west`.
+/// Waits until the EndpointSlices of `west` have this many endpoints from `east`.
 async fn imported(environment: &Environment, pods: usize) -> Result<()> {
     until_true(&format!("west has {pods} endpoints"), CHANGE, async || {
         let words = [
@@ -203,7 +203,7 @@ async fn imported(environment: &Environment, pods: usize) -> Result<()> {
     .map(drop)
 }
 
-/// Every pod of Sealane is of this version, and `west` has these gateways alone, as soon as the others have gone.
+/// Waits until every Sealane pod runs this version, and `west` has only these gateways.
 async fn runs(environment: &Environment, version: &str, gateways: (&str, usize)) -> Result<()> {
     until_true(&format!("all is of {version}"), SUCCESSION, async || {
         let named = "--field-selector=metadata.name=sealane-gateway";
@@ -224,7 +224,7 @@ async fn runs(environment: &Environment, version: &str, gateways: (&str, usize))
     .map(drop)
 }
 
-/// The clients, and how far they were when somebody looked.
+/// The client pods, and their counts at the last check.
 struct Traffic<'a> {
     environment: &'a Environment,
     seen: [Count; 2],
@@ -249,7 +249,7 @@ impl<'a> Traffic<'a> {
         Ok(traffic)
     }
 
-    /// Nothing failed until now, and more was answered since somebody looked last.
+    /// Checks that no request has failed, and that more succeeded since the last check.
     async fn goes_on(&mut self, when: &str) -> Result<()> {
         until_true(&format!("more is answered {when}"), CHANGE, async || {
             let counts = self.counts().await?;
@@ -264,12 +264,12 @@ impl<'a> Traffic<'a> {
         Ok(())
     }
 
-    /// How many questions had a second attempt, when somebody looked last.
+    /// The number of DNS queries that needed a retry, as of the last check.
     fn again(&self) -> u64 {
         self.seen.iter().map(|count| count.again).sum()
     }
 
-    /// What failed, or did at the first attempt, and when.
+    /// The timestamped log lines of failed requests and failed first attempts.
     async fn lost(&self) -> Result<String> {
         let mut text = String::new();
         for client in CLIENTS {
@@ -284,7 +284,7 @@ impl<'a> Traffic<'a> {
         Ok([count(CLIENTS[0]).await?, count(CLIENTS[1]).await?])
     }
 
-    /// What a client printed; one that was restarted would have forgotten what it counted.
+    /// A client's log. A restarted client would have lost its counts.
     async fn log(&self, client: &str, how: &[&str]) -> Result<String> {
         let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
         let restarts =
@@ -294,20 +294,20 @@ impl<'a> Traffic<'a> {
     }
 }
 
-/// A pod that calls, or asks, again and again.
+/// A pod that sends requests or DNS queries in a loop.
 pub(crate) fn client(name: &str, args: &[&str]) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},
         "spec": {
             "terminationGracePeriodSeconds": 0,
-            // The name has one attempt, whose limit is longer than the client's own.
+            // The resolver makes one attempt, with a timeout longer than the client's own.
             "dnsConfig": {"options": [{"name": "attempts", "value": "1"}, {"name": "timeout", "value": "10"}]},
             "containers": [{"name": name, "image": IMAGE, "imagePullPolicy": "IfNotPresent", "args": args}],
         },
     })
 }
 
-/// What counted no failure does count them, and what recorded nothing that was taken away does record it.
+/// Control: the clients do count failures, and the recorders do record deletions.
 async fn can_fail(
     environment: &Environment,
     traffic: &Traffic<'_>,

@@ -1,4 +1,5 @@
-//! Every values file of the charts, installed until all is ready, in a namespace that enforces `restricted`.
+//! Installs every values file of the charts until it is ready, in a namespace that enforces the `restricted` Pod Security
+//! Standard.
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
@@ -12,10 +13,10 @@ const FEDERATION: &str = "sealane-federation";
 const CLUSTER: &str = "sealane-cluster";
 const AGENT: &str = "statefulset/sealane-agent";
 const SERVERS: &str = "statefulset/sealane-federation";
-/// Where a values file wants a machine for each pod: here is one for all. A rule about a label that no node has is met.
+/// Overrides pod anti-affinity, because the test has one node. A rule on a label that no node has is always satisfied.
 const ONE_MACHINE: &str = "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=sealane.test/none";
 
-/// A release that is to be installed.
+/// A chart and the values file to install it with.
 #[derive(Debug, Clone, Copy)]
 struct Release {
     chart: &'static str,
@@ -26,27 +27,27 @@ const fn of(chart: &'static str, variant: Option<&'static str>) -> Release {
     Release { chart, variant }
 }
 
-/// In `east`, in this order; each but the first of a chart is an upgrade.
+/// Installed in `east`, in this order. Each after the first of a chart is an upgrade.
 const SERVERS_EAST: Release = of(FEDERATION, None);
 const BACKED_UP: Release = of(FEDERATION, Some("values-backup"));
 const PLAIN: Release = of(CLUSTER, None);
 const GATEWAY: Release = of(CLUSTER, Some("values-gateway"));
 const TWO_AGENTS: Release = of(CLUSTER, Some("values-ha"));
-/// In `west`, in this order.
+/// Installed in `west`, in this order.
 const SINGLE: Release = of(FEDERATION, Some("values-single"));
 const EPHEMERAL: Release = of(CLUSTER, Some("values-ephemeral"));
-/// In `west` as well, with the values that the federation prints.
+/// Also installed in `west`, with the values that the federation prints.
 const SERVICE_ACCOUNT: Release = of(CLUSTER, Some("values-serviceaccount"));
 const FIVE_SERVERS: Release = of(FEDERATION, Some("values-ha"));
 
-/// Installs all of them, and uninstalls them.
+/// Installs and uninstalls every values file.
 pub(crate) async fn every_file(environment: &Environment) -> Result<()> {
     let federations = [SERVERS_EAST, BACKED_UP, SINGLE, FIVE_SERVERS];
     let clusters = [PLAIN, GATEWAY, TWO_AGENTS, EPHEMERAL, SERVICE_ACCOUNT];
     let releases = federations.iter().chain(&clusters);
     let tried: BTreeSet<(&str, Option<String>)> =
         releases.map(|r| (r.chart, r.variant.map(str::to_owned))).collect();
-    // The CRDs have one file, and are there.
+    // The CRD chart has one values file, and is already installed.
     let all: BTreeSet<_> =
         Golden::all()?.into_iter().map(|g| (g.chart, g.variant)).filter(|g| g.0 != "sealane-crds").collect();
     ensure!(tried == all, "not every values file is installed: {tried:?}, {all:?}");
@@ -91,7 +92,7 @@ async fn west(environment: &Environment) -> Result<()> {
     at.uninstall(&[FEDERATION]).await
 }
 
-/// A cluster with Sealane.
+/// A cluster in which the test installs the charts.
 #[derive(Clone, Copy)]
 pub(crate) struct Site<'a> {
     pub(crate) environment: &'a Environment,
@@ -111,7 +112,7 @@ impl Site<'_> {
         self.environment.helm(self.cluster, &words).await.map(drop)
     }
 
-    /// Waits until the leading server's pod has written who makes backups.
+    /// Waits until the leader's pod has recorded who may make backups.
     pub(crate) async fn may_back_up(self) -> Result<()> {
         let identity = "--output=jsonpath={.data.identity\\.pem}";
         let words = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];
@@ -123,7 +124,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// The cluster leaves, and joins again by tokens that the kubelet projects.
+    /// The cluster leaves, and rejoins with projected ServiceAccount tokens.
     async fn without_a_secret(self) -> Result<()> {
         let Site { environment, cluster } = self;
         environment.sealane(cluster, &["cluster", "remove", cluster]).await?;
@@ -140,13 +141,13 @@ impl Site<'_> {
         environment.rolled_out(cluster, AGENT).await
     }
 
-    /// Uninstalls releases, and deletes what stays.
+    /// Uninstalls releases, and deletes their leftovers.
     async fn uninstall(self, releases: &[&str]) -> Result<()> {
         self.end(releases).await?;
         self.forget(releases).await
     }
 
-    /// Uninstalls releases.
+    /// Uninstalls these Helm releases.
     pub(crate) async fn end(self, releases: &[&str]) -> Result<()> {
         for release in releases {
             self.environment.helm(self.cluster, &["uninstall", release]).await?;
@@ -154,7 +155,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Deletes what docs/kubernetes/uninstall.md says to stay after it, that of people too.
+    /// Deletes the leftovers that docs/kubernetes/uninstall.md lists, including objects that users created.
     pub(crate) async fn forget(self, releases: &[&str]) -> Result<()> {
         if releases.contains(&CLUSTER) {
             self.delete(&["secrets/sealane-join-token"]).await?;

@@ -1,13 +1,13 @@
-//! What becomes of a hub and its data when it is rebuilt or destroyed, in the example with two clusters.
+//! Rebuilding and destroying a hub, and the effect on its data, in the example with two clusters.
 
 use super::{JOINING, ready};
 use anyhow::{Context, Result, ensure};
 use sealane_tests::terraform::bench::{Bench, Trial};
 
 const HUB: &str = "examples/two-clusters";
-/// What stays in the cluster, whatever becomes of the data in the cloud.
+/// The release that stays in the cluster, whether or not the cloud data is deleted.
 const CRDS: &str = "module.federation.helm_release.kept";
-/// What holds backups and the root key, and what guards them.
+/// The resources that hold and protect the backups and the root key.
 const IN_THE_CLOUD: [&str; 7] = [
     "module.east.aws_s3_bucket.kept[0]",
     "module.east.aws_s3_bucket_lifecycle_configuration.kept[0]",
@@ -18,7 +18,7 @@ const IN_THE_CLOUD: [&str; 7] = [
     "module.east.terraform_data.kept[0]",
 ];
 
-/// The addresses in the state, without what was only read.
+/// The resource addresses in the state, without data sources.
 fn resources(trial: &Trial) -> Result<Vec<String>> {
     let all = trial.terraform(HUB, &["state", "list"])?.good()?;
     let mut all: Vec<String> = all.lines().filter(|it| !it.contains(".data.")).map(str::to_owned).collect();
@@ -26,7 +26,7 @@ fn resources(trial: &Trial) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// What `terraform/destroy` says.
+/// Runs `terraform/destroy` and returns its output.
 fn destroy(trial: &Trial, options: &[&str]) -> Result<String> {
     trial.run(HUB, trial.path("destroy").as_os_str(), &[&["-auto-approve"], options].concat())?.good()
 }

@@ -1,5 +1,5 @@
-//! The load balancers that the modules plan, with the pods that the charts put behind them. The real server and gateway run
-//! behind HAProxy with each cloud's settings.
+//! Tests the load balancers that the modules plan, with the pods that the charts put behind them. The real server and
+//! gateway run behind HAProxy with each cloud's settings.
 
 use super::{ready, states};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -18,7 +18,7 @@ use std::sync::OnceLock;
 const GATEWAY: &str = "kubernetes_service_v1.gateway[0]";
 const SERVER: &str = "kubernetes_service_v1.server[0]";
 const PROXY_PROTOCOL_FROM: &str = "--proxy-protocol-from=";
-/// For how many seconds an NLB sends new connections to a deregistered target.
+/// The time in seconds for which an NLB still sends new connections to a deregistered target.
 const NLB_DEREGISTRATION_SECONDS: u64 = 120;
 
 /// A LoadBalancer Service of an applied example.
@@ -26,7 +26,7 @@ struct LoadBalancer {
     /// The resource's address in Terraform.
     address: String,
     service: Value,
-    /// The Deployment or StatefulSet that it selects, rendered with the module's values.
+    /// The Deployment or StatefulSet that the Service selects, rendered with the module's values.
     workload: Value,
     /// The labels that the same module sets on the namespace.
     namespace_labels: Value,
@@ -42,7 +42,7 @@ impl LoadBalancer {
         self.annotation("nlb-target-type").is_some()
     }
 
-    /// The server or the gateway: the only container with ports.
+    /// The server or gateway container, which is the only one with ports.
     fn container(&self) -> Result<&Value> {
         containers(&self.workload).into_iter().find(|it| it["ports"].is_array()).context("no ports")
     }
@@ -60,7 +60,7 @@ impl LoadBalancer {
         Ok(serde_json::from_value(port["containerPort"].clone())?)
     }
 
-    /// What the cloud makes of the Service.
+    /// The target group that the cloud creates for the Service.
     fn target_group(&self) -> Result<TargetGroup> {
         let spec = &self.service["spec"];
         let port = self.container_port(&spec["ports"][0]["targetPort"])?;
@@ -175,7 +175,7 @@ fn pods_behind_an_nlb_get_a_readiness_gate_and_gateways_outlast_their_deregistra
 fn health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer() -> Result<()> {
     let test = "health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer";
     let Some(all) = load_balancers(test)? else { return Ok(()) };
-    // Clouds with equal settings run once. A gateway also has whether it expects a PROXY protocol header.
+    // Clouds with equal settings run once. A gateway's settings include whether it expects a PROXY protocol header.
     let (mut servers, mut gateways) = (BTreeSet::new(), BTreeSet::new());
     for balancer in all {
         if balancer.address.ends_with(GATEWAY) {
@@ -187,7 +187,7 @@ fn health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer() -> Res
     ensure!(servers.len() > 1 && gateways.len() > 1, "a cloud is missing: {servers:?}, {gateways:?}");
     in_lab(async |lab| {
         let (federation, _haproxy) = serve_federation(lab, &servers).await?;
-        // The agents join through the servers' load balancer. `west` advertises the address of the gateways' one.
+        // The agents join through the servers' load balancer. `west` advertises the address of its gateways' load balancer.
         let west = SiteSpec::new("west", 3).tapped();
         let mut pair = Pair::of(lab, federation, SiteSpec::new("east", 1), west).await?;
         pair.west.gateway_tap = None;

@@ -1,28 +1,28 @@
-//! The checks of the modules, checked: a mistake is written into a copy, and the check that is there for it must fail.
+//! Mutation tests of the module checks: a mistake is written into a copy, and the responsible check must fail.
 
 use super::{JOINING, each, judge, ready};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_tests::terraform::bench::{Bench, Trial};
 use sealane_tests::terraform::rules::{Reach, broken};
 
-/// The example whose state is searched.
+/// The example whose state is checked.
 const EXAMPLE: &str = "examples/two-clusters";
 
-/// What finds a mistake.
+/// The check that detects a mutation.
 enum Check {
-    /// `validate` and `test` of this module.
+    /// Runs `validate` and `test` on this module.
     Module(&'static str),
-    /// The rules for the state of the [example](EXAMPLE).
+    /// Checks the security rules on the state of the [example](EXAMPLE).
     State,
 }
 
-/// A mistake that somebody might make.
+/// A plausible mistake in a module.
 struct Mistake {
     file: &'static str,
-    /// What is there, and what is written instead.
+    /// The original text and its replacement.
     change: (&'static str, &'static str),
     check: Check,
-    /// What the check must say, by Terraform as by OpenTofu.
+    /// Text that the check's error must contain, with both Terraform and OpenTofu.
     says: &'static str,
 }
 
@@ -124,7 +124,7 @@ module "records" {"#,
 ];
 
 impl Check {
-    /// What it finds; nothing if all is well.
+    /// Runs the check. Returns its error, or `None` if it passes.
     fn run(&self, trial: &Trial) -> Result<Option<String>> {
         if let Check::Module(module) = self {
             return Ok(judge(trial, module).err().map(|error| format!("{error:#}")));
@@ -149,7 +149,7 @@ fn the_checks_find_mistakes() -> Result<()> {
         let Some(said) = check.run(&trial).context(mistake.clone())? else {
             bail!("nothing fails with {mistake}");
         };
-        // Terraform breaks its lines.
+        // Terraform wraps its output.
         let line = said.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(line.contains(says), "with {mistake}, nothing says {says:?}:\n{said}");
         Ok(())

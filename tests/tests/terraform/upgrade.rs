@@ -1,4 +1,4 @@
-//! What a plan does to the load balancers of an existing installation.
+//! Tests the effect of a Terraform plan on the load balancers of an existing installation.
 
 use super::{JOINING, each, ready};
 use anyhow::{Context, Result, ensure};

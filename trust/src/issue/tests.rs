@@ -33,7 +33,7 @@ fn half_of_a_life_is_ahead_however_short_it_is() {
     for (seconds, ahead) in [(4, 1), (10, 4), (60, 26), (600, 270), (86_400, 43_170)] {
         let (issued, _) = federation.leaf("agent/west", Duration::from_secs(seconds));
         let left = Svid::parse(&issued.chain[0]).unwrap().half_life().since(crate::clock::now()) / 1000;
-        // Whole seconds, and the time that issuing took.
+        // Allow for rounding to seconds and for the time that issuing took.
         assert!((ahead - 1..=ahead + 1).contains(&left), "{seconds} s: {left} s until half-life");
     }
 }
@@ -140,7 +140,7 @@ fn roots_of_one_cluster_name_their_trust_domain_themselves() {
 #[test]
 fn who_trusts_one_root_trusts_what_the_next_one_signs_by_the_word_of_the_first() {
     let now = clock::now();
-    // Whoever renews an authority may leave its name as it is.
+    // A renewed CA may keep its name.
     for names in [["first", "second"], ["same", "same"]] {
         let [first, second] =
             names.map(|name| Authority::root(&domain(), name, Validity::starting(now, 10 * DAY)).unwrap());

@@ -1,56 +1,56 @@
-//! The documents of an issuer: its keys (RFC 7517), and where they are (OpenID Connect Discovery 1.0).
+//! Parses an issuer's JWKS (RFC 7517) and discovery document (OpenID Connect Discovery 1.0).
 
 use data_encoding::BASE64URL_NOPAD;
 use sealane_core::state::{IssuerKey, MAX_KEYS, MAX_KID, SignatureAlgorithm};
 use sealane_core::text::encoding::decode;
 use serde::Deserialize;
 
-/// The most bytes of a document.
+/// The maximum size of a document.
 pub const MAX_DOCUMENT: usize = 64 * 1024;
-/// The most bytes of a URL.
+/// The maximum length of a URL.
 const MAX_URL: usize = 1_024;
 /// RSA keys have 2048 to 8192 bits.
 const MODULUS: std::ops::RangeInclusive<usize> = 256..=1_024;
 
-/// A set of keys that can not be used.
+/// Why a JWKS is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwksError {
-    /// It is too large.
+    /// The document is too large.
     #[error("the set of keys is larger than {MAX_DOCUMENT} bytes")]
     TooLarge,
-    /// It is something else.
+    /// The document is not a JWKS.
     #[error(
         "this is not a set of keys (a JSON object with `keys`, as `kubectl get --raw /openid/v1/jwks` prints it): {0}"
     )]
     Malformed(String),
-    /// A key says one thing and is another.
+    /// A key's fields are invalid for its type.
     #[error("key {place} of the set cannot be used: {why}")]
     BadKey {
-        /// Its place, from 0.
+        /// The key's index, from 0.
         place: usize,
-        /// What is wrong with it.
+        /// The reason.
         why: &'static str,
     },
-    /// Nothing in it can be used.
+    /// No key is of a supported type.
     #[error(
         "the set has no key that can be used: RSA keys of 2048 to 8192 bits (RS256) and ECDSA keys on P-256 or P-384 can"
     )]
     None,
-    /// There are more than we keep.
+    /// The set has too many keys.
     #[error("the set has {0} keys; at most {MAX_KEYS} are allowed")]
     TooMany(usize),
 }
 
-/// A discovery document that can not be used.
+/// The reason why an OIDC discovery document is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
-    /// It is too large or something else.
+    /// The document is too large or malformed.
     #[error("this is not a discovery document (a JSON object with `issuer` and `jwks_uri`): {0}")]
     Malformed(String),
-    /// It is of somebody else.
+    /// The document names another issuer.
     #[error("the discovery document belongs to another issuer, {0:?}")]
     OtherIssuer(String),
-    /// Where the keys are is not to be asked.
+    /// `jwks_uri` is not an acceptable https URL.
     #[error("the discovery document gives {0:?} as the address of the keys, which is not an https URL")]
     BadUri(String),
 }
@@ -74,10 +74,10 @@ struct Jwk {
     y: Option<String>,
 }
 
-/// The keys of a set that can be used. Those of other kinds, and those for encryption, are passed over.
+/// Returns the usable keys of a JWKS. Skips unsupported types and encryption keys.
 ///
 /// # Errors
-/// When it is no set of keys, a key contradicts itself, or none is left.
+/// Fails if the document is not a JWKS, a key is invalid, or no usable key remains.
 pub fn keys(document: &[u8]) -> Result<Vec<IssuerKey>, JwksError> {
     if document.len() > MAX_DOCUMENT {
         return Err(JwksError::TooLarge);
@@ -106,7 +106,7 @@ fn key(jwk: Jwk) -> Result<Option<IssuerKey>, &'static str> {
         ("EC", Some("P-384")) => Es384,
         _ => return Ok(None),
     };
-    // An RSA key for another algorithm (PS256, RS512) is no key for ours.
+    // Skip RSA keys for other algorithms (PS256, RS512).
     if jwk.alg.as_deref().is_some_and(|alg| alg != name(algorithm)) {
         return Ok(None);
     }
@@ -121,7 +121,7 @@ fn key(jwk: Jwk) -> Result<Option<IssuerKey>, &'static str> {
     Ok(Some(IssuerKey { kid: jwk.kid, algorithm, key }))
 }
 
-/// The name of an algorithm in a token's header.
+/// The algorithm's `alg` value in a JWT header.
 pub(super) fn name(algorithm: SignatureAlgorithm) -> &'static str {
     match algorithm {
         SignatureAlgorithm::Rs256 => "RS256",
@@ -166,7 +166,8 @@ fn der_integer(magnitude: &[u8]) -> Vec<u8> {
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let length = &length[length.iter().position(|b| *b != 0).unwrap_or(length.len() - 1)..];
-    // One byte below 128; else how many bytes follow, which are 2 at most for what is admitted here.
+    // A length below 128 takes one byte. Otherwise a byte gives the count of length bytes, at most 2 for the keys accepted
+    // here.
     let prefix = if content.len() < 0x80 {
         vec![tag]
     } else {
@@ -181,10 +182,10 @@ struct Discovery {
     jwks_uri: String,
 }
 
-/// Where the keys of an issuer are, as its discovery document says.
+/// Returns the `jwks_uri` of an issuer's discovery document.
 ///
 /// # Errors
-/// When it is no such document, of another issuer, or names something else than an https URL.
+/// Fails if the document is malformed, names another issuer, or its `jwks_uri` is not an https URL.
 pub fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, DiscoveryError> {
     if document.len() > MAX_DOCUMENT {
         return Err(DiscoveryError::Malformed(format!("it is larger than {MAX_DOCUMENT} bytes")));

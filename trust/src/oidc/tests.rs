@@ -8,7 +8,7 @@ use sealane_core::state::{IssuerKey, SignatureAlgorithm};
 use sealane_core::time::Millis;
 use serde_json::{Value, json};
 
-/// A key and a token that was signed by it once; nobody kept the other half.
+/// An RSA public key and a token signed with it. The private key was discarded.
 const MODULUS: &str = "s7jrTrCymvmJUolnqaIOCGtbaF80OIh4JTKtJh_eXlI-l3xbXsmtDyhRYrH_vYIcDysjNF6x2T_mtFylelcMOYmAmQqvEuzK\
      CnVOY612EWPWzOxopGxyJUPzbG-FbicXcuopFT9j-TeA7gjRBgYHc72AEqhJhJcXInPsgpmotL9KNnXm-BMuiXpCHLL-S3yL\
      eJ_rEsR3dEZpGOZZjz2BrroMg_xW21a87_FIQSDqBvUEmptenIBYcDdtm_mcAFUAHIm31qtdYaEUpf5fLiIeYV-ei1yp5I3e\
@@ -24,7 +24,7 @@ const RSA_TOKEN: &str = "eyJhbGciOiJSUzI1NiIsImtpZCI6InJzYS0xIn0.eyJhdWQiOlsiMDc
 const ISSUER: &str = "https://kubernetes.default.svc";
 const SUBJECT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 const AUDIENCE: &str = "07070707070707070707070707070707";
-/// When the tokens here are made, in seconds.
+/// The `iat` of the test tokens, in seconds.
 const MADE: u64 = 1_000_000;
 
 fn expected(now_s: u64) -> Expected<'static> {
@@ -35,7 +35,7 @@ fn claims() -> Value {
     json!({"iss": ISSUER, "sub": SUBJECT, "aud": [AUDIENCE], "exp": MADE + 600, "iat": MADE, "nbf": MADE, "jti": "a"})
 }
 
-/// An issuer with one key.
+/// A test OIDC issuer with one signing key.
 struct Signer {
     pair: EcdsaKeyPair,
     algorithm: SignatureAlgorithm,
@@ -89,7 +89,7 @@ fn verify(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<Claims, TokenRe
     Token::parse(token)?.verify(keys, &expected(now_s))
 }
 
-/// The claims but for some.
+/// The default claims with some overrides.
 fn with(changes: &Value) -> Value {
     let mut claims = claims();
     for (name, value) in changes.as_object().unwrap() {
@@ -129,14 +129,14 @@ fn the_key_is_chosen_by_its_name_and_kind_and_never_by_the_token_alone() {
         by(json!({"alg": "ES256", "kid": "k3"}), &two),
         Err(TokenRefusal::UnknownKey("k3".to_owned()))
     );
-    // Where either side names none, all of the kind are tried.
+    // If the token or the key has no `kid`, all keys of that algorithm are tried.
     assert!(by(json!({"alg": "ES256"}), &two).is_ok());
     let unnamed = Signer::new(SignatureAlgorithm::Es256, None);
     assert!(
         verify(&unnamed.sign_as(&json!({"alg": "ES256", "kid": "k9"}), &claims()), &unnamed.keys(), MADE)
             .is_ok()
     );
-    // A key is of one algorithm, whatever a token asks for.
+    // The key fixes the algorithm, whatever the token's header says.
     for alg in ["none", "None", "HS256", "RS512", "PS256", "ES512", ""] {
         let said = Err(TokenRefusal::Algorithm(alg.to_owned()));
         assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), said);
@@ -170,7 +170,7 @@ fn what_a_token_says_must_be_exactly_what_is_expected() {
     };
     assert_eq!(said(&json!({"aud": "other"}), MADE), audience(&["other"]));
     assert_eq!(said(&json!({"aud": []}), MADE), audience(&[]));
-    // Whoever else it is for could show it here.
+    // The other audience could replay the token here.
     assert_eq!(said(&json!({"aud": [AUDIENCE, "other"]}), MADE), audience(&[AUDIENCE, "other"]));
     assert!(verify(&signer.sign(&with(&json!({"aud": AUDIENCE}))), &keys, MADE).is_ok());
     let whoever = Expected { issuer: None, ..expected(MADE) };

@@ -1,4 +1,4 @@
-//! One token.
+//! Parses and verifies a JWT.
 
 mod id_token;
 
@@ -16,55 +16,55 @@ use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::fmt;
 
-/// The longest token: Kubernetes' have some 1,200 bytes.
+/// The maximum size of a token. Kubernetes tokens have about 1,200 bytes.
 pub const MAX_TOKEN: usize = 8 * 1024;
-/// The longest life that a token may be given. The kubelet's last 10 minutes to a day.
+/// The maximum lifetime of a token. The kubelet's tokens last from 10 minutes to a day.
 pub const MAX_LIFE_MS: u64 = 24 * 3_600_000;
 
-/// Why a token is refused. Nothing of a token that is not verified is in here but what it says of its own kind.
+/// Why a token is rejected. Of an unverified token, the error quotes only header fields.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefusal {
-    /// It is too large.
+    /// The token is too large.
     #[error("the token has {0} bytes; at most {MAX_TOKEN} are allowed")]
     TooLarge(usize),
-    /// It is no token.
+    /// The text is not a JWT.
     #[error("this is not a ServiceAccount token (a JWT with three parts): {0}")]
     Malformed(&'static str),
-    /// It asks for another algorithm.
+    /// The token uses an unsupported algorithm.
     #[error("the token is signed with the algorithm {0:?}; only RS256, ES256 and ES384 are accepted")]
     Algorithm(String),
-    /// No key of the issuer is meant.
+    /// The issuer has no matching key.
     #[error("the token is signed with the key {0}, which the cluster's issuer does not have")]
     UnknownKey(String),
-    /// The signature is not that of the key.
+    /// The signature does not verify.
     #[error("the token's signature does not match the issuer's key")]
     BadSignature,
-    /// It is of another issuer.
+    /// The `iss` claim does not match.
     #[error("the token comes from the issuer {0:?}, but the cluster was added with another one")]
     Issuer(String),
-    /// It speaks for somebody else.
+    /// The `sub` claim does not match.
     #[error("the token belongs to {found:?}, but the cluster was added with the subject {wanted:?}")]
     Subject {
-        /// For whom.
+        /// The token's subject.
         found: String,
-        /// For whom it should.
+        /// The expected subject.
         wanted: String,
     },
-    /// It is for somebody else, too.
+    /// The `aud` claim is not exactly the expected audience.
     #[error("the token's audience is {found:?}; it must be the federation's id, {wanted}, and nothing else")]
     Audience {
-        /// For whom.
+        /// The token's audiences.
         found: Vec<String>,
-        /// For whom it should be.
+        /// The expected audience.
         wanted: String,
     },
-    /// It ran out.
+    /// The token has expired.
     #[error("the token expired {} ago", spoken(*.0))]
     Expired(u64),
-    /// It is not valid yet.
+    /// The token is not valid yet.
     #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", spoken(*.0))]
     Early(u64),
-    /// It lives too long.
+    /// The token's lifetime is too long.
     #[error(
         "the token is valid for {0} s; at most {max} s are allowed. Use a projected ServiceAccount token, which the \
          kubelet renews",
@@ -73,32 +73,32 @@ pub enum TokenRefusal {
     LongLived(u64),
 }
 
-/// What is expected of a token.
+/// The claims that a token must have.
 #[derive(Debug, Clone, Copy)]
 pub struct Expected<'a> {
-    /// Its issuer; `None` where whoever holds the keys is believed.
+    /// The issuer. `None` accepts any issuer name that is signed with the keys.
     pub issuer: Option<&'a str>,
-    /// Whom it speaks for.
+    /// The subject.
     pub subject: &'a str,
-    /// Whom alone it is for.
+    /// The only audience allowed.
     pub audience: &'a str,
-    /// What time it is.
+    /// The current time.
     pub now: Millis,
 }
 
-/// What a verified token says.
+/// The claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims {
-    /// When it runs out.
+    /// The expiry.
     pub expires: Millis,
-    /// Its own name, for logs.
+    /// The `jti` claim, for logs.
     pub id: Option<String>,
 }
 
-/// A token that was taken apart, and of which nothing is believed yet.
+/// A parsed JWT that is not verified yet.
 #[derive(Clone)]
 pub struct Token<'a> {
-    /// What is signed: header and payload as they came.
+    /// The signed text: header and payload as received.
     signed: &'a str,
     payload: Payload,
     signature: Vec<u8>,
@@ -141,10 +141,10 @@ impl fmt::Debug for Token<'_> {
 }
 
 impl<'a> Token<'a> {
-    /// Takes a token apart; white space around it is passed over.
+    /// Parses a token, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// When it is none, or of an algorithm that is not taken.
+    /// Fails if the text is not a JWT or uses an unsupported algorithm.
     pub fn parse(text: &'a str) -> Result<Self, TokenRefusal> {
         Token::parse_up_to(text, MAX_TOKEN)
     }
@@ -171,25 +171,25 @@ impl<'a> Token<'a> {
         Ok(Token { signed, payload, signature, algorithm, kid: header.kid })
     }
 
-    /// The name of the key that it says it is signed by.
+    /// The key ID in the token's header.
     #[must_use]
     pub fn kid(&self) -> Option<&str> {
         self.kid.as_deref()
     }
 
-    /// Whether one of these keys may have signed it, by name and kind.
+    /// Whether one of the keys matches the token's `kid` and algorithm.
     #[must_use]
     pub fn is_of(&self, keys: &[IssuerKey]) -> bool {
         self.candidates(keys).next().is_some()
     }
 
-    /// The SHA-256 of what was signed: the same for whatever else is made of its signature.
+    /// The SHA-256 of header and payload. It stays the same if the signature is re-encoded or replaced.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         crate::sha256(self.signed.as_bytes())
     }
 
-    /// Those of its name, and those without any.
+    /// The keys with the token's algorithm whose `kid` matches or is absent.
     fn candidates<'k>(&self, keys: &'k [IssuerKey]) -> impl Iterator<Item = &'k IssuerKey> {
         let named = move |key: &&IssuerKey| match (&self.kid, &key.kid) {
             (Some(wanted), Some(kid)) => wanted == kid,
@@ -198,10 +198,10 @@ impl<'a> Token<'a> {
         keys.iter().filter(|key| key.algorithm == self.algorithm).filter(named)
     }
 
-    /// Verifies the signature by the issuer's keys, and then what it says.
+    /// Verifies the signature with the issuer's keys, and then the claims.
     ///
     /// # Errors
-    /// With the first thing that is wrong.
+    /// Returns the first failed check.
     pub fn verify(&self, keys: &[IssuerKey], expected: &Expected<'_>) -> Result<Claims, TokenRefusal> {
         if !self.is_of(keys) {
             let kid = self.kid.as_deref().unwrap_or("without a name").chars().take(80).collect();

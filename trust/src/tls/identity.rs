@@ -1,4 +1,4 @@
-//! Our own certificate, exchanged under running connections.
+//! This process's certificate and key, which can be rotated without closing connections.
 
 use crate::key::PrivateKey;
 use crate::svid::{Svid, SvidError};
@@ -11,25 +11,25 @@ use rustls_pki_types::CertificateDer;
 use std::fmt;
 use std::sync::Arc;
 
-/// A certificate that can not be ours.
+/// Why a chain and key cannot be used as an identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// The chain is empty.
+    /// The certificate chain is empty.
     #[error("the certificate chain is empty")]
     Empty,
-    /// The leaf is no SVID.
+    /// The leaf is not an SVID.
     #[error("this side's own certificate is not a valid SVID: {0}")]
     Svid(#[from] SvidError),
-    /// The key is not the certificate's.
+    /// The private key does not match the certificate.
     #[error("the private key does not belong to the certificate")]
     WrongKey,
-    /// The TLS library does not take the key.
+    /// rustls rejects the key.
     #[error("the private key cannot be used: {0}")]
     Key(String),
 }
 
-/// A certificate chain with its key. Clones share it: new handshakes present what the last
-/// [`replace`](Identity::replace) set, and live connections stay.
+/// A certificate chain with its private key, shared between clones. After [`replace`](Identity::replace), new handshakes
+/// present the new chain, and existing connections stay open.
 #[derive(Clone)]
 pub struct Identity(Arc<ArcSwap<Presented>>);
 
@@ -51,18 +51,18 @@ impl Presented {
 }
 
 impl Identity {
-    /// An identity of a chain (leaf first) and the leaf's key.
+    /// Creates an identity from a chain (leaf first) and the leaf's private key.
     ///
     /// # Errors
-    /// When the leaf is no SVID or the key is not its own.
+    /// Fails if the leaf is not an SVID or the key does not match it.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: &PrivateKey) -> Result<Self, IdentityError> {
         Ok(Identity(Arc::new(ArcSwap::from_pointee(Presented::new(chain, key)?))))
     }
 
-    /// Exchanges the certificate for new handshakes.
+    /// Replaces the certificate for new handshakes.
     ///
     /// # Errors
-    /// As [`Identity::new`]; the former one stays then.
+    /// Fails like [`Identity::new`], and then keeps the previous certificate.
     pub fn replace(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -72,19 +72,19 @@ impl Identity {
         Ok(())
     }
 
-    /// What the certificate now presented says.
+    /// The SVID of the current certificate.
     #[must_use]
     pub fn current(&self) -> Svid {
         self.0.load().svid.clone()
     }
 
-    /// The chain now presented.
+    /// The current certificate chain.
     #[must_use]
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.0.load().certified.cert.clone()
     }
 
-    /// The chain and key now presented, for a resolver of one's own.
+    /// The current chain and key, for a custom certificate resolver.
     #[must_use]
     pub fn certified(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.0.load().certified)

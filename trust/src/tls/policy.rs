@@ -1,4 +1,4 @@
-//! Who is accepted as a peer.
+//! Policies that decide which TLS peers are accepted.
 
 use crate::bundle::Bundle;
 use crate::svid::Svid;
@@ -10,19 +10,19 @@ use sealane_core::time::Millis;
 use std::fmt;
 use std::sync::Arc;
 
-/// The decision on a presented chain: verified, and welcome.
+/// Verifies a peer's certificate chain and authorizes its identity.
 pub trait PeerPolicy: Send + Sync + fmt::Debug {
-    /// Checks a chain (leaf first) at a time.
+    /// Verifies a certificate chain (leaf first) at the time `now`.
     ///
     /// # Errors
-    /// When the chain proves nothing or its identity is not accepted; the handshake ends then.
+    /// Fails if the chain is invalid or its identity is not accepted. The handshake then fails.
     fn check(&self, chain: &[CertificateDer<'_>], now: Millis, usage: Usage)
     -> Result<Verified, VerifyError>;
 }
 
 type Accept = Box<dyn Fn(&Svid) -> bool + Send + Sync>;
 
-/// Peers of one trust domain, whose roots may be exchanged while the policy is in use.
+/// Accepts peers of one trust domain. The roots can be replaced while the policy is in use.
 pub struct FederationPeers {
     bundle: ArcSwap<Bundle>,
     accept: Accept,
@@ -30,7 +30,7 @@ pub struct FederationPeers {
 }
 
 impl FederationPeers {
-    /// Members of the bundle's trust domain that the rule accepts.
+    /// Accepts members of the bundle's trust domain that match the predicate.
     #[must_use]
     pub fn matching(bundle: Bundle, accept: impl Fn(&Svid) -> bool + Send + Sync + 'static) -> Self {
         FederationPeers {
@@ -40,33 +40,33 @@ impl FederationPeers {
         }
     }
 
-    /// Principals of the federation that the rule accepts.
+    /// Accepts federation principals that match the predicate.
     #[must_use]
     pub fn principals(bundle: Bundle, accept: impl Fn(&Principal) -> bool + Send + Sync + 'static) -> Self {
         let domain = bundle.trust_domain().clone();
         Self::matching(bundle, move |svid| svid.spiffe_id.principal(&domain).is_some_and(|p| accept(&p)))
     }
 
-    /// Federation servers.
+    /// Accepts only federation servers.
     #[must_use]
     pub fn servers(bundle: Bundle) -> Self {
         Self::principals(bundle, |p| matches!(p, Principal::Server(_)))
     }
 
-    /// One identity and no other.
+    /// Accepts only the given SPIFFE ID.
     #[must_use]
     pub fn exactly(bundle: Bundle, id: SpiffeId) -> Self {
         Self::matching(bundle, move |svid| svid.spiffe_id == id)
     }
 
-    /// The same, with another treatment of expired certificates.
+    /// Sets how expired certificates are treated.
     #[must_use]
     pub fn with_expiry(mut self, expiry: Expiry) -> Self {
         self.expiry = expiry;
         self
     }
 
-    /// Exchanges the roots for new handshakes. A bundle of another trust domain is not taken.
+    /// Replaces the roots for new handshakes. Returns false and does nothing if the bundle is of another trust domain.
     pub fn replace(&self, bundle: Bundle) -> bool {
         let same = bundle.trust_domain() == self.bundle.load().trust_domain();
         if same {
@@ -75,7 +75,7 @@ impl FederationPeers {
         same
     }
 
-    /// The roots now trusted.
+    /// The current trust bundle.
     #[must_use]
     pub fn bundle(&self) -> Bundle {
         Bundle::clone(&self.bundle.load())
@@ -107,7 +107,7 @@ impl PeerPolicy for FederationPeers {
     }
 }
 
-/// Who has any identity, of whichever authority.
+/// Accepts any SVID without verifying its chain.
 ///
 /// It verifies nothing. Use it only for diagnostics, and send no secret over the connection.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 type Pair = (client::TlsStream<DuplexStream>, server::TlsStream<DuplexStream>);
 
-/// Both ends of a handshake. The client learns of a refusal of its certificate only when it reads.
+/// Runs both sides of a handshake. The client sees a rejection of its certificate only when it reads.
 async fn connect(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> (io::Result<Pair>, Option<String>) {
     let (near, far) = duplex(64 * 1024);
     let name = ServerName::try_from("ignored.example").unwrap();
@@ -65,7 +65,7 @@ async fn strangers_are_refused_on_either_side() {
     let client = |of: &Federation| client_config(Some(&of.identity("agent/west")), peers(&federation), &[]);
     let (refused, _) = connect(client(&federation), server(&other, &federation)).await;
     assert!(refused.unwrap_err().to_string().contains("UnknownIssuer"));
-    // A bad certificate is not as good as none, even where none would do.
+    // A bad certificate is rejected even where client certificates are optional.
     let (refused, why) = connect(client(&other), server(&federation, &federation)).await;
     assert!(refused.is_err() && why.unwrap().contains("UnknownIssuer"));
 }
@@ -131,7 +131,7 @@ async fn no_session_is_resumed() {
     let client = client_config(None, peers(&federation), &[]);
     for _ in 0..2 {
         let (mut near, mut far) = connect(Arc::clone(&client), Arc::clone(&server)).await.0.unwrap();
-        // Bytes both ways, so that a ticket would have been seen.
+        // Send bytes in both directions, so that any session ticket would arrive.
         far.write_all(b"x").await.unwrap();
         far.flush().await.unwrap();
         near.read_u8().await.unwrap();

@@ -1,5 +1,5 @@
-//! rustls' verifiers around a [`PeerPolicy`]. The host name that was dialled is not looked at, on purpose: a peer is
-//! its SPIFFE ID.
+//! rustls certificate verifiers that call a [`PeerPolicy`]. They ignore the dialed host name on purpose: a peer is
+//! identified by its SPIFFE ID.
 
 use super::PeerPolicy;
 use crate::verify::{Usage, VerifyError};
@@ -20,7 +20,7 @@ fn check(
     now: UnixTime,
     usage: Usage,
 ) -> Result<(), Error> {
-    // A chain longer than any policy takes is not worth copying.
+    // Copy only enough of an overlong chain for the policy to reject it.
     let chain: Vec<CertificateDer<'_>> =
         std::iter::once(leaf).chain(intermediates).take(crate::verify::MAX_CHAIN + 1).map(borrow).collect();
     policy.check(&chain, Millis(now.as_secs().saturating_mul(1000)), usage).map(|_| ()).map_err(|refusal| {
@@ -33,7 +33,7 @@ fn borrow<'a>(certificate: &'a CertificateDer<'_>) -> CertificateDer<'a> {
     CertificateDer::from(certificate.as_ref())
 }
 
-/// The error that makes rustls send the right alert and still tells the reason.
+/// Converts the error so that rustls sends the right alert and keeps the reason.
 fn to_rustls(refusal: VerifyError) -> Error {
     let time = |ms: Millis| UnixTime::since_unix_epoch(std::time::Duration::from_millis(ms.0));
     Error::InvalidCertificate(match refusal {
@@ -60,7 +60,7 @@ fn verify_signature(
     rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
 }
 
-/// The side that dialled checks the server.
+/// Verifies the server's certificate on the client side.
 #[derive(Debug)]
 pub(super) struct ServerVerifier(Arc<dyn PeerPolicy>);
 
@@ -106,7 +106,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// The side that was dialled checks the client.
+/// Verifies the client's certificate on the server side.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     policy: Arc<dyn PeerPolicy>,

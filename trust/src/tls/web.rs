@@ -1,5 +1,5 @@
-//! The certificate that an operator gives a server for browsers, which do not believe SPIFFE certificates. It says nothing of who
-//! the server is in the federation, and is used nowhere else.
+//! The operator-supplied server certificate for browsers, which do not trust SPIFFE certificates. It is not an identity in
+//! the federation and has no other use.
 
 use super::{ClientAuth, presenting, provider};
 use crate::issue::Validity;
@@ -14,43 +14,44 @@ use sealane_core::time::Millis;
 use std::fmt;
 use std::sync::Arc;
 
-/// A certificate and key that can not be served.
+/// The reason why a web certificate and key cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WebCertificateError {
-    /// The certificates can not be read.
+    /// The certificate chain cannot be parsed.
     #[error("the certificate cannot be used: {0}")]
     Certificate(#[from] PemError),
-    /// The key can not be read.
+    /// The private key cannot be parsed.
     #[error("the key cannot be used: give an unencrypted private key in PEM")]
     Key,
-    /// They do not fit, or the TLS library does not take the key.
+    /// The key does not match the certificate, or rustls rejects it.
     #[error("the certificate and the key cannot be used together: {0}")]
     Pair(String),
 }
 
-/// A certificate chain with its key, of any authority and kind. Clones share it, and new handshakes present what was set last.
+/// A certificate chain with its private key, from any CA and of any key type. Clones share it, and new handshakes present
+/// the latest chain.
 #[derive(Clone)]
 pub struct WebCertificate(Arc<ArcSwap<CertifiedKey>>);
 
 impl WebCertificate {
-    /// A chain (leaf first) and the leaf's key, both in PEM.
+    /// Parses a chain (leaf first) and the leaf's private key, both in PEM.
     ///
     /// # Errors
-    /// When one of them can not be read, or they do not belong together.
+    /// Fails if either cannot be parsed or they do not match.
     pub fn new(chain: &[u8], key: &[u8]) -> Result<Self, WebCertificateError> {
         Ok(WebCertificate(Arc::new(ArcSwap::from_pointee(read(chain, key)?))))
     }
 
-    /// Exchanges both for new handshakes.
+    /// Replaces the certificate and key for new handshakes.
     ///
     /// # Errors
-    /// As [`WebCertificate::new`]; the former ones stay then.
+    /// Fails like [`WebCertificate::new`], and then keeps the previous pair.
     pub fn replace(&self, chain: &[u8], key: &[u8]) -> Result<(), WebCertificateError> {
         self.0.store(Arc::new(read(chain, key)?));
         Ok(())
     }
 
-    /// When the certificate expires.
+    /// The leaf certificate's expiry time.
     #[must_use]
     pub fn not_after(&self) -> Option<Millis> {
         self.0.load().cert.first().and_then(Validity::of).map(|validity| validity.not_after)
@@ -75,7 +76,7 @@ impl ResolvesServerCert for WebCertificate {
     }
 }
 
-/// The configuration of a server that browsers connect to. It asks nobody for a certificate.
+/// The TLS configuration of a server for browsers. It requests no client certificate.
 #[must_use]
 pub fn web_server_config(certificate: &WebCertificate, alpn: &[&[u8]]) -> Arc<ServerConfig> {
     presenting(Arc::new(certificate.clone()), ClientAuth::None, alpn)

@@ -117,7 +117,7 @@ fn a_foreign_trust_domain_is_refused_whoever_signed() {
         check(&federation, &foreign),
         Err(VerifyError::WrongTrustDomain { expected: domain(), found: found.clone() })
     );
-    // Nor does the root of our trust domain speak for another one.
+    // This trust domain's root is not valid for another trust domain either.
     let theirs = Bundle::new(found, vec![Federation::new().root.root_certificate().clone()]).unwrap();
     let refused = verify_chain(&theirs, &foreign, federation.now, Usage::Client, Expiry::Strict);
     assert_eq!(refused, Err(VerifyError::UnknownIssuer));

@@ -1,5 +1,5 @@
-//! Questions to a cluster, and what each server tells of itself: `POST /api/v1/ask/{cluster}`, `GET /api/v1/log` and
-//! `GET /api/v1/metrics`.
+//! Diagnostic queries to a cluster, and each server's own log and metrics: `POST /api/v1/ask/{cluster}`, `GET /api/v1/log`
+//! and `GET /api/v1/metrics`.
 
 use super::{Attempt, StatusClient, first, in_turn, refusal};
 use crate::credentials::Reach;
@@ -10,18 +10,18 @@ use sealane_api::ask::{AnswerPart, Question};
 use sealane_runtime::https::{self, GetError};
 use std::time::Duration;
 
-/// How long a whole answer may take: servers wait 45 s for the cluster.
+/// The timeout for a whole response. Servers wait 45 s for the cluster.
 const PATIENCE: Duration = Duration::from_secs(50);
-/// How long an answer may be: servers pass on 8 MiB, which take more as JSON.
+/// The size limit of a response. Servers forward up to 8 MiB, which grows as JSON.
 const MOST: usize = 64 * 1024 * 1024;
-/// What a server says where it has no such path.
+/// The response body of a server that does not have this path.
 const NO_PATH: &[u8] = b"there is nothing at this path";
 
 impl StatusClient {
-    /// Puts a question to a cluster, and gives all parts of the answer.
+    /// Sends a diagnostic query to a cluster, and returns all parts of the response.
     ///
     /// # Errors
-    /// When no server answers, none has a connection of the cluster's agent, or who asks is no administrator.
+    /// Fails if no server responds, the cluster's agent is not connected, or the user is not an administrator.
     pub async fn ask(&self, cluster: &str, question: &Question) -> Result<Vec<AnswerPart>> {
         let question =
             Bytes::from(serde_json::to_vec(question).context("cannot write the question as JSON")?);
@@ -47,7 +47,7 @@ impl StatusClient {
                 let message = "this server's version passes on no questions: upgrade the servers first";
                 Err(Attempt::Next(anyhow!(message)))
             }
-            // It has asked the others already.
+            // The server has already tried the other servers.
             StatusCode::SERVICE_UNAVAILABLE => Err(match refusal(status, &said) {
                 Attempt::Next(error) => Attempt::Final(error),
                 other => other,
@@ -56,10 +56,10 @@ impl StatusClient {
         }
     }
 
-    /// What one server tells of itself as text: its `log` or its `metrics`.
+    /// Fetches one server's `log` or `metrics` as text.
     ///
     /// # Errors
-    /// When it does not answer, or refuses.
+    /// Fails if the server does not respond, or refuses.
     pub async fn own(&self, server: &Reach, path: &str) -> Result<String> {
         let url = format!("https://{}/api/v1/{path}", server.status);
         let (status, body) = self.http.get(&url).await?;
@@ -72,7 +72,7 @@ impl StatusClient {
     }
 }
 
-/// An object on each line.
+/// Parses one JSON object per line.
 fn parse(said: &[u8]) -> Result<Vec<AnswerPart>> {
     let lines = said.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let parts: Result<Vec<AnswerPart>, serde_json::Error> = lines.map(serde_json::from_slice).collect();

@@ -1,16 +1,16 @@
-//! Asking several servers for one answer, each a little later than the one before it: a server that is frozen costs little time,
-//! and one that is only slow can still be the first to answer.
+//! Hedged requests to several servers. Each starts a little after the previous one, so a frozen server costs little time,
+//! and a slow one can still win.
 
 use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long all that were asked may be silent until the next one is asked too.
+/// How long to wait for the pending requests before starting the next.
 const SILENCE: Duration = Duration::from_millis(200);
 
-/// What each of them says, as it comes. The next one is asked only when somebody listens to the stream, and those before it have
-/// failed or are silent.
+/// The responses in order of arrival. The next request starts only while the stream is polled, and the earlier ones have
+/// failed or are slow.
 pub(super) fn staggered<W, F: Future>(whom: Vec<W>, ask: impl Fn(W) -> F) -> impl Stream<Item = F::Output> {
     unfold((whom.into_iter(), FuturesUnordered::<F>::new(), ask), |(mut left, mut asked, ask)| async move {
         loop {
@@ -35,7 +35,7 @@ mod tests {
     use std::pin::pin;
     use tokio::time::{Instant, sleep};
 
-    /// Asks servers that answer after so many milliseconds; gives the first answers, each with its time.
+    /// Queries servers with these delays in milliseconds. Returns the first responses, each with its time.
     async fn asked(whom: &[u64], count: usize) -> Vec<(u64, u128)> {
         let begin = Instant::now();
         let answers = staggered(whom.to_vec(), |ms| async move {
@@ -56,7 +56,7 @@ mod tests {
     async fn a_frozen_server_costs_little_and_a_slow_one_is_not_given_up() {
         assert_eq!(asked(&[60_000, 10], 1).await, [(10, 210)]);
         assert_eq!(asked(&[300, 60_000], 1).await, [(300, 300)]);
-        // Whoever says no at once is followed by the next at once; every one is heard.
+        // After a quick failure the next request starts at once, and every response is returned.
         assert_eq!(asked(&[10, 20], 9).await, [(10, 10), (20, 30)]);
         assert!(asked(&[], 1).await.is_empty());
     }

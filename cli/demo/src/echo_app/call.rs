@@ -8,30 +8,30 @@ use sealane_client::output;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long one call may take.
+/// The timeout of one call.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Arguments of `sealane call`.
 #[derive(Debug, clap::Args)]
 pub struct CallArgs {
-    /// Whom to call.
+    /// The address to call.
     #[arg(value_name = "HOST:PORT")]
     pub target: String,
-    /// A text that goes with the request, and has to come back [default: a random one].
+    /// A text to send with the request, which the response must echo [default: a random one].
     #[arg(long)]
     pub marker: Option<String>,
-    /// Call again and again for so many seconds, and count the answers.
+    /// Call repeatedly for this many seconds, and count the responses.
     #[arg(long, conflicts_with = "marker")]
     pub seconds: Option<u64>,
-    /// Print the answer to a GET of this path, whoever gives it.
+    /// Print the response to a GET of this path, from any HTTP server.
     #[arg(long, conflicts_with_all = ["marker", "seconds"])]
     pub path: Option<String>,
 }
 
-/// Calls, and prints who answered.
+/// Calls the application, and prints the name in its response.
 ///
 /// # Errors
-/// When nobody answers, or not as asked.
+/// Fails if there is no response, or a wrong one.
 pub async fn run(args: CallArgs) -> Result<()> {
     let address = resolve(&args.target).await?;
     if let Some(path) = &args.path {
@@ -51,14 +51,14 @@ pub async fn run(args: CallArgs) -> Result<()> {
     output::line(&greeting.name)
 }
 
-/// The first address of a `HOST:PORT`.
+/// Resolves a `HOST:PORT` to its first address.
 pub(super) async fn resolve(target: &str) -> Result<SocketAddr> {
     let found = tokio::net::lookup_host(target).await;
     let mut found = found.with_context(|| format!("cannot find the address of {target}"))?;
     found.next().with_context(|| format!("{target} has no address"))
 }
 
-/// A line for each application that answered, and one for the failures, with the reason of the first.
+/// Formats the tally: one line per application that responded, and one with the failure count and the first error.
 fn count(tally: &Tally) -> String {
     let answers = tally.answers.iter().map(|(name, count)| format!("{name} {count}\n"));
     let why = tally.failures.first().map(|why| format!(": {why}")).unwrap_or_default();

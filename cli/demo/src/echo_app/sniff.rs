@@ -1,4 +1,5 @@
-//! `sealane overhear`: stands before a gateway, and says whether a text can be read in what other clusters send there.
+//! `sealane overhear`: a relay in front of a gateway that reports whether a text is readable in the traffic from other
+//! clusters.
 
 use super::call::resolve;
 use crate::harness::Relay;
@@ -9,27 +10,27 @@ use sealane_client::output;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How often it looks.
+/// How often the recorded traffic is searched.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane overhear`.
 #[derive(Debug, clap::Args)]
 pub struct OverhearArgs {
-    /// Where to listen.
+    /// The address to listen on.
     #[arg(long)]
     pub listen: SocketAddr,
-    /// Where every connection is carried to.
+    /// The address to forward every connection to.
     #[arg(long, value_name = "HOST:PORT")]
     pub to: String,
-    /// The text that is looked for.
+    /// The text to search for.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub text: String,
 }
 
-/// Carries connections until the process ends, and prints a line when more has passed.
+/// Relays connections until the process ends, and prints a line whenever more traffic has passed.
 ///
 /// # Errors
-/// When it can not listen, or so much passed that the record is not whole.
+/// Fails if it cannot listen, or the traffic exceeds the recording buffer.
 pub async fn run(args: OverhearArgs) -> Result<()> {
     let relay = Relay::start(args.listen, resolve(&args.to).await?).await?;
     let mut said = None;

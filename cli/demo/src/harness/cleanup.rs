@@ -1,4 +1,4 @@
-//! Who removes a run's directory when the run itself no longer can: a child that waits for its parent's end.
+//! A child process that waits for its parent to exit, and removes the run's directory if the run could not.
 
 use super::run_dir::remove_dead;
 use anyhow::{Context, Result};
@@ -7,19 +7,19 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 
-/// The running child. Dropping it ends it.
+/// The running cleanup process. Dropping this value stops it.
 #[derive(Debug)]
 pub struct Guard {
     child: Child,
-    // Closed by the kernel when this process dies, however it does.
+    // The kernel closes this pipe when this process dies, for whatever reason.
     lifeline: Option<ChildStdin>,
 }
 
 impl Guard {
-    /// Has the directory removed when this process is gone.
+    /// Starts the child that removes the directory after this process has exited.
     ///
     /// # Errors
-    /// When the child can not be started.
+    /// Fails if the child cannot be started.
     pub fn start(binary: &Path, directory: &Path) -> Result<Self> {
         let mut child = Command::new(binary)
             .arg("guard")
@@ -27,7 +27,7 @@ impl Guard {
             .env_remove(super::process::DIE_WITH_PARENT)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            // Of its own group: the terminal's Ctrl-C is not for it.
+            // Use a separate process group, so that Ctrl-C does not kill the guard.
             .process_group(0)
             .spawn()
             .with_context(|| {
@@ -45,13 +45,13 @@ impl Drop for Guard {
     }
 }
 
-/// The child's work: waits until standard input ends, then removes the directory if its run left it behind.
+/// The child's main function: waits for EOF on standard input, then removes the directory if it is still there.
 ///
 /// # Errors
-/// When the path is not that of a run's directory, or it can not be removed.
+/// Fails if the path is not a run's directory, or it cannot be removed.
 pub fn stand(directory: &Path) -> Result<()> {
     let mut ignored = Vec::new();
-    // Nobody writes; the end is what is waited for.
+    // The parent never writes, so this waits for EOF.
     std::io::stdin()
         .lock()
         .take(1)

@@ -15,42 +15,42 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The hosts of a site's own network.
+/// The host numbers in a cluster's own network.
 const AGENT: u8 = 1;
 const GATEWAY: u8 = 2;
 const GATEWAY_TAP: u8 = 3;
 const THIEF: u8 = 4;
 
-/// How long a stranger may wait for its refusal.
+/// How long an agent with a used token may take to be refused.
 const REFUSAL: Duration = Duration::from_secs(20);
 
-/// How a cluster is set up.
+/// The configuration of a local cluster.
 #[derive(Debug, Clone)]
 pub struct SiteSpec {
     /// The cluster's name.
     pub name: String,
-    /// The network of its endpoints; its own when absent.
+    /// The network of the cluster's endpoints; `None` gives the cluster its own network.
     pub network: Option<String>,
-    /// Which network of the block its agent and gateway live in; its imports get the next one.
+    /// The network in the address block for its agent and gateway. Its imports get the next one.
     pub block: u8,
-    /// The range of its imports' addresses, where that network is too small. No sidecar can listen there.
+    /// The address range of its imports, if that network is too small. No sidecar can listen there.
     pub addresses: Option<String>,
-    /// Whether a recording relay stands before the gateway, so that others dial that.
+    /// Whether other clusters dial a recording relay in front of the gateway.
     pub tap_gateway: bool,
-    /// Whether it has no gateway.
+    /// Whether the cluster has no gateway.
     pub gateless: bool,
-    /// Options of `sealane token create` beside the name.
+    /// Extra options of `sealane token create`.
     pub grants: Vec<String>,
-    /// Options of `sealane agent run` beside what places it.
+    /// Extra options of `sealane agent run`.
     pub agent: Vec<String>,
-    /// Options of `sealane proxy` for its gateway and its sidecars.
+    /// Options of `sealane proxy` for the cluster's gateway and sidecars.
     pub proxies: Vec<String>,
-    /// Environment variables of all its processes.
+    /// Environment variables for all of the cluster's processes.
     pub environment: Vec<(String, String)>,
 }
 
 impl SiteSpec {
-    /// A cluster in a network of its own.
+    /// The spec of a cluster that has its own network.
     #[must_use]
     pub fn new(name: &str, block: u8) -> Self {
         SiteSpec {
@@ -67,28 +67,28 @@ impl SiteSpec {
         }
     }
 
-    /// The same in another network.
+    /// Sets the network.
     #[must_use]
     pub fn in_network(mut self, network: &str) -> Self {
         self.network = Some(network.into());
         self
     }
 
-    /// The same with addresses for very many imports, and without sidecars.
+    /// Sets an address range for very many imports, which rules out sidecars.
     #[must_use]
     pub fn with_addresses(mut self, range: &str) -> Self {
         self.addresses = Some(range.into());
         self
     }
 
-    /// The same without a gateway.
+    /// Omits the gateway.
     #[must_use]
     pub fn without_gateway(mut self) -> Self {
         self.gateless = true;
         self
     }
 
-    /// The same with a recording relay before its gateway.
+    /// Adds a recording relay in front of the gateway.
     #[must_use]
     pub fn tapped(mut self) -> Self {
         self.tap_gateway = true;
@@ -96,19 +96,19 @@ impl SiteSpec {
     }
 }
 
-/// A cluster.
+/// A cluster of local processes.
 #[derive(Debug)]
 pub struct Site {
     lab: Lab,
     spec: SiteSpec,
     root: PathBuf,
-    /// Its agent, while it runs.
+    /// The agent's process, while it runs.
     pub agent: Option<Process>,
-    /// Its gateway, while it runs.
+    /// The gateway's process, while it runs.
     pub gateway: Option<Process>,
-    /// The relay before the gateway, if it has one.
+    /// The relay in front of the gateway, if it has one.
     pub gateway_tap: Option<Relay>,
-    /// Its pods, by name.
+    /// The cluster's pods, by name.
     pub pods: BTreeMap<String, Pod>,
 }
 
@@ -116,7 +116,7 @@ impl Site {
     /// Enrols a cluster and starts its agent and its gateway.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn enrol(federation: &Federation, lab: &Lab, spec: SiteSpec) -> Result<Self> {
         let root = lab.directory(&spec.name)?;
         for directory in ["manifests", "out", "tokens"] {
@@ -135,7 +135,7 @@ impl Site {
         Ok(site)
     }
 
-    /// A cluster whose files are in the lab already; nothing of it runs.
+    /// A cluster whose files already exist in the lab, with no process running.
     #[must_use]
     pub fn at_rest(lab: &Lab, spec: SiteSpec) -> Self {
         let root = lab.path().join(&spec.name);
@@ -150,7 +150,7 @@ impl Site {
         }
     }
 
-    /// Starts its processes.
+    /// The launcher for its processes.
     #[must_use]
     pub fn launcher(&self) -> Launcher {
         self.lab.launcher().with(&self.spec.environment)
@@ -162,37 +162,37 @@ impl Site {
         &self.spec.name
     }
 
-    /// How it is set up.
+    /// The cluster's configuration.
     #[must_use]
     pub fn spec(&self) -> &SiteSpec {
         &self.spec
     }
 
-    /// Where its agent shows its status.
+    /// The address of its agent's admin listener.
     #[must_use]
     pub fn agent_admin(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, AGENT, 15_100)
     }
 
-    /// Where its proxies dial its agent.
+    /// The address where the agent listens for proxies.
     #[must_use]
     pub fn agent_listen(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, AGENT, 15_000)
     }
 
-    /// Where its gateway listens.
+    /// The gateway's listen address.
     #[must_use]
     pub fn gateway_listen(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, GATEWAY, 15_443)
     }
 
-    /// Where its gateway shows its status.
+    /// The address of its gateway's admin listener.
     #[must_use]
     pub fn gateway_admin(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, GATEWAY, 15_100)
     }
 
-    /// Where other clusters dial its gateway.
+    /// The gateway address that other clusters dial.
     #[must_use]
     pub fn gateway_address(&self) -> SocketAddr {
         if self.spec.tap_gateway {
@@ -202,22 +202,22 @@ impl Site {
         }
     }
 
-    /// Where its agent writes what it imports.
+    /// The directory in which its agent writes the imports.
     #[must_use]
     pub fn out(&self) -> PathBuf {
         self.root.join("out")
     }
 
-    /// Where its agent keeps its state.
+    /// The state directory of its agent.
     #[must_use]
     pub fn state(&self) -> PathBuf {
         self.root.join("agent")
     }
 
-    /// Starts the agent, which joins with its token when it never has.
+    /// Starts the agent, which joins with its token on the first start.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn start_agent(&mut self) -> Result<()> {
         let mut arguments = words(&["agent", "run", "--dir"]);
         arguments.push(self.state().into());
@@ -240,10 +240,10 @@ impl Site {
         self.agent.insert(self.launcher().start(&name, &arguments)?).ready().await
     }
 
-    /// Starts another agent with this cluster's join token, and gives what it says when it is refused.
+    /// Starts another agent with this cluster's used join token, and returns the log line of its refusal.
     ///
     /// # Errors
-    /// When it is let in, or says nothing in time.
+    /// Fails if that agent is admitted, or is not refused in time.
     pub async fn use_token_again(&self) -> Result<String> {
         let thief = self.root.join("thief");
         for directory in ["manifests", "out"] {
@@ -268,10 +268,10 @@ impl Site {
         Ok(said)
     }
 
-    /// Starts the gateway, where it has one, and the relay before it if it has one.
+    /// Starts the gateway and its relay, if the cluster has them.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn start_gateway(&mut self) -> Result<()> {
         if self.spec.gateless {
             return Ok(());
@@ -283,10 +283,10 @@ impl Site {
         self.run_gateway(&["--token-file".into(), token.into()]).await
     }
 
-    /// Starts the gateway by the identity that it has kept.
+    /// Starts the gateway with its saved identity.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn resume_gateway(&mut self) -> Result<()> {
         self.run_gateway(&[]).await
     }
@@ -304,10 +304,10 @@ impl Site {
         self.gateway.insert(self.launcher().start(&name, &arguments)?).ready().await
     }
 
-    /// Has the agent write a workload token, and gives its file.
+    /// Creates a workload token, and returns its file.
     ///
     /// # Errors
-    /// When the command fails.
+    /// Fails if the command fails.
     pub async fn workload_token(&self, name: &str, whom: &[&str]) -> Result<PathBuf> {
         let suffix = sealane_trust::random::<4>().context("no random bytes")?;
         let file = self.root.join("tokens").join(format!("{name}-{:08x}", u32::from_be_bytes(suffix)));
@@ -319,12 +319,12 @@ impl Site {
         Ok(file)
     }
 
-    /// Writes one manifest, whole.
+    /// Writes one manifest atomically.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails on a write error.
     pub fn apply(&self, name: &str, text: &str) -> Result<()> {
-        // Written elsewhere and renamed: the agent reads whole files only.
+        // Write elsewhere and rename, so that the agent never reads a partial file.
         let (draft, place) = (self.root.join(format!("{name}.draft")), self.manifest(name));
         std::fs::write(&draft, text).with_context(|| format!("cannot write {}", draft.display()))?;
         std::fs::rename(&draft, &place).with_context(|| format!("cannot write {}", place.display()))
@@ -333,7 +333,7 @@ impl Site {
     /// Removes one manifest.
     ///
     /// # Errors
-    /// When it is not there.
+    /// Fails if the manifest does not exist.
     pub fn remove(&self, name: &str) -> Result<()> {
         let place = self.manifest(name);
         std::fs::remove_file(&place).with_context(|| format!("cannot remove {}", place.display()))
@@ -343,10 +343,10 @@ impl Site {
         self.root.join("manifests").join(format!("{name}.yaml"))
     }
 
-    /// Writes a Service of one port, and no export of it.
+    /// Writes a Service with one port, without exporting it.
     ///
     /// # Errors
-    /// When it can not be written.
+    /// Fails on a write error.
     pub fn serve(&self, namespace: &str, service: &str, port: u16) -> Result<()> {
         self.apply(&format!("{namespace}.{service}.service"), &manifests::service(namespace, service, port))
     }
@@ -354,24 +354,24 @@ impl Site {
     /// Exports a service.
     ///
     /// # Errors
-    /// When the manifest can not be written.
+    /// Fails on a write error.
     pub fn export(&self, namespace: &str, service: &str) -> Result<()> {
         self.apply(&format!("{namespace}.{service}.export"), &manifests::export(namespace, service))
     }
 
-    /// Exports a service whose callers keep no sessions: each of their connections is one for gateways, too.
+    /// Exports a service with sessions disabled, so that gateways see each connection separately.
     ///
     /// # Errors
-    /// When the manifest can not be written.
+    /// Fails on a write error.
     pub fn export_without_sessions(&self, namespace: &str, service: &str) -> Result<()> {
         let text = manifests::export(namespace, service) + "  annotations: {sealane.dev/sessions: \"off\"}\n";
         self.apply(&format!("{namespace}.{service}.export"), &text)
     }
 
-    /// Takes an export back.
+    /// Removes an export.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if there is no such export.
     pub fn unexport(&self, namespace: &str, service: &str) -> Result<()> {
         self.remove(&format!("{namespace}.{service}.export"))
     }
@@ -379,7 +379,7 @@ impl Site {
     /// Starts a pod: its application, its sidecar, and the manifests that describe it.
     ///
     /// # Errors
-    /// When a process does not become ready.
+    /// Fails if a process does not become ready.
     pub async fn start_pod(&mut self, spec: PodSpec) -> Result<()> {
         let name = spec.name.clone();
         let pod = Pod::start(self, &self.lab, spec).await?;
@@ -387,10 +387,10 @@ impl Site {
         Ok(())
     }
 
-    /// Starts a pod whose files are there already: its application, and its sidecar by the identity that it has kept.
+    /// Starts a pod whose files already exist. Its sidecar uses its saved identity.
     ///
     /// # Errors
-    /// When a process does not become ready.
+    /// Fails if a process does not become ready.
     pub async fn resume_pod(&mut self, spec: PodSpec) -> Result<()> {
         let name = spec.name.clone();
         let pod = Pod::resume(self, &self.lab, spec).await?;
@@ -398,30 +398,30 @@ impl Site {
         Ok(())
     }
 
-    /// One of its pods.
+    /// Returns the cluster's pod with this name.
     ///
     /// # Errors
-    /// When there is none of the name.
+    /// Fails if there is no such pod.
     pub fn pod(&self, name: &str) -> Result<&Pod> {
         self.pods.get(name).with_context(|| format!("{} has no pod {name}", self.spec.name))
     }
 
-    /// One of its pods, to be changed.
+    /// One of its pods, mutably.
     ///
     /// # Errors
-    /// When there is none of the name.
+    /// Fails if there is no such pod.
     pub fn pod_mut(&mut self, name: &str) -> Result<&mut Pod> {
         self.pods.get_mut(name).with_context(|| format!("{} has no pod {name}", self.spec.name))
     }
 
-    /// SIGKILL to the agent alone.
+    /// Kills only the agent, with SIGKILL.
     pub fn kill_agent(&mut self) {
         if let Some(agent) = self.agent.take() {
             agent.kill();
         }
     }
 
-    /// SIGKILL to everything that runs here, as when the power fails.
+    /// Kills all its processes with SIGKILL, as in a power failure.
     pub fn kill_all(&mut self) {
         self.kill_agent();
         self.gateway_tap = None;
@@ -433,23 +433,23 @@ impl Site {
         }
     }
 
-    /// A signal to everything that runs here.
+    /// Sends a signal to all its processes.
     ///
     /// # Errors
-    /// When a process is gone.
+    /// Fails if a process is gone.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pods = self.pods.values().flat_map(|p| p.app.iter().chain(&p.sidecar));
         self.agent.iter().chain(&self.gateway).chain(pods).try_for_each(|process| process.signal(signal))
     }
 
-    /// Every process that should run, and does not: their names.
+    /// The names of the processes that exited unexpectedly.
     pub fn ended(&mut self) -> Vec<String> {
         let own = self.agent.iter_mut().chain(self.gateway.iter_mut());
         let pods = self.pods.values_mut().flat_map(|p| p.app.iter_mut().chain(p.sidecar.iter_mut()));
         own.chain(pods).filter_map(|p| p.ended().map(|_| p.name().to_owned())).collect()
     }
 
-    /// Where its files are.
+    /// The cluster's directory.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root

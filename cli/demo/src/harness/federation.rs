@@ -11,25 +11,25 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The network of the block that the servers live in.
+/// The servers' network in the address block.
 const NETWORK: u8 = 0;
 
-/// One server: where it listens, where its disk is, and its process while it runs.
+/// One server: its addresses, its directory, and its process while it runs.
 #[derive(Debug)]
 pub struct Server {
-    /// Its place in the order of joining, from 1.
+    /// Its position in the order of joining, from 1.
     pub number: u8,
-    /// What it is called in logs.
+    /// Its name in logs.
     pub name: String,
-    /// Where it serves peers, agents and administrators.
+    /// The gRPC address for peers, agents and administrators.
     pub grpc: SocketAddr,
-    /// Where it serves its status.
+    /// The address of the status API.
     pub status: SocketAddr,
-    /// Where it serves its metrics.
+    /// The address of the metrics.
     pub metrics: SocketAddr,
-    /// Its disk.
+    /// Its storage directory.
     pub directory: PathBuf,
-    /// Its process.
+    /// The server's process, while it runs.
     pub process: Option<Process>,
 }
 
@@ -41,16 +41,16 @@ pub struct Federation {
     pub servers: Vec<Server>,
     /// The administrator's context directory.
     pub context: PathBuf,
-    /// Environment variables of the servers and of the commands that make them.
+    /// Environment variables for the servers and the commands that create them.
     pub environment: Vec<(String, String)>,
     options: Vec<String>,
 }
 
 impl Federation {
-    /// Makes a federation of one server that does not run yet, but will with some options of `sealane federation run`.
+    /// Initializes a federation of one server without starting it. `options` are for `sealane federation run`.
     ///
     /// # Errors
-    /// When the command fails.
+    /// Fails if the command fails.
     pub async fn init(lab: &Lab, options: &[&str], environment: Vec<(String, String)>) -> Result<Self> {
         let context = lab.path().join("admin");
         let options = options.iter().map(|o| (*o).to_owned()).collect();
@@ -65,10 +65,10 @@ impl Federation {
         Ok(federation)
     }
 
-    /// Founds a federation of one server, and runs it with some options of `sealane federation run`.
+    /// Creates a federation of one server, and starts it with these options of `sealane federation run`.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn found(lab: &Lab, options: &[&str]) -> Result<Self> {
         let mut federation = Self::init(lab, options, Vec::new()).await?;
         federation.start(0).await?;
@@ -76,7 +76,7 @@ impl Federation {
         Ok(federation)
     }
 
-    /// The servers and the administrator whose files are in the lab already; none of them runs.
+    /// A federation whose files already exist in the lab, with no server running.
     #[must_use]
     pub fn at_rest(lab: &Lab, count: usize) -> Self {
         let (context, environment) = (lab.path().join("admin"), Vec::new());
@@ -92,18 +92,18 @@ impl Federation {
         self.lab.launcher().with(&self.environment)
     }
 
-    /// Founds one and joins servers until there are `count`.
+    /// Creates a federation of `count` servers.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn of(lab: &Lab, count: usize) -> Result<Self> {
         Self::with_options(lab, count, &[]).await
     }
 
-    /// The same, each server run with some options of `sealane federation run`.
+    /// Like `of`, with these options of `sealane federation run` for each server.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn with_options(lab: &Lab, count: usize, options: &[&str]) -> Result<Self> {
         let mut federation = Self::found(lab, options).await?;
         while federation.servers.len() < count {
@@ -113,20 +113,20 @@ impl Federation {
         Ok(federation)
     }
 
-    /// Adds a server by a token, and runs it.
+    /// Adds a server with a join token, and starts it.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn join(&mut self) -> Result<usize> {
         let at = self.admit().await?;
         self.start(at).await?;
         Ok(at)
     }
 
-    /// Adds a server by a token; it does not run yet.
+    /// Adds a server with a join token, without starting it.
     ///
     /// # Errors
-    /// When any of the commands fails.
+    /// Fails if a command fails.
     pub async fn admit(&mut self) -> Result<usize> {
         let server = self.next_server();
         let token = self.lab.path().join(format!("{}.token", server.name));
@@ -139,17 +139,17 @@ impl Federation {
         Ok(self.servers.len() - 1)
     }
 
-    /// Waits until that many servers vote.
+    /// Waits until `count` servers are voters.
     ///
     /// # Errors
-    /// When they do not in time.
+    /// Fails on a timeout.
     pub async fn voting(&self, count: usize) -> Result<()> {
         wait::until_true("every server votes", Duration::from_secs(20), async || {
             let servers = self.client()?.servers().await?;
             Ok(servers.servers.iter().filter(|s| s.voter).count() == count)
         })
         .await?;
-        // Learns the addresses of the new servers.
+        // Saves the new servers' addresses in the context.
         self.sealane(&["status"]).await?;
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Federation {
     /// The id of one of the servers.
     ///
     /// # Errors
-    /// When the federation does not know it.
+    /// Fails if the federation does not know the server.
     pub async fn id_of(&self, at: usize) -> Result<u64> {
         let address = self.servers[at].grpc.to_string();
         let servers = self.client()?.servers().await?.servers;
@@ -166,7 +166,7 @@ impl Federation {
     }
 
     fn next_server(&self) -> Server {
-        // Counted on, also when one has left.
+        // Continue after the highest number, also if a server has left.
         let number = self.servers.iter().map(|s| s.number).max().unwrap_or(0).saturating_add(1);
         let name = format!("server-{number}");
         Server {
@@ -180,10 +180,10 @@ impl Federation {
         }
     }
 
-    /// Runs a server that does not run, until it is ready.
+    /// Starts a stopped server, and waits until it is ready.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn start(&mut self, at: usize) -> Result<()> {
         let launcher = self.launcher();
         let server = &mut self.servers[at];
@@ -195,24 +195,24 @@ impl Federation {
         process.ready().await
     }
 
-    /// SIGKILL to one server.
+    /// Kills one server with SIGKILL.
     pub fn kill(&mut self, at: usize) {
         if let Some(process) = self.servers[at].process.take() {
             process.kill();
         }
     }
 
-    /// SIGKILL to every server.
+    /// Kills every server with SIGKILL.
     pub fn kill_all(&mut self) {
         for at in 0..self.servers.len() {
             self.kill(at);
         }
     }
 
-    /// Runs every server that does not run.
+    /// Starts every stopped server.
     ///
     /// # Errors
-    /// When one does not become ready.
+    /// Fails if one does not become ready.
     pub async fn start_all(&mut self) -> Result<()> {
         for at in 0..self.servers.len() {
             if self.servers[at].process.is_none() {
@@ -222,10 +222,10 @@ impl Federation {
         Ok(())
     }
 
-    /// The place in [`Federation::servers`] of the leader, once there is one.
+    /// Waits for a leader, and returns its index in `servers`.
     ///
     /// # Errors
-    /// When no leader is known in time.
+    /// Fails on a timeout.
     pub async fn leader(&self) -> Result<usize> {
         let (leader, _) = wait::until("the servers have a leader", Duration::from_secs(15), async || {
             let servers = self.client()?.servers().await?;
@@ -242,28 +242,28 @@ impl Federation {
     /// A client of the status API of every server.
     ///
     /// # Errors
-    /// When the context can not be read.
+    /// Fails if the context cannot be read.
     pub fn client(&self) -> Result<StatusClient> {
         let mut context = AdminContext::load(&self.context)?.without_proxy();
-        // Asked first is whoever runs, so that a killed server costs no time.
+        // Try running servers first, so that a killed one costs no time.
         let running: Vec<String> =
             self.servers.iter().filter(|s| s.process.is_some()).map(|s| s.grpc.to_string()).collect();
         context.prefer(&running);
         Ok(StatusClient::new(context))
     }
 
-    /// A client of one server alone.
+    /// A client of only one server.
     ///
     /// # Errors
-    /// When the context does not know the server.
+    /// Fails if the context does not have the server.
     pub fn client_of(&self, at: usize) -> Result<StatusClient> {
         self.client()?.only(&self.servers[at].grpc.to_string())
     }
 
-    /// Runs `sealane` as the administrator, and gives what it printed.
+    /// Runs `sealane` as the administrator, and returns its output.
     ///
     /// # Errors
-    /// When the command fails.
+    /// Fails if the command fails.
     pub async fn sealane(&self, arguments: &[&str]) -> Result<String> {
         let mut all = words(&["--context"]);
         all.push(self.context.clone().into());
@@ -286,7 +286,7 @@ impl Server {
     }
 }
 
-/// Arguments, as a command takes them.
+/// Converts strings to command arguments.
 pub(crate) fn words(text: &[&str]) -> Vec<OsString> {
     text.iter().map(OsString::from).collect()
 }

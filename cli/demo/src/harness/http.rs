@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 client of one request a connection: each request takes the road anew.
+//! A plain HTTP/1.1 client with one connection per request, so that each request is routed anew.
 
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -11,47 +11,47 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// The header whose value an app gives back.
+/// The header whose value the demo's application echoes.
 pub const MARKER: &str = "x-sealane-marker";
 
-/// What the application answers.
+/// The application's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Its name: cluster and pod.
+    /// The responding application's name: cluster and pod.
     pub name: String,
-    /// Its cluster.
+    /// The responding application's cluster.
     pub cluster: String,
     /// The request's marker, if it had one.
     pub marker: Option<String>,
 }
 
-/// A text that is nowhere else.
+/// A unique random text.
 ///
 /// # Errors
-/// When the operating system gives no random bytes.
+/// Fails if the system's random source fails.
 pub fn marker() -> Result<String> {
     let bytes = sealane_trust::random::<16>().context("no random bytes for a marker")?;
     Ok(format!("marker-{:032x}", u128::from_be_bytes(bytes)))
 }
-/// How long one request may take in all.
+/// The total timeout of one request.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest answer.
+/// The size limit of a response.
 const MAX_ANSWER: usize = 8 * 1024 * 1024;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// The status code.
+    /// The HTTP status code.
     pub status: u16,
-    /// The body.
+    /// The response body.
     pub body: Vec<u8>,
 }
 
 impl Answer {
-    /// The body of a good answer, parsed as JSON.
+    /// Parses the body of a successful response as JSON.
     ///
     /// # Errors
-    /// When the status is not 2xx or the body is no such JSON.
+    /// Fails if the status is not 2xx, or the body is not the expected JSON.
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
         if !(200..300).contains(&self.status) {
             bail!("the answer was {}: {}", self.status, String::from_utf8_lossy(&self.body));
@@ -60,31 +60,31 @@ impl Answer {
     }
 }
 
-/// GET without anything.
+/// Sends a plain GET.
 ///
 /// # Errors
-/// When there is no connection or no whole answer in time.
+/// Fails if the connect fails, or no complete response arrives in time.
 pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
     request(Method::GET, address, path, None, TIMEOUT).await
 }
 
-/// GET with a marker, within a time.
+/// Sends a GET with a marker and a timeout.
 ///
 /// # Errors
-/// When there is no connection or no whole answer in time.
+/// Fails if the connect fails, or no complete response arrives in time.
 pub async fn ask(address: SocketAddr, marker: &str, timeout: Duration) -> Result<Answer> {
     request(Method::GET, address, "/", Some(marker), timeout).await
 }
 
-/// POST of nothing.
+/// Sends a POST without a body.
 ///
 /// # Errors
-/// When there is no connection or no whole answer in time.
+/// Fails if the connect fails, or no complete response arrives in time.
 pub async fn post(address: SocketAddr, path: &str) -> Result<Answer> {
     request(Method::POST, address, path, None, TIMEOUT).await
 }
 
-/// One connection that is kept open, for request after request.
+/// A persistent connection for several requests.
 #[derive(Debug)]
 pub struct Lasting {
     host: String,
@@ -93,20 +93,20 @@ pub struct Lasting {
 }
 
 impl Lasting {
-    /// Connects.
+    /// Opens an HTTP/1.1 keep-alive connection.
     ///
     /// # Errors
-    /// When nobody answers.
+    /// Fails if the connect fails.
     pub async fn open(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address).await.context("cannot connect")?;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         Ok(Lasting { host: address.to_string(), sender, connection: tokio::spawn(connection) })
     }
 
-    /// GET with a marker, on this connection and no other.
+    /// Sends a GET with a marker on this connection.
     ///
     /// # Errors
-    /// When the connection is gone, or there is no whole answer in time.
+    /// Fails if the connection is closed, or no complete response arrives in time.
     pub async fn ask(&mut self, marker: &str) -> Result<Answer> {
         let request = Request::builder().uri("/").header("host", &self.host).header(MARKER, marker);
         let request = request.body(Empty::<Bytes>::new()).context("bad request")?;
@@ -159,7 +159,7 @@ async fn exchange(method: Method, address: SocketAddr, path: &str, marker: Optio
     tokio::select! {
         answer = &mut answer => answer,
         ended = &mut connection => {
-            // The connection may end before the answer was picked up.
+            // The connection may end before the response is read.
             match tokio::time::timeout(Duration::from_secs(1), answer).await {
                 Ok(answer) => answer,
                 Err(_) => { ended?; bail!("the connection ended without an answer") }

@@ -1,4 +1,4 @@
-//! What the processes say of themselves, read from their admin listeners and output files.
+//! Reads the state of processes from their admin listeners and output files.
 
 use super::http;
 use anyhow::{Context, Result};
@@ -10,118 +10,118 @@ use std::path::Path;
 /// A proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Config {
-    /// The revision of the view that it was made from.
+    /// The revision of the view that it was built from.
     pub revision: String,
-    /// Whether the agent's stream is up.
+    /// Whether the proxy's stream to its agent is connected.
     pub agent_connected: bool,
-    /// What it dials, by service.
+    /// The imports.
     pub outbound: Vec<Outbound>,
 }
 
-/// An import in a dump.
+/// An import in a proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Outbound {
-    /// `NAMESPACE/NAME`.
+    /// The imported service, as `NAMESPACE/NAME`.
     pub service: String,
     /// The import's own addresses.
     pub addresses: Vec<String>,
-    /// Its ports.
+    /// The import's ports.
     pub ports: Vec<Port>,
 }
 
-/// A port of an import in a dump.
+/// A port of an import in a proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Port {
     /// The Service port.
     pub port: u16,
-    /// Where its connections can go, best first.
+    /// The candidates, best first.
     pub candidates: Vec<Candidate>,
 }
 
-/// A candidate in a dump.
+/// A candidate (endpoint or gateway) in a proxy's configuration dump.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Candidate {
-    /// The cluster that serves it.
+    /// The candidate's cluster.
     pub cluster: String,
-    /// Its tier: local, remote, avoided.
+    /// The candidate's tier: local, remote or avoided.
     pub tier: String,
-    /// Its share in the tier.
+    /// Its weight in the tier.
     pub weight: u32,
-    /// How it is reached: direct, gateway, gateway-itself, gateway-for-endpoint.
+    /// The path to the candidate: direct, gateway, gateway-itself or gateway-for-endpoint.
     pub path: String,
-    /// The endpoint's id, where it is one.
+    /// The endpoint's id, if the candidate is a single endpoint.
     pub endpoint: Option<String>,
-    /// Where it is dialled.
+    /// The address that the proxy dials for this candidate.
     pub address: Option<String>,
-    /// The identities that may answer.
+    /// The accepted server identities.
     pub identities: Vec<String>,
-    /// healthy, half-open, ejected.
+    /// The ejection state: healthy, half-open or ejected.
     pub state: String,
 }
 
 impl Config {
-    /// The candidates of a service, of all its ports.
+    /// The candidates of all ports of a service.
     pub fn candidates(&self, service: &str) -> impl Iterator<Item = &Candidate> {
         let of = move |o: &&Outbound| o.service == service;
         self.outbound.iter().filter(of).flat_map(|o| &o.ports).flat_map(|p| &p.candidates)
     }
 
-    /// The clusters that a service's connections can go to.
+    /// The clusters that connections to a service can be routed to.
     #[must_use]
     pub fn clusters(&self, service: &str) -> BTreeSet<String> {
         self.candidates(service).map(|c| c.cluster.clone()).collect()
     }
 }
 
-/// One connection in a proxy's record.
+/// One record of a proxy's connection log.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Connection {
-    /// outbound, inbound, gateway, probe.
+    /// The direction: outbound, inbound, gateway or probe.
     pub direction: String,
-    /// `NAMESPACE/NAME`.
+    /// The connection's service, as `NAMESPACE/NAME`.
     pub service: Option<String>,
-    /// The server name that was asked for.
+    /// The requested server name.
     pub sni: Option<String>,
     /// The SPIFFE ID that the proxy presented.
     pub local_identity: Option<String>,
-    /// The SPIFFE ID that the peer proved.
+    /// The peer's verified SPIFFE ID.
     pub peer_identity: Option<String>,
-    /// direct, gateway, spliced, terminated, none.
+    /// The path: direct, gateway, spliced, terminated or none.
     pub path: String,
-    /// closed, failed, refused, active.
+    /// The result: closed, failed, refused or active.
     pub result: String,
-    /// Why it ended so.
+    /// The reason for the result.
     pub reason: Option<String>,
 }
 
 impl Connection {
-    /// Both identities: ours, the peer's.
+    /// The local and the peer's identity.
     #[must_use]
     pub fn identities(&self) -> (Option<&str>, Option<&str>) {
         (self.local_identity.as_deref(), self.peer_identity.as_deref())
     }
 }
 
-/// A proxy's configuration.
+/// Fetches a proxy's configuration dump from its admin listener.
 ///
 /// # Errors
-/// When its admin listener does not answer well.
+/// Fails if the request to the admin listener fails.
 pub async fn config(admin: SocketAddr) -> Result<Config> {
     http::get(admin, "/config").await?.json()
 }
 
-/// What an agent says of itself.
+/// An agent's status.
 ///
 /// # Errors
-/// When its admin listener does not answer well.
+/// Fails if the request to the admin listener fails.
 pub async fn agent(admin: SocketAddr) -> Result<serde_json::Value> {
     http::get(admin, "/status").await?.json()
 }
 
-/// A proxy's last connections, oldest first.
+/// Fetches a proxy's recent connections, oldest first.
 ///
 /// # Errors
-/// When its admin listener does not answer well.
+/// Fails if the request to the admin listener fails.
 pub async fn connections(admin: SocketAddr) -> Result<Vec<Connection>> {
     http::get(admin, "/connections").await?.json()
 }
@@ -129,7 +129,7 @@ pub async fn connections(admin: SocketAddr) -> Result<Vec<Connection>> {
 /// The sum of a metric's samples that have all of the given labels.
 ///
 /// # Errors
-/// When the listener does not answer well.
+/// Fails if the request to the listener fails.
 pub async fn metric(admin: SocketAddr, name: &str, labels: &[(&str, &str)]) -> Result<u64> {
     let answer = http::get(admin, "/metrics").await?;
     let text = String::from_utf8(answer.body).context("metrics are no text")?;
@@ -148,19 +148,19 @@ fn sum(text: &str, name: &str, labels: &[(&str, &str)]) -> u64 {
     samples.sum()
 }
 
-/// How many connections of a service went through a gateway and have ended.
+/// The number of closed connections to a service that passed through a gateway.
 ///
 /// # Errors
-/// When the gateway's admin listener does not answer well.
+/// Fails if the request to the gateway's admin listener fails.
 pub async fn through_gateway(admin: SocketAddr, service: &str) -> Result<u64> {
     let labels = [("direction", "gateway"), ("service", service), ("verdict", "closed")];
     metric(admin, "sealane_proxy_connections_total", &labels).await
 }
 
-/// Whether an agent has written that the federation accepted an export.
+/// Whether an agent's output files show that the federation accepted an export.
 ///
 /// # Errors
-/// When its output can not be read.
+/// Fails if the agent's output is invalid.
 pub fn is_exported(out: &Path, namespace: &str, service: &str) -> Result<bool> {
     let file = out.join("serviceexports").join(format!("{namespace}.{service}.yaml"));
     let Ok(text) = std::fs::read_to_string(&file) else { return Ok(false) };
@@ -172,11 +172,10 @@ pub fn is_exported(out: &Path, namespace: &str, service: &str) -> Result<bool> {
         .all(|wanted| conditions.iter().any(|c| c["type"] == **wanted && c["status"] == "True")))
 }
 
-/// The status and the reason of the condition `Ready` of a ServiceImport, as an agent has written it; none where there is no such
-/// import.
+/// The status and reason of a ServiceImport's `Ready` condition in an agent's output; `None` if there is no such import.
 ///
 /// # Errors
-/// When its output can not be read.
+/// Fails if the agent's output is invalid.
 pub fn import_ready(out: &Path, namespace: &str, service: &str) -> Result<Option<(String, String)>> {
     let file = out.join("serviceimports").join(format!("{namespace}.{service}.yaml"));
     let Ok(text) = std::fs::read_to_string(&file) else { return Ok(None) };
@@ -188,16 +187,16 @@ pub fn import_ready(out: &Path, namespace: &str, service: &str) -> Result<Option
     Ok(ready.map(|ready| (text(&ready["status"]), text(&ready["reason"]))))
 }
 
-/// The clusters whose endpoints of a service an agent has written into its EndpointSlices.
+/// The clusters that have endpoints of a service in the EndpointSlices that an agent wrote.
 ///
 /// # Errors
-/// When its output can not be read.
+/// Fails if the agent's output is unreadable.
 pub fn written_clusters(out: &Path, namespace: &str, service: &str) -> Result<BTreeSet<String>> {
     let folder = out.join("endpointslices");
     let entries = std::fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut clusters = BTreeSet::new();
     for entry in entries {
-        // One that is replaced or removed meanwhile is looked at again by the caller.
+        // Skip a file that is replaced or removed meanwhile. The caller polls again.
         let Ok(text) = std::fs::read_to_string(entry?.path()) else { continue };
         let slice: serde_json::Value =
             serde_saphyr::from_str(&text).context("an EndpointSlice is not YAML")?;
@@ -213,10 +212,10 @@ pub fn written_clusters(out: &Path, namespace: &str, service: &str) -> Result<BT
     Ok(clusters)
 }
 
-/// A revision as it orders: generation, then index.
+/// Parses a revision into generation and index, which sort in that order.
 ///
 /// # Errors
-/// When it is not written GENERATION.INDEX.
+/// Fails if the text is not GENERATION.INDEX.
 pub fn revision(text: &str) -> Result<(u64, u64)> {
     let parse = || {
         let (generation, index) = text.split_once('.')?;

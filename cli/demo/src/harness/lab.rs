@@ -1,4 +1,4 @@
-//! What every part of a local topology shares: addresses, a directory, and the binary.
+//! The resources shared by a local topology: loopback addresses, a directory, and the binary.
 
 use super::cleanup::Guard;
 use super::loopback::Block;
@@ -9,13 +9,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A run's own piece of the machine. Clones share it; with the last of them its directory is removed.
+/// The loopback addresses, directory and launcher of one run. Clones share them, and dropping the last removes the
+/// directory.
 #[derive(Debug, Clone)]
 pub struct Lab(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    // Dropped in this order: the addresses are free only when the directory is gone.
+    // The drop order matters: the addresses are released only after the directory is removed.
     launcher: Launcher,
     directory: RunDirectory,
     _guard: Guard,
@@ -23,18 +24,18 @@ struct Shared {
 }
 
 impl Lab {
-    /// A lab whose directory is made in `parent` and whose processes are of `binary`.
+    /// Creates a lab with a directory in `parent`, whose processes run `binary`.
     ///
     /// # Errors
-    /// When the directory or the addresses can not be had.
+    /// Fails if the directory cannot be created, or no addresses are free.
     pub fn new(binary: PathBuf, parent: &Path, filter: &str) -> Result<Self> {
         Self::at(Block::reserve()?, binary, parent, filter, &[])
     }
 
-    /// The same at these addresses; all its processes have these environment variables too.
+    /// Like `new`, with this address block, and these environment variables for all processes.
     ///
     /// # Errors
-    /// When the directory can not be had.
+    /// Fails if the directory cannot be created.
     pub fn at(
         block: Block,
         binary: PathBuf,
@@ -50,7 +51,7 @@ impl Lab {
         Ok(Lab(Arc::new(Shared { launcher, directory, _guard: guard, block })))
     }
 
-    /// Starts processes and runs commands.
+    /// The launcher that starts processes and runs commands.
     #[must_use]
     pub fn launcher(&self) -> &Launcher {
         &self.0.launcher
@@ -62,28 +63,28 @@ impl Lab {
         self.0.directory.path()
     }
 
-    /// The addresses, for people.
+    /// The run's address block.
     #[must_use]
     pub fn block(&self) -> &Block {
         &self.0.block
     }
 
-    /// An address of the run.
+    /// An IP address in the run's loopback block.
     #[must_use]
     pub fn address(&self, network: u8, host: u8) -> Ipv4Addr {
         self.0.block.address(network, host)
     }
 
-    /// A socket address of the run.
+    /// A socket address in the run's loopback block.
     #[must_use]
     pub fn socket(&self, network: u8, host: u8, port: u16) -> SocketAddr {
         self.0.block.socket(network, host, port)
     }
 
-    /// Makes a directory of the run, and gives its path.
+    /// Creates a subdirectory of the run, and returns its path.
     ///
     /// # Errors
-    /// When it can not be made.
+    /// Fails if it cannot be created.
     pub fn directory(&self, name: &str) -> Result<PathBuf> {
         let path = self.path().join(name);
         std::fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;

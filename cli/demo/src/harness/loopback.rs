@@ -1,15 +1,15 @@
-//! Loopback addresses that no other run on this machine uses.
+//! Reserves a block of loopback addresses that no other local run uses.
 
 use anyhow::{Context, Result, bail};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-/// The most blocks that are tried before giving up.
+/// The maximum number of blocks to try.
 const TRIES: usize = 64;
-/// Networks in a block.
+/// The number of networks in a block.
 const NETWORKS: u8 = 16;
 
-/// Sixteen /24 networks of 127/8. A listener on its last address holds it until it is dropped.
+/// Sixteen /24 networks of 127/8. A listener on its last address reserves it until dropped.
 #[derive(Debug)]
 pub struct Block {
     second: u8,
@@ -18,15 +18,15 @@ pub struct Block {
 }
 
 impl Block {
-    /// Finds a block at random and holds it.
+    /// Reserves a random free block.
     ///
     /// # Errors
-    /// When every block that was tried is in use.
+    /// Fails if every block tried is in use.
     pub fn reserve() -> Result<Self> {
         for _ in 0..TRIES {
             let [a, b] = sealane_trust::random::<2>()
                 .context("the system did not provide random bytes for the loopback addresses")?;
-            // 127.0 to 127.15 are left alone: other software uses them.
+            // Skip 127.0 to 127.15: other software uses them.
             if let Some(block) = Self::hold(16 + a % 239, b & !(NETWORKS - 1)) {
                 return Ok(block);
             }
@@ -34,27 +34,27 @@ impl Block {
         bail!("found no free loopback addresses after {TRIES} attempts: other demos may be using them")
     }
 
-    /// Holds the block that begins at `127.SECOND.THIRD.0`, a multiple of 16; `None` while another run has it. None that is found
-    /// at random begins at 127.255.
+    /// Reserves the block at `127.SECOND.THIRD.0`, where THIRD is a multiple of 16; `None` if another run has it. Random
+    /// blocks never start at 127.255.
     #[must_use]
     pub fn hold(second: u8, third: u8) -> Option<Self> {
         let lock = SocketAddr::from((Ipv4Addr::new(127, second, third + (NETWORKS - 1), 254), 47_007));
         Some(Block { second, third, _held: TcpListener::bind(lock).ok()? })
     }
 
-    /// An address: of network 0 to 15 and host 1 to 253.
+    /// The address of a host (1 to 253) in a network (0 to 15).
     #[must_use]
     pub fn address(&self, network: u8, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(127, self.second, self.third + network % NETWORKS, host)
     }
 
-    /// A socket address in the block.
+    /// A socket address in the reserved loopback block.
     #[must_use]
     pub fn socket(&self, network: u8, host: u8, port: u16) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.address(network, host)), port)
     }
 
-    /// One network in CIDR notation.
+    /// One /24 network of the block, in CIDR notation.
     #[must_use]
     pub fn range(&self, network: u8) -> String {
         format!("{}/24", self.address(network, 0))

@@ -1,14 +1,14 @@
-//! The Kubernetes objects of a cluster that is described by files.
+//! YAML manifests of Kubernetes objects, for manifest clusters.
 
 use std::net::Ipv4Addr;
 
-/// A Namespace.
+/// The manifest of a Namespace.
 #[must_use]
 pub fn namespace(name: &str) -> String {
     format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {name}\n")
 }
 
-/// A Pod that runs, with the port of its inbound proxy if it has one.
+/// The manifest of a running Pod, with the port of its inbound proxy if it has one.
 #[must_use]
 pub fn pod(
     cluster: &str,
@@ -29,7 +29,7 @@ pub fn pod(
     )
 }
 
-/// A Service with one port `http`.
+/// The manifest of a Service with one port, `http`.
 #[must_use]
 pub fn service(namespace: &str, name: &str, port: u16) -> String {
     format!(
@@ -38,7 +38,7 @@ pub fn service(namespace: &str, name: &str, port: u16) -> String {
     )
 }
 
-/// An EndpointSlice of one pod.
+/// The manifest of an EndpointSlice with one pod.
 #[must_use]
 pub fn slice(cluster: &str, namespace: &str, service: &str, pod: &str, ip: Ipv4Addr, port: u16) -> String {
     let uid = uid(cluster, namespace, pod);
@@ -50,7 +50,7 @@ pub fn slice(cluster: &str, namespace: &str, service: &str, pod: &str, ip: Ipv4A
     )
 }
 
-/// A ServiceExport.
+/// The manifest of a ServiceExport.
 #[must_use]
 pub fn export(namespace: &str, name: &str) -> String {
     format!(
@@ -59,7 +59,7 @@ pub fn export(namespace: &str, name: &str) -> String {
     )
 }
 
-/// A pod's UID: the same for the same pod, different for any other.
+/// A deterministic UID that is unique to a pod.
 fn uid(cluster: &str, namespace: &str, name: &str) -> String {
     let hash = sealane_trust::sha256(format!("{cluster}/{namespace}/{name}").as_bytes());
     let hex: String = hash[..16].iter().map(|b| format!("{b:02x}")).collect();

@@ -1,4 +1,4 @@
-//! A hand-made client with a real identity: what could go past every outbound proxy.
+//! A TLS client with a real identity that bypasses all outbound proxies.
 
 use super::cluster::Site;
 use anyhow::{Context, Result};
@@ -20,12 +20,12 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The protocol between proxies.
+/// The ALPN protocol between proxies.
 pub const ALPN: &[u8] = b"sealane-tcp/1";
-/// How long one dial may take.
+/// The timeout of one connection attempt.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a workload token file holds.
+/// The contents of a workload token file.
 #[derive(Deserialize)]
 struct TokenFile {
     agent: Vec<String>,
@@ -34,39 +34,39 @@ struct TokenFile {
     secret: String,
 }
 
-/// A connection that was not admitted.
+/// Why a proxy did not accept a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
-    /// The peer said no, by an alert.
+    /// The peer sent a TLS alert.
     #[error("refused: {0}")]
     Alert(String),
-    /// The connection broke.
+    /// The connection was lost.
     #[error("lost: {0}")]
     Lost(String),
 }
 
-/// An identity of a cluster, and the cluster's own roots.
+/// A test client with a cluster's workload identity and that cluster's root certificates.
 #[derive(Debug)]
 pub struct Caller {
-    /// The identity.
+    /// The client's certificate and key.
     pub identity: Identity,
-    /// The roots of its own trust domain.
+    /// The root certificates of the client's trust domain.
     pub bundle: Bundle,
 }
 
 impl Caller {
-    /// Gets an SVID from a cluster's agent, by a workload token.
+    /// Gets an SVID from a cluster's agent, with a workload token.
     ///
     /// # Errors
-    /// When the agent refuses.
+    /// Fails if the agent refuses.
     pub async fn enrol(site: &Site, namespace: &str, account: &str) -> Result<Self> {
         Self::enrol_as(site, &["--namespace", namespace, "--service-account", account]).await
     }
 
-    /// The same, for whom the options of `sealane agent workload-token` say.
+    /// Like `enrol`, with these options of `sealane agent workload-token`.
     ///
     /// # Errors
-    /// When the agent refuses.
+    /// Fails if the agent refuses.
     pub async fn enrol_as(site: &Site, whom: &[&str]) -> Result<Self> {
         let file = site.workload_token("caller", whom).await?;
         let token: TokenFile = serde_json::from_slice(&std::fs::read(file).context("no token file")?)?;
@@ -88,10 +88,10 @@ impl Caller {
         Ok(Caller { identity: Identity::new(chain, &key)?, bundle })
     }
 
-    /// Dials a proxy under a server name, and gives the SPIFFE ID that answered; a refusal is a value.
+    /// Dials a proxy with a server name, and returns its SPIFFE ID. A refusal is the inner error.
     ///
     /// # Errors
-    /// When there is no connection at all, or it neither lives nor ends in time.
+    /// Fails if the TCP connect fails, or the handshake times out.
     pub async fn dial(
         &self,
         address: SocketAddr,
@@ -109,7 +109,7 @@ impl Caller {
                 Err(error) => return Ok(Err(refusal(&error))),
             };
         let peer = tls::peer(stream.get_ref().1).context("the peer has no identity")?.spiffe_id.to_string();
-        // In TLS 1.3 a refusal of the client's certificate comes after the client's own end of the handshake.
+        // In TLS 1.3 a refusal of the client's certificate arrives after the client has finished its handshake.
         let mut byte = [0u8; 1];
         match tokio::time::timeout(Duration::from_millis(200), stream.read(&mut byte)).await {
             Err(_) | Ok(Ok(1..)) => Ok(Ok(peer)),

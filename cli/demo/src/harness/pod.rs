@@ -11,41 +11,41 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// How a pod is set up.
+/// The configuration of a local pod.
 #[derive(Debug, Clone)]
 pub struct PodSpec {
-    /// Its namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its service account.
+    /// The pod's ServiceAccount.
     pub account: String,
-    /// Its address; it may be another cluster's pod's too.
+    /// Its address, which a pod of another cluster may have too.
     pub address: Ipv4Addr,
-    /// The port of its application, if it has one.
+    /// The port of the pod's application, if it has one.
     pub app: Option<u16>,
-    /// The port of its sidecar's inbound listener.
+    /// The port of the sidecar's inbound listener.
     pub inbound: u16,
-    /// The port of a recording relay before the sidecar, which the pod names as its inbound port.
+    /// The port of a recording relay in front of the sidecar, which the pod advertises as its inbound port.
     pub tap: Option<u16>,
-    /// The services that it serves.
+    /// The services that the pod is an endpoint of.
     pub serves: Vec<String>,
-    /// The imports that it calls, `NAMESPACE/NAME:PORT`, and where its sidecar listens for each.
+    /// The imports that the pod calls (`NAMESPACE/NAME:PORT`), each with its sidecar's listen address.
     pub calls: Vec<(String, SocketAddr)>,
-    /// Options of `sealane proxy` beside what places its sidecar.
+    /// Extra options of `sealane proxy` for its sidecar.
     pub options: Vec<String>,
-    /// The binary of its sidecar, if it is not that of the lab.
+    /// The binary of its sidecar, if it differs from the lab's.
     pub binary: Option<PathBuf>,
 }
 
 impl PodSpec {
-    /// A pod that serves.
+    /// A pod with an application.
     #[must_use]
     pub fn server(name: &str, account: &str, address: Ipv4Addr, app: u16, inbound: u16) -> Self {
         PodSpec { app: Some(app), ..PodSpec::client(name, account, address, inbound) }
     }
 
-    /// A pod without an application.
+    /// The spec of a client pod, which has no application.
     #[must_use]
     pub fn client(name: &str, account: &str, address: Ipv4Addr, inbound: u16) -> Self {
         PodSpec {
@@ -63,21 +63,21 @@ impl PodSpec {
         }
     }
 
-    /// The same, as an endpoint of a service.
+    /// Makes the pod an endpoint of a service.
     #[must_use]
     pub fn of(mut self, service: &str) -> Self {
         self.serves.push(service.into());
         self
     }
 
-    /// The same, with a recording relay before its sidecar.
+    /// Adds a recording relay in front of its sidecar.
     #[must_use]
     pub fn tapped(mut self, port: u16) -> Self {
         self.tap = Some(port);
         self
     }
 
-    /// The same, calling an import at a port of its own address.
+    /// Adds an outbound listener for an import at a port of the pod's address.
     #[must_use]
     pub fn calling(mut self, service: &str, port: u16, listen: u16) -> Self {
         let listen = SocketAddr::new(IpAddr::V4(self.address), listen);
@@ -95,17 +95,17 @@ impl PodSpec {
 pub struct Pod {
     lab: Lab,
     cluster: String,
-    /// How it is set up.
+    /// The pod's configuration.
     pub spec: PodSpec,
-    /// Where its sidecar shows its status.
+    /// The address of its sidecar's admin listener.
     pub admin: SocketAddr,
-    /// Where its sidecar keeps its state.
+    /// The state directory of its sidecar.
     pub state: PathBuf,
-    /// Its application, while it runs.
+    /// The application's process, while it runs.
     pub app: Option<Process>,
-    /// Its sidecar, while it runs.
+    /// The sidecar's process, while it runs.
     pub sidecar: Option<Process>,
-    /// The relay before its sidecar.
+    /// The relay in front of its sidecar.
     pub tap: Option<Relay>,
 }
 
@@ -129,17 +129,17 @@ impl Pod {
 
     fn at_rest(site: &Site, lab: &Lab, spec: PodSpec) -> Self {
         let state = site.root().join(format!("sidecar-{}", spec.name));
-        // On an address of its own: two pods may share theirs.
+        // The admin listener gets its own address, since two pods may share theirs.
         let place = u8::try_from(site.pods.len()).unwrap_or(u8::MAX).saturating_add(20);
         let admin = lab.socket(site.spec().block, place, 15_100);
         let cluster = site.name().to_owned();
         Pod { lab: lab.clone(), cluster, spec, admin, state, app: None, sidecar: None, tap: None }
     }
 
-    /// Starts its application, if it has one.
+    /// Starts the pod's application, if it has one.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn start_app(&mut self) -> Result<()> {
         let Some(port) = self.spec.app else { return Ok(()) };
         let (listen, identity) =
@@ -149,10 +149,10 @@ impl Pod {
         self.app.insert(self.lab.launcher().start(&name, &arguments)?).ready().await
     }
 
-    /// Starts its sidecar, by a new token.
+    /// Starts its sidecar with a new workload token.
     ///
     /// # Errors
-    /// When it does not become ready.
+    /// Fails if it does not become ready.
     pub async fn start_sidecar(&mut self, site: &Site) -> Result<()> {
         let spec = &self.spec;
         let whom = ["--namespace", &spec.namespace, "--service-account", &spec.account];
@@ -180,10 +180,10 @@ impl Pod {
         self.sidecar.insert(launcher.start(&name, &arguments)?).ready().await
     }
 
-    /// Starts the relay before its sidecar, if it has one.
+    /// Starts the relay in front of its sidecar, if it has one.
     ///
     /// # Errors
-    /// When its address can not be listened on.
+    /// Fails if the relay's address cannot be bound.
     pub async fn start_tap(&mut self) -> Result<()> {
         if let Some(port) = self.spec.tap {
             self.tap = Some(Relay::start(self.spec.socket(port), self.spec.socket(self.spec.inbound)).await?);
@@ -191,10 +191,10 @@ impl Pod {
         Ok(())
     }
 
-    /// SIGKILL to its application alone.
+    /// Kills only its application, with SIGKILL.
     ///
     /// # Errors
-    /// When it does not run.
+    /// Fails if the application is not running.
     pub fn kill_app(&mut self) -> Result<()> {
         self.app
             .take()
@@ -203,7 +203,7 @@ impl Pod {
         Ok(())
     }
 
-    /// SIGKILL to everything of it.
+    /// Kills all its processes with SIGKILL.
     pub fn kill_all(&mut self) {
         self.tap = None;
         for process in [self.app.take(), self.sidecar.take()].into_iter().flatten() {
@@ -211,10 +211,10 @@ impl Pod {
         }
     }
 
-    /// Where its sidecar listens for an import, `NAMESPACE/NAME:PORT`.
+    /// The sidecar's listen address for an import (`NAMESPACE/NAME:PORT`).
     ///
     /// # Errors
-    /// When it does not call it.
+    /// Fails if the pod has no listener for that import.
     pub fn calls(&self, service: &str) -> Result<SocketAddr> {
         let found = self.spec.calls.iter().find(|(name, _)| name == service);
         found
@@ -222,14 +222,14 @@ impl Pod {
             .with_context(|| format!("{} does not call {service}", self.spec.name))
     }
 
-    /// Where its inbound proxy is dialled.
+    /// The address at which callers dial the pod's inbound proxy.
     #[must_use]
     pub fn inbound(&self) -> SocketAddr {
         self.spec.socket(self.spec.tap.unwrap_or(self.spec.inbound))
     }
 }
 
-/// Writes what an API server would know of the pod.
+/// Writes the manifests of the Pod and its EndpointSlices.
 fn describe(site: &Site, spec: &PodSpec) -> Result<()> {
     let (namespace, name, cluster) = (&spec.namespace, &spec.name, site.name());
     let inbound = spec.tap.unwrap_or(spec.inbound);

@@ -1,4 +1,4 @@
-//! Child processes that can not outlive their parent.
+//! Child processes that cannot outlive their parent.
 
 use super::wait::Late;
 use anyhow::{Context, Result, anyhow, bail};
@@ -14,22 +14,22 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
-/// The environment variable by which a child is told whose death is its own: the parent's process id.
+/// The environment variable with the parent's process id. A child that has it dies with that parent.
 pub const DIE_WITH_PARENT: &str = "SEALANE_DIE_WITH_PARENT";
 
-/// How long a process may take to say that it is ready.
+/// How long a process may take to log that it is ready.
 pub const READY: Duration = Duration::from_secs(20);
 
-/// How long a process may take to end by itself after SIGTERM.
+/// How long a process may take to exit after SIGTERM.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// How long a command may run.
+/// The timeout of a command.
 const COMMAND: Duration = Duration::from_secs(30);
 
 /// Makes this process die with the parent that is named in [`DIE_WITH_PARENT`]; does nothing without that variable.
 ///
 /// # Errors
-/// When the variable is malformed, the kernel refuses, or the parent is already gone.
+/// Fails if the variable is malformed, `prctl` fails, or the parent is already gone.
 pub fn die_with_parent() -> Result<()> {
     let Some(parent) = std::env::var_os(DIE_WITH_PARENT) else { return Ok(()) };
     let parent: i32 = parent
@@ -38,7 +38,7 @@ pub fn die_with_parent() -> Result<()> {
         .context("SEALANE_DIE_WITH_PARENT is not a process id")?;
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .context("cannot make this process end with its parent")?;
-    // The parent may have died before the line above: then nobody would send the signal.
+    // If the parent died before the call above, the signal will never be sent.
     let now = rustix::process::getppid().map(Pid::as_raw_nonzero).map(std::num::NonZeroI32::get);
     if now == Some(parent) { Ok(()) } else { Err(anyhow!("the parent process {parent} has ended")) }
 }
@@ -59,26 +59,26 @@ impl Launcher {
         Launcher { binary, logs, filter: filter.to_owned(), variables: Vec::new() }
     }
 
-    /// The same, whose children have these environment variables too.
+    /// A launcher whose children also have these environment variables.
     #[must_use]
     pub fn with(&self, variables: &[(String, String)]) -> Self {
         let variables = self.variables.iter().chain(variables).cloned().collect();
         Launcher { variables, ..self.clone() }
     }
 
-    /// The same for another binary, such as that of another version.
+    /// A launcher for another binary, such as another version.
     #[must_use]
     pub fn of(&self, binary: &Path) -> Self {
         Launcher { binary: binary.to_owned(), ..self.clone() }
     }
 
-    /// The program that it starts.
+    /// The path of the binary that the launcher starts.
     #[must_use]
     pub fn binary(&self) -> &Path {
         &self.binary
     }
 
-    /// Where the logs are.
+    /// The log directory.
     #[must_use]
     pub fn logs(&self) -> &Path {
         &self.logs
@@ -86,7 +86,7 @@ impl Launcher {
 
     fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = Command::new(&self.binary);
-        // They reach each other on this machine, whatever stands between it and the world.
+        // Local processes connect directly, so remove the forward proxy settings.
         for variable in egress::VARIABLES {
             command.env_remove(variable);
         }
@@ -99,7 +99,7 @@ impl Launcher {
             .env("NO_COLOR", "1")
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .env(DIE_WITH_PARENT, std::process::id().to_string())
-            // Of its own group, so that the terminal's Ctrl-C goes to the one who cleans up.
+            // Use a separate process group, so that Ctrl-C goes only to the parent, which cleans up.
             .process_group(0);
         command
     }
@@ -107,7 +107,7 @@ impl Launcher {
     /// Starts a process that runs until it is stopped.
     ///
     /// # Errors
-    /// When it can not be started or its log can not be opened.
+    /// Fails if it cannot be started, or its log cannot be opened.
     pub fn start<S: AsRef<OsStr>>(&self, name: &str, arguments: &[S]) -> Result<Process> {
         let log = self.logs.join(format!("{name}.log"));
         let file = OpenOptions::new()
@@ -123,10 +123,10 @@ impl Launcher {
         Ok(Process { name: name.to_owned(), child, log, from })
     }
 
-    /// Runs a command to its end and gives what it printed.
+    /// Runs a command to completion, and returns its standard output.
     ///
     /// # Errors
-    /// When it fails, with what it said, or does not end in time.
+    /// Fails with the command's error output, or on a timeout.
     pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<String> {
         let output = self.output(arguments).await?;
         let said = arguments.iter().map(|a| a.as_ref().to_string_lossy()).collect::<Vec<_>>().join(" ");
@@ -140,10 +140,10 @@ impl Launcher {
         String::from_utf8(output.stdout).with_context(|| format!("`sealane {said}` did not print text"))
     }
 
-    /// Runs a command to its end and gives its status and all that it printed.
+    /// Runs a command to completion, and returns its status and output.
     ///
     /// # Errors
-    /// When it can not be started or does not end in time.
+    /// Fails if it cannot be started, or on a timeout.
     pub async fn output<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<std::process::Output> {
         let mut command = self.command(arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -164,7 +164,7 @@ impl Launcher {
     }
 }
 
-/// A running child. Dropping it kills it.
+/// A running child process, which is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -174,25 +174,25 @@ pub struct Process {
 }
 
 impl Process {
-    /// Its process id.
+    /// The child's process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// What it was called when it was started.
+    /// The name that it was started with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its log file.
+    /// The child's log file.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// How it ended, if it has.
+    /// Its exit status, if it has exited.
     #[must_use]
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
@@ -201,15 +201,15 @@ impl Process {
     /// Waits until the process logs that it is ready.
     ///
     /// # Errors
-    /// When it ends or the deadline passes first, with the end of its log.
+    /// Fails with the tail of the log if it exits or times out first.
     pub async fn ready(&mut self) -> Result<()> {
         self.ready_within(READY).await
     }
 
-    /// The same, for a process that has more to read than most.
+    /// Like `ready`, with a custom timeout.
     ///
     /// # Errors
-    /// As [`Process::ready`].
+    /// Fails like `ready`.
     pub async fn ready_within(&mut self, limit: Duration) -> Result<()> {
         let start = Instant::now();
         loop {
@@ -228,7 +228,7 @@ impl Process {
         }
     }
 
-    /// What it has logged since it was started.
+    /// The child's log output since it was started.
     #[must_use]
     pub fn said(&self) -> String {
         let mut bytes = Vec::new();
@@ -238,15 +238,15 @@ impl Process {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL, and waits until the process is gone.
     pub fn kill(mut self) {
         self.end();
     }
 
-    /// SIGTERM, and waits until it ends by itself.
+    /// Sends SIGTERM, and waits until the process exits.
     ///
     /// # Errors
-    /// When it does not end in time; it is killed then.
+    /// Fails on a timeout, and then kills the process.
     pub async fn terminate(mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         let start = Instant::now();
@@ -259,19 +259,19 @@ impl Process {
         bail!("{} did not end within {GRACE:?} after SIGTERM:\n{}", self.name, tail(&self.said()))
     }
 
-    /// Sends a signal.
+    /// Sends a signal to the child process.
     ///
     /// # Errors
-    /// When the process is gone.
+    /// Fails if the process is gone.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("no process id")?;
         kill_process(pid, signal).with_context(|| format!("cannot send a signal to {}", self.name))
     }
 
-    /// Its resident memory in bytes, as the kernel counts it.
+    /// The child's resident memory (RSS) in bytes.
     ///
     /// # Errors
-    /// When the process is gone.
+    /// Fails if the process is gone.
     pub fn resident(&self) -> Result<u64> {
         resident(self.child.id()).with_context(|| self.name.clone())
     }
@@ -282,10 +282,10 @@ impl Process {
     }
 }
 
-/// The resident memory of any process in bytes, as the kernel counts it.
+/// The resident memory (RSS) of any process, in bytes.
 ///
 /// # Errors
-/// When the process is gone.
+/// Fails if the process is gone.
 pub fn resident(process: u32) -> Result<u64> {
     let path = format!("/proc/{process}/status");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
@@ -300,7 +300,7 @@ impl Drop for Process {
     }
 }
 
-/// The line of every component that serves: `... INFO ...: ready ...`.
+/// Whether a log line is the one that every component prints when it serves: `... INFO ...: ready ...`.
 fn is_ready(line: &str) -> bool {
     line.contains("INFO") && line.split_whitespace().any(|w| w == "ready" || w == "message=\"ready\"")
 }
@@ -315,8 +315,8 @@ type Start = (Command, SyncSender<std::io::Result<Child>>);
 
 /// Starts a process from a thread that lives as long as this process.
 ///
-/// The kernel ties a child to the thread that started it, not to the process: started from a worker of some runtime,
-/// it would die with that worker.
+/// The parent death signal is tied to the spawning thread, not the process. A child spawned from a runtime worker would die
+/// with that worker.
 fn spawn(command: Command) -> std::io::Result<Child> {
     static SPAWNER: OnceLock<Sender<Start>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {

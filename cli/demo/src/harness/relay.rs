@@ -1,4 +1,4 @@
-//! A TCP relay that records every byte it carries, both ways: a wire tap for proofs of encryption.
+//! A TCP relay that records every byte in both directions, to verify encryption.
 
 use anyhow::{Context, Result};
 use std::net::SocketAddr;
@@ -8,10 +8,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// All that one relay records; beyond it the record is marked as cut short, and proves nothing any more.
+/// The recording limit of one relay. Beyond it the recording is truncated, and proves nothing.
 const MAX_RECORD: usize = 64 * 1024 * 1024;
 
-/// A running relay. Dropping it ends it and its connections.
+/// A running TCP relay. Dropping it stops the relay and closes its connections.
 #[derive(Debug)]
 pub struct Relay {
     address: SocketAddr,
@@ -21,7 +21,7 @@ pub struct Relay {
     task: JoinHandle<()>,
 }
 
-/// What passed, each direction of each connection by itself.
+/// The recorded bytes, separately for each direction of each connection.
 #[derive(Debug, Default)]
 struct Record {
     streams: Vec<Vec<u8>>,
@@ -29,22 +29,22 @@ struct Record {
     cut: bool,
 }
 
-/// What a relay saw.
+/// The result of searching a relay's recording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
-    /// Connections that passed.
+    /// The number of relayed connections.
     pub connections: usize,
-    /// Bytes that passed, both ways.
+    /// The relayed bytes, in both directions.
     pub bytes: usize,
-    /// Whether the sought text was among them.
+    /// Whether the text was found.
     pub found: bool,
 }
 
 impl Relay {
-    /// Listens on `address` (port 0 for any) and carries every connection to `target`.
+    /// Listens on `address` (port 0 for any), and forwards every connection to `target`.
     ///
     /// # Errors
-    /// When the address can not be listened on.
+    /// Fails if the address cannot be bound.
     pub async fn start(address: SocketAddr, target: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind(address)
             .await
@@ -56,28 +56,27 @@ impl Relay {
         Ok(Relay { address, target, record, blocked, task })
     }
 
-    /// Where it listens.
+    /// The listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where it carries to.
+    /// The address that it forwards to.
     #[must_use]
     pub fn target(&self) -> SocketAddr {
         self.target
     }
 
-    /// Stops carrying anything, or goes on with it. Nothing is closed: as where packets are dropped, each side only
-    /// hears no more of the other.
+    /// Pauses or resumes forwarding. No connection is closed, as with dropped packets.
     pub fn block(&self, blocked: bool) {
         self.blocked.send_replace(blocked);
     }
 
-    /// Looks for a text in everything that passed so far.
+    /// Searches the recording for a text.
     ///
     /// # Errors
-    /// When the record was cut short, so that its silence proves nothing.
+    /// Fails if the recording was truncated, since a miss would then prove nothing.
     pub fn look_for(&self, text: &[u8]) -> Result<Seen> {
         let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         anyhow::ensure!(
@@ -101,7 +100,7 @@ async fn accept(
     record: Arc<Mutex<Record>>,
     blocked: watch::Receiver<bool>,
 ) {
-    // Ended with this task, so that a dropped relay cuts its connections.
+    // The set is dropped with this task, so that a dropped relay closes its connections.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
@@ -122,7 +121,7 @@ async fn carry(
 ) {
     open_again(&mut blocked).await;
     let Ok(server) = TcpStream::connect(target).await else { return };
-    // A tap must not slow down what it hears.
+    // Disable Nagle's algorithm, so that the relay adds no delay.
     if client.set_nodelay(true).and_then(|()| server.set_nodelay(true)).is_err() {
         return;
     }
@@ -138,7 +137,7 @@ async fn carry(
     );
 }
 
-/// Waits while the relay is blocked. Where it was dropped, its connections are too.
+/// Waits while the relay is blocked. If the relay was dropped, so are its connections.
 async fn open_again(blocked: &mut watch::Receiver<bool>) {
     let _ = blocked.wait_for(|blocked| !blocked).await;
 }

@@ -1,10 +1,10 @@
-//! The directory of one run: private, locked while the run lives, removed with it.
+//! The temporary directory of a local run: private, locked during the run, and removed afterwards.
 //!
-//! A run that was killed leaves its directory behind, but not its lock. Its guard then removes the directory. If the guard
-//! was killed too, the next run in the same place does so.
+//! A killed run leaves its directory behind, but not its lock. Its guard then removes the directory. If the guard was killed
+//! too, the next run in the same parent does.
 //!
-//! Law: whoever removes a directory holds its lock until it is gone. So a run that got the lock of a directory that is
-//! still there keeps it.
+//! Invariant: a process that removes a directory holds its lock until it is gone. So a run that locks a directory that still
+//! exists keeps it.
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 const PREFIX: &str = "sealane-local-";
 const LOCK: &str = ".lock";
-/// How long the last processes of a dead run may still write into its directory.
+/// How long the remaining processes of a dead run may still write to its directory.
 const DYING: Duration = Duration::from_secs(10);
-/// How many new directories may be taken for dead ones, between the creation of the lock file and the lock, before a run
-/// gives up. Each needs another run that starts in that very moment.
+/// The maximum number of attempts to create a directory. Another run that starts between the creation of the lock file and
+/// the lock removes it as dead.
 const ATTEMPTS: usize = 100;
 
-/// A run's directory.
+/// The locked temporary directory of a local run.
 #[derive(Debug)]
 pub struct RunDirectory {
     path: PathBuf,
@@ -30,10 +30,10 @@ pub struct RunDirectory {
 }
 
 impl RunDirectory {
-    /// Makes one in `parent`, which is made too if it does not exist, and removes those of dead runs beside it.
+    /// Creates one in `parent`, creating that too if needed, and removes the directories of dead runs there.
     ///
     /// # Errors
-    /// When the directory can not be made or locked.
+    /// Fails if the directory cannot be created or locked.
     pub fn create(parent: &Path) -> Result<Self> {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
         sweep(parent);
@@ -52,7 +52,7 @@ impl RunDirectory {
         bail!("other runs removed {ATTEMPTS} new directories in {} before they were locked", parent.display())
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -67,13 +67,13 @@ impl Drop for RunDirectory {
     }
 }
 
-/// The lock of a directory that was just made; `None` where another run took it for a dead one and removes it.
+/// Locks a new directory; `None` if another run took it for dead and is removing it.
 fn claim(directory: &Path) -> Result<Option<File>> {
     let lock = File::create(directory.join(LOCK))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => Ok(None),
         Err(error) => Err(error.into()),
-        // A file without a name was removed together with its directory.
+        // An unlinked lock file means that its directory was removed.
         Ok(()) => Ok((lock.metadata()?.nlink() > 0).then_some(lock)),
     }
 }
@@ -88,15 +88,15 @@ fn sweep(parent: &Path) {
     }
 }
 
-/// Removes the directory of a run that is dead, or about to be; nothing if it removed it itself.
+/// Removes the directory of a run that is dead or dying, unless the run removed it itself.
 ///
 /// # Errors
-/// When the path is not that of a run's directory, the run lives, or its directory can not be removed.
+/// Fails if the path is not a run's directory, the run is alive, or the removal fails.
 pub fn remove_dead(directory: &Path) -> Result<()> {
     ensure!(is_a_runs(directory), "{} is not the directory of a local run", directory.display());
     let end = Instant::now() + DYING;
     while directory.exists() {
-        // Its processes die with it, but not before it, and one may write while it is removed.
+        // Retry: the run's children die after it, and one may still write during the removal.
         if let Some(_lock) = lock_of_dead(directory)
             && std::fs::remove_dir_all(directory).is_ok()
         {
@@ -112,9 +112,9 @@ fn is_a_runs(directory: &Path) -> bool {
     directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
-/// The lock of a run's directory, where the run is dead: to be held until the directory is removed.
+/// Takes the lock of a dead run's directory. Hold it until the directory is removed.
 fn lock_of_dead(directory: &Path) -> Option<File> {
-    // A directory without a lock file is just being made or removed, or none of ours.
+    // A directory without a lock file is being created or removed, or is not ours.
     let lock = File::open(directory.join(LOCK)).ok()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
     Some(lock)

@@ -1,4 +1,4 @@
-//! A stream of requests, each on a connection of its own, counted by who answered.
+//! A stream of requests, each on its own connection, counted by the application that responded.
 
 use super::http;
 use super::http::Greeting;
@@ -9,30 +9,30 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
-/// The pause between two requests.
+/// The delay between two requests.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Failures that are kept with their reason.
+/// The maximum number of failure reasons kept.
 const MAX_FAILURES: usize = 100;
 
-/// What became of the requests.
+/// The results of the requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Good answers by the name of the application that gave them.
+    /// The successful responses, by application name.
     pub answers: BTreeMap<String, u64>,
-    /// How many requests got no good answer.
+    /// The number of failed requests.
     pub failed: u64,
-    /// Why, for the first of them.
+    /// The reasons for the first failures.
     pub failures: Vec<String>,
 }
 
 impl Tally {
-    /// How many requests were answered well.
+    /// The number of successful requests.
     #[must_use]
     pub fn answered(&self) -> u64 {
         self.answers.values().sum()
     }
 
-    /// How many were answered well by applications of one cluster.
+    /// The number of successful responses from one cluster.
     #[must_use]
     pub fn answered_by(&self, cluster: &str) -> u64 {
         let of = |name: &&String| name.split('/').next() == Some(cluster);
@@ -40,11 +40,11 @@ impl Tally {
     }
 }
 
-/// A running stream of requests to one address. Dropping it ends it.
+/// A running traffic generator that sends requests to one address. It stops on drop.
 #[derive(Debug)]
 pub struct Traffic {
     tally: Arc<Mutex<Tally>>,
-    /// Held while a request is under way.
+    /// Held while a request is in flight.
     turn: Arc<Turn>,
     task: JoinHandle<()>,
 }
@@ -52,7 +52,7 @@ pub struct Traffic {
 type Turn = tokio::sync::Mutex<()>;
 
 impl Traffic {
-    /// Starts the stream.
+    /// Starts sending requests to this address.
     #[must_use]
     pub fn start(address: SocketAddr) -> Self {
         let tally = Arc::<Mutex<Tally>>::default();
@@ -61,19 +61,19 @@ impl Traffic {
         Traffic { tally, turn, task }
     }
 
-    /// Waits until no request is under way; the next one waits for the guard to go. What an application that is killed
-    /// had begun to answer, nobody can finish.
+    /// Waits until no request is in flight, and pauses until the guard is dropped. Kill an application only then: a request
+    /// that it has started cannot fail over.
     pub async fn between(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.turn).lock_owned().await
     }
 
-    /// What became of the requests so far.
+    /// The results so far.
     #[must_use]
     pub fn so_far(&self) -> Tally {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Ends the stream, after the request that is under way, and gives the count.
+    /// Stops after the request in flight, and returns the results.
     pub async fn stop(self) -> Tally {
         let _turn = self.between().await;
         self.so_far()

@@ -1,22 +1,22 @@
-//! Waiting for something to become true: polled, with a deadline, and with the last reason when it does not.
+//! Polls a condition until a deadline, and reports the last error on a timeout.
 
 use anyhow::{Result, anyhow};
 use std::time::{Duration, Instant};
 
-/// How often a condition is looked at.
+/// How often a condition is polled.
 pub const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Something did not become true in time: what, and for how long it was waited for.
+/// A wait timed out. The text names the condition and the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Late(pub String);
 
-/// Polls until the condition gives a value; how long that took comes with it.
+/// Polls until the condition returns a value. Returns it with the elapsed time.
 ///
-/// An error is a reason to go on, and is reported when the deadline has passed.
+/// An error does not end the wait. The last one is reported on a timeout.
 ///
 /// # Errors
-/// [`Late`] when the deadline passes first; the message has what was waited for and the last reason.
+/// Fails with [`WaitTimeout`], whose message has the condition and the last error.
 pub async fn until<T>(
     what: &str,
     limit: Duration,
@@ -40,10 +40,10 @@ pub async fn until<T>(
     }
 }
 
-/// Polls a plain condition.
+/// Polls until a boolean condition holds.
 ///
 /// # Errors
-/// As [`until`].
+/// Fails like [`until`].
 pub async fn until_true(
     what: &str,
     limit: Duration,

@@ -1,4 +1,5 @@
-//! From `west` to `east`: an export becomes callable, both sides know whom they talk to, and nobody between can read.
+//! Calls from `east` to `west`: an export becomes callable, both sides authenticate each other, and the gateway sees only
+//! ciphertext.
 
 use crate::console::Console;
 use crate::echo_app::Greeting;
@@ -9,13 +10,13 @@ use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Requests whose connections are looked at.
+/// The number of requests whose connections are inspected.
 const REQUESTS: u64 = 10;
 
 /// `west` exports `shop/echo`; `east` calls it.
 ///
 /// # Errors
-/// When no answer arrives, or one that is not of `west`'s pod.
+/// Fails if no response arrives, or it is not from `west`'s pod.
 pub async fn export_becomes_callable(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("An export in west becomes callable from east");
     ensure!(World::call(&world.east, "echo").await.is_err(), "shop/echo answered before it was exported");
@@ -35,10 +36,10 @@ pub async fn export_becomes_callable(world: &mut World, console: &mut Console) -
     Ok(())
 }
 
-/// Both proxies wrote down the other's SPIFFE ID, each from the certificates of that very connection.
+/// Checks that both proxies recorded the other's SPIFFE ID from the certificates of each connection.
 ///
 /// # Errors
-/// When a record is missing or names another identity.
+/// Fails if a record is missing or has another identity.
 pub async fn both_identities(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("Both sides know each other's SPIFFE ID from the certificates of the connection");
     for _ in 0..REQUESTS {
@@ -70,7 +71,7 @@ pub async fn both_identities(world: &mut World, console: &mut Console) -> Result
     Ok(())
 }
 
-/// The good connections of `shop/echo` in a sidecar's record.
+/// The successful connections of `shop/echo` in a sidecar's connection log.
 async fn seen(pod: &Pod, direction: &str) -> Result<Vec<inspect::Connection>> {
     let mut records = inspect::connections(pod.admin).await?;
     records.retain(|r| r.direction == direction && r.service.as_deref() == Some("shop/echo"));
@@ -78,10 +79,10 @@ async fn seen(pod: &Pod, direction: &str) -> Result<Vec<inspect::Connection>> {
     Ok(records)
 }
 
-/// A random marker crosses; both sides of the gateway are recorded; it is in no byte of either.
+/// Sends a random marker, records both sides of the gateway, and checks that neither recording contains it.
 ///
 /// # Errors
-/// When the marker is found, or the recorder finds it nowhere though it should.
+/// Fails if the marker is found, or the recorder misses it in plaintext.
 pub async fn ciphertext_only(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("The gateway sees only encrypted data: every byte on both its sides is recorded");
     let pod = world.west.pod("echo-1")?;
@@ -111,7 +112,7 @@ pub async fn ciphertext_only(world: &mut World, console: &mut Console) -> Result
     Ok(())
 }
 
-/// The recorder is not blind: before the application itself, it finds the marker.
+/// A positive control: directly in front of the application, the recorder must find the marker.
 async fn control(site: &Site, pod: &Pod, marker: &str) -> Result<()> {
     let app = SocketAddr::from((pod.spec.address, pod.spec.app.context("the pod has no application")?));
     let relay = Relay::start(SocketAddr::new(site.gateway_listen().ip(), 0), app).await?;

@@ -1,4 +1,4 @@
-//! Three servers and three clusters, each admitted by a single-use token.
+//! The demo's enrollment step: three servers and three clusters join, each with a single-use token.
 
 use crate::console::Console;
 use crate::harness::{Federation, Lab, wait};
@@ -7,10 +7,10 @@ use anyhow::{Result, ensure};
 use sealane_client::rest::is_synced;
 use std::time::Instant;
 
-/// Founds the federation and enrols the clusters.
+/// Creates the federation and enrols the clusters.
 ///
 /// # Errors
-/// When a command fails, or a member is not counted.
+/// Fails if a command fails, or a member does not appear.
 pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
     console.step("Servers and clusters join, each with a token that works once");
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Local first; another cluster when the local application dies; local again when it is back.
+//! Failover: calls stay local, go to another cluster when the local application dies, and return when it is back.
 
 use crate::console::Console;
 use crate::harness::{Traffic, inspect, wait};
@@ -6,10 +6,10 @@ use crate::topology::{PATIENCE, World};
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
 
-/// The service `cart` of `east` and `west`, called from `east`.
+/// Calls `cart` from `east`, while both `east` and `west` export it.
 ///
 /// # Errors
-/// When a claim does not hold.
+/// Fails if a claim does not hold.
 pub async fn local_first(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("Calls prefer the local cluster, and fail over: east and west both export shop/cart");
     world.east.export("shop", "cart")?;

@@ -1,4 +1,4 @@
-//! A silent agent withdraws nothing; a dead cluster is withdrawn everywhere.
+//! Liveness: a dead agent alone withdraws nothing, and a dead cluster is withdrawn everywhere.
 
 use crate::console::{Console, span};
 use crate::harness::{Traffic, inspect, wait};
@@ -7,13 +7,13 @@ use anyhow::{Result, ensure};
 use sealane_client::rest::{is_live, is_synced};
 use std::time::{Duration, Instant};
 
-/// How long the lease stays lapsed before the demo believes that nothing is withdrawn.
+/// How long the demo checks that nothing is withdrawn after the lease has expired.
 pub const MARGIN: Duration = Duration::from_secs(2);
 
-/// SIGKILL to `west`'s agent alone; its lease stays lapsed for `margin`.
+/// Kills only `west`'s agent, and leaves its lease expired for `margin`.
 ///
 /// # Errors
-/// When anything is withdrawn, or a request fails.
+/// Fails if anything is withdrawn, or a request fails.
 pub async fn agent_killed(world: &mut World, console: &mut Console, margin: Duration) -> Result<()> {
     console.step("The agent of west is killed: its lease expires, but nothing is withdrawn");
     let traffic = Traffic::start(World::road(&world.east, "echo")?);
@@ -64,10 +64,10 @@ async fn still_there(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// SIGKILL to everything of `west`.
+/// Kills all processes of `west`.
 ///
 /// # Errors
-/// When its endpoints stay anywhere.
+/// Fails if its endpoints remain anywhere.
 pub async fn cluster_killed(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("Everything in west is killed: west is withdrawn everywhere");
     world.west.kill_all();

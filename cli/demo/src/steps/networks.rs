@@ -1,4 +1,4 @@
-//! Two clusters of one network talk directly; two with the same pod addresses talk by the gateway.
+//! Two clusters in one network connect directly; two with overlapping pod addresses connect through the gateway.
 
 use crate::console::Console;
 use crate::harness::{Site, inspect, wait};
@@ -6,13 +6,13 @@ use crate::topology::{PATIENCE, World};
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-/// Requests of which every one must take the same road.
+/// The number of requests, which must all take the same path.
 const REQUESTS: u64 = 20;
 
-/// `edge` in `east`'s network, and `west` under `east`'s addresses.
+/// Calls `edge` in `east`'s network, and `west`, whose pod addresses overlap with `east`'s.
 ///
 /// # Errors
-/// When a request takes another road.
+/// Fails if a request takes another path.
 pub async fn direct_and_overlapping(world: &mut World, console: &mut Console) -> Result<()> {
     console.step(
         "Clusters in one network connect directly; clusters with the same pod addresses connect through a gateway",
@@ -43,7 +43,7 @@ async fn overlapping(world: &World, console: &mut Console) -> Result<()> {
     ensure!(client == echo, "the pods' addresses do not overlap: {client} and {echo}");
     let before = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
     call_many(&world.east, "echo", "west/echo-1").await?;
-    // A connection is counted when it has ended on both sides.
+    // A connection is counted only after both sides have closed it.
     wait::until_true("west's gateway counted every request", Duration::from_secs(5), async || {
         let now = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
         ensure!(now <= before + REQUESTS, "more connections than requests");

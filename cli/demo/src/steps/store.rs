@@ -1,4 +1,4 @@
-//! The store's promises: nothing acknowledged is lost with a leader, and traffic needs no server at all.
+//! The store's guarantees: no acknowledged write is lost when the leader dies, and traffic needs no server.
 
 use crate::console::{Console, span};
 use crate::harness::{Federation, Site, Traffic, inspect, wait};
@@ -7,19 +7,19 @@ use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Exports that must be acknowledged before the leader dies, and after.
+/// The number of exports that must be acknowledged before and after the leader is killed.
 const BEFORE: usize = 15;
 const AFTER: usize = 15;
 
-/// SIGKILL to the leader while `edge` exports one service after another.
+/// Kills the leader while `edge` exports one service after another.
 ///
 /// # Errors
-/// When an acknowledged export is lost, or exports do not go on.
+/// Fails if an acknowledged export is lost, or exports stall.
 pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("The leader of the servers is killed (SIGKILL) while services are exported");
     let World { edge, federation, .. } = world;
     let (count, counted) = watch::channel(0);
-    // The stream of exports and the killing run side by side: an export is under way when the leader dies.
+    // Export and kill concurrently, so that an export is in flight when the leader dies.
     let (exported, killed) = tokio::join!(export_all(edge, &count), kill_in_the_middle(federation, counted));
     let ((acknowledged, longest), leader) = (exported?, killed?);
     let name = federation.servers[leader].name.clone();
@@ -40,7 +40,7 @@ pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<(
     Ok(())
 }
 
-/// Exports one service after another, and gives their names and how long the slowest took.
+/// Exports one service after another. Returns their names and the longest duration.
 async fn export_all(site: &Site, count: &watch::Sender<usize>) -> Result<(Vec<String>, Duration)> {
     let (mut acknowledged, mut longest) = (Vec::new(), Duration::ZERO);
     for number in 0..BEFORE + AFTER {
@@ -52,7 +52,7 @@ async fn export_all(site: &Site, count: &watch::Sender<usize>) -> Result<(Vec<St
     Ok((acknowledged, longest))
 }
 
-/// Kills the leader at once when enough exports are acknowledged, and gives which server it was.
+/// Kills the leader as soon as enough exports are acknowledged, and returns its index.
 async fn kill_in_the_middle(
     federation: &mut Federation,
     mut counted: watch::Receiver<usize>,
@@ -64,7 +64,7 @@ async fn kill_in_the_middle(
     Ok(leader)
 }
 
-/// Exports one service, and waits until its cluster is told that it is.
+/// Exports one service, and waits until its cluster sees the acknowledgement.
 async fn export_one(site: &Site, number: usize) -> Result<(String, Duration)> {
     let name = format!("bulk-{number}");
     site.serve("shop", &name, 80)?;
@@ -89,10 +89,10 @@ async fn holds_all(world: &World, at: usize, services: &[String]) -> Result<()> 
     Ok(())
 }
 
-/// SIGKILL to all servers while requests cross the clusters.
+/// Kills all servers while requests flow between the clusters.
 ///
 /// # Errors
-/// When a request fails, or the servers do not come back as they were.
+/// Fails if a request fails, or the servers do not recover their state.
 pub async fn all_servers_down(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("All servers are killed, and traffic continues");
     let before = world.federation.client()?.status().await?.freshness.revision;

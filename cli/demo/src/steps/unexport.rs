@@ -1,4 +1,4 @@
-//! What is no longer exported is refused, also by the pod's own proxy.
+//! A service that is no longer exported is refused, also by the pod's own proxy.
 
 use crate::console::Console;
 use crate::harness::mtls_client::{Caller, Refused};
@@ -7,15 +7,15 @@ use crate::topology::{PATIENCE, World};
 use anyhow::{Result, bail, ensure};
 use std::time::Instant;
 
-/// `edge` takes `shop/stock` back.
+/// Removes `edge`'s export of `shop/stock`.
 ///
 /// # Errors
-/// When anybody is still served.
+/// Fails if a caller is still served.
 pub async fn refused(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("A service is no longer exported, and calls to it are refused");
     let inbound = world.edge.pod("stock-1")?.inbound();
     let sni = "p80.stock.shop.svc.clusterset.local";
-    // With east's identity, past every outbound proxy: straight to the pod's own.
+    // Dial the pod's proxy directly with east's identity, bypassing all outbound proxies.
     let caller = Caller::enrol(&world.east, "shop", "client").await?;
     let edge = Caller::enrol(&world.edge, "shop", "client").await?.bundle;
     let peer = caller.dial(inbound, sni, &edge).await??;

@@ -1,4 +1,5 @@
-//! `sealane check --pre --kube-context`: whether Sealane can be installed in a Kubernetes cluster, and by whoever asks.
+//! `sealane check --pre --kube-context`: whether Sealane can be installed in a Kubernetes cluster, with the user's
+//! permissions.
 
 use super::report::{Check, Group, Outcome};
 use crate::install::Platform;
@@ -21,9 +22,9 @@ use serde_json::Value;
 
 /// The oldest minor version of Kubernetes 1 that Sealane is tested with.
 const MINOR: u32 = 31;
-/// How far the clocks may be apart: ServiceAccount tokens and certificates are valid from the moment that they are made.
+/// The tolerated clock skew. ServiceAccount tokens and certificates are valid only from their time of issue.
 const CLOCK_OFF_MS: u64 = 10_000;
-/// What the charts create: API group, resource, and whether it is in their namespace.
+/// The resources that the charts create: API group, resource, and whether it is namespaced.
 const CREATED: [(&str, &str, bool); 18] = [
     ("", "namespaces", false),
     ("apiextensions.k8s.io", "customresourcedefinitions", false),
@@ -45,7 +46,7 @@ const CREATED: [(&str, &str, bool); 18] = [
     ("rbac.authorization.k8s.io", "rolebindings", true),
 ];
 
-/// Looks at a cluster. Nothing is changed there.
+/// Runs the preflight checks for a cluster. They change nothing.
 pub(super) async fn groups(access: &Access) -> Vec<Group> {
     let client = match access.client().await {
         Ok(client) => client,
@@ -81,7 +82,7 @@ async fn answer<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Res
 }
 
 fn age(version: &Info) -> Check {
-    // Clouds write `31+`.
+    // Cloud providers report minor versions such as `31+`.
     let number = |text: &str| text.trim_end_matches(|c: char| !c.is_ascii_digit()).parse::<u32>().ok();
     let text = &version.git_version;
     match (number(&version.major), number(&version.minor)) {
@@ -93,7 +94,7 @@ fn age(version: &Info) -> Check {
     }
 }
 
-/// What the API server's clock says; nothing where something in between takes that off its answers.
+/// The API server's time; `None` if a proxy strips the Date header.
 async fn time(client: &Client) -> Option<Millis> {
     let request = Request::get("/version").body(Body::empty()).ok()?;
     let response = answer(client.send(request)).await.ok()?;
@@ -106,7 +107,7 @@ fn date(headers: &HeaderMap) -> Option<Millis> {
     u64::try_from(time.as_millisecond()).ok().map(Millis)
 }
 
-/// Whether somebody's clock agrees with that of this machine.
+/// Compares another clock with this machine's.
 pub(super) fn apart(whose: &str, theirs: Millis, ours: Millis) -> Check {
     let off = theirs.0.abs_diff(ours.0);
     if off <= CLOCK_OFF_MS {
@@ -135,7 +136,7 @@ async fn dns(client: &Client) -> Check {
     }
 }
 
-/// What does not work on the cluster's platform.
+/// Reports the known limitations of the cluster's platform.
 async fn platform(client: &Client) -> Vec<Check> {
     let detected = Platform::detect(async |path| {
         match in_time(client.request::<Value>(Request::get(path).body(Vec::new())?)).await? {
@@ -158,7 +159,7 @@ async fn platform(client: &Client) -> Vec<Check> {
     checks.collect()
 }
 
-/// What the charts create and whoever asks may not.
+/// Checks that the user may create everything in the charts.
 async fn rights(client: &Client) -> Check {
     let reviews: Api<SelfSubjectAccessReview> = Api::all(client.clone());
     let mut missing = Vec::new();

@@ -1,4 +1,4 @@
-//! `sealane check NAMESPACE/NAME --from CLUSTER`: a proxy of the calling cluster makes the call, and tells each step.
+//! `sealane check NAMESPACE/NAME --from CLUSTER`: a proxy of the calling cluster makes a test call, and reports each step.
 
 use super::CallArgs;
 use super::report::Outcome;
@@ -14,28 +14,28 @@ use serde::Serialize;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// A call that was tested.
+/// The result of a test call.
 #[derive(Debug, Serialize)]
 struct Tested {
-    /// Whether it came as far as it was to.
+    /// Whether every step succeeded.
     ok: bool,
     service: String,
     from: String,
-    /// The identity of the proxy that called.
+    /// The identity of the proxy that made the test call.
     proxy: String,
-    /// The first that failed is the last.
+    /// The steps. A failed step is the last.
     hops: Vec<Hop>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
-    /// Why calls to an exporter fail, as far as the servers know it. This call may have gone to another one, or to a wrong pod.
+    /// The known causes of failing calls to an exporter. This call may have gone to another exporter, or to a wrong pod.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     causes: Vec<Cause>,
 }
 
-/// Tests the call. The exit code says whether it came through.
+/// Makes the test call. The exit code says whether it succeeded.
 ///
 /// # Errors
-/// When nobody could be asked to call.
+/// Fails if no proxy could make the call.
 pub(super) async fn run(
     client: &StatusClient,
     (service, from): (&ServiceKey, &ClusterName),
@@ -59,7 +59,7 @@ pub(super) async fn run(
         }
     }
     let Some(called) = called else { bail!("{from} did not make the call, and does not say why: try again") };
-    // The steps are worth telling without it.
+    // Show the steps even if the explanation is unavailable.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
     let (mut causes, nowhere) = match explained {
         Ok(it) => (
@@ -90,7 +90,7 @@ fn text(tested: &Tested) -> String {
     let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
     for hop in hops {
         let result = if hop.failed.is_some() { Outcome::Failed } else { Outcome::Passed };
-        // Steps without a wait take next to nothing.
+        // Omit negligible durations.
         let took = match hop.took_us {
             0..100 => String::new(),
             us => format!(" ({:.1} ms)", Duration::from_micros(us).as_secs_f64() * 1e3),
@@ -117,8 +117,8 @@ fn text(tested: &Tested) -> String {
     text
 }
 
-/// What to do about the step that failed. Nothing is guessed if it went to an exporter for which a cause is known, or if
-/// the servers say why callers have `nowhere` to go.
+/// The advice for the failed step. It does not guess if the call went to an exporter with a known cause, or if the servers
+/// explain why there is no route.
 fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> {
     let broken = hops.iter().find(|hop| hop.failed.is_some())?;
     if !nowhere.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
@@ -130,10 +130,10 @@ fn advice(hops: &[Hop], causes: &[Cause], nowhere: &[String]) -> Option<String> 
     if causes.iter().any(went_to) { None } else { hint(broken) }
 }
 
-/// What to do where a call broke at this step.
+/// The advice for a call that failed at this step.
 fn hint(hop: &Hop) -> Option<String> {
     let at = &hop.at;
-    // As the proxy that called says it of this address; it may have tried others as well.
+    // Match the calling proxy's message for this address. It may have tried others too.
     let late = format!("the TLS handshake with {at} failed: it did not answer in time");
     if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&late)) {
         return Some(format!(
@@ -152,7 +152,7 @@ fn hint(hop: &Hop) -> Option<String> {
     usual_hint(&hop.name).map(str::to_owned)
 }
 
-/// The same where the step alone says it.
+/// The default advice for a step.
 fn usual_hint(step: &str) -> Option<&'static str> {
     Some(match step {
         "view" => "`sealane explain` says why callers of this cluster have no way to the service",

@@ -1,5 +1,5 @@
-//! `sealane check`: whether servers, clusters, services and certificates are as they should be. The servers say it; what follows
-//! is pure.
+//! `sealane check`: the health of servers, clusters, services and certificates. The data comes from the servers, and its
+//! evaluation is pure.
 
 use super::report::{Check, Group, Outcome};
 use futures::future::join_all;
@@ -14,30 +14,30 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long one server may take.
+/// The timeout for one server.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// A clock that is kept is nearer to the others', with the way of a message between them.
+/// The tolerated clock skew. Synchronized clocks differ by less, including the network delay.
 const CLOCK_OFF_MS: u64 = 10_000;
 
-/// What the servers say.
+/// The servers' responses.
 struct Said {
-    /// Each server by its address.
+    /// The status of each server, by address.
     servers: Vec<(String, Result<Status, String>)>,
-    /// What the clock of one of them says, and what the clock here said then.
+    /// One server's time, and the local time at that moment.
     time: Option<(Millis, Millis)>,
     clusters: Result<Vec<Cluster>, String>,
-    /// `None` from servers of a version that does not look for problems.
+    /// `None` from servers too old to report problems.
     problems: Result<Option<Problems>, String>,
 }
 
 impl Said {
-    /// All problems that are known.
+    /// All problems that the servers reported.
     fn found(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().flatten().flat_map(|found| &found.problems)
     }
 }
 
-/// Asks all servers.
+/// Queries all servers, and evaluates the responses.
 pub(super) async fn groups(client: &StatusClient) -> Vec<Group> {
     let time = time(client).await;
     if let Err(error) = client.context().check_expiry() {
@@ -60,7 +60,7 @@ pub(super) async fn groups(client: &StatusClient) -> Vec<Group> {
     judge(&said, client.context().ends_soon())
 }
 
-/// The time of the first server that says it, and ours.
+/// The time of the first server that responds, and the local time.
 async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
     let context = client.context();
     for server in context.servers() {
@@ -71,7 +71,7 @@ async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
     None
 }
 
-/// Whether the clock here agrees with a server's, where one said it.
+/// Compares the local clock with a server's, if one responded.
 fn compared(time: Option<(Millis, Millis)>) -> Option<Check> {
     let (theirs, ours) = time?;
     let off = theirs.0.abs_diff(ours.0);
@@ -122,7 +122,7 @@ fn judge(said: &Said, own_ends: Option<String>) -> Vec<Group> {
     groups
 }
 
-/// Where a problem belongs.
+/// The check group of a problem.
 fn group_of(problem: &Problem) -> &'static str {
     if problem.code.contains("certificate") || problem.code.ends_with("-expiring") {
         return "certificates";
@@ -141,7 +141,7 @@ fn problem(problem: &Problem) -> Check {
         Severity::Error => Outcome::Failed,
     };
     let found = format!("{}: {}", problem.subject, problem.message);
-    // Newer servers have codes that only they can explain.
+    // A newer server may report problem codes that this CLI cannot explain.
     let more = match Code::named(&problem.code) {
         Some(code) => format!(" (more: `sealane problem {code}`)"),
         None if problem.docs.is_empty() => String::new(),
@@ -175,7 +175,7 @@ fn servers(said: &Said) -> Vec<Check> {
         checks.push(Check::warning(format!("the servers run several versions: {versions}"), hint));
     }
     match &said.problems {
-        // Servers that look for problems say the same in them.
+        // Servers that report problems include these warnings in them.
         Ok(Some(_)) => {}
         Ok(None) => checks.extend(first.warnings.iter().map(|warning| Check::warning(warning.clone(), ""))),
         Err(why) => checks.push(Check::failed(format!("the servers do not say what is wrong: {why}"), "")),
@@ -220,7 +220,7 @@ fn clusters(said: &Said) -> Vec<Check> {
     checks
 }
 
-/// The certificates of the agents.
+/// Checks the agents' certificates.
 fn agents(said: &Said) -> Vec<Check> {
     let Ok(clusters) = &said.clusters else { return Vec::new() };
     let expired: Vec<&str> =
@@ -232,7 +232,7 @@ fn agents(said: &Said) -> Vec<Check> {
             hint,
         )];
     }
-    // Times in UTC are in the order of their texts.
+    // UTC timestamps sort as text.
     let first = clusters.iter().min_by_key(|cluster| &cluster.certificate_not_after);
     let valid = first.map(|cluster| {
         let (name, end) = (&cluster.name, &cluster.certificate_not_after);

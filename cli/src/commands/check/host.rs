@@ -1,4 +1,4 @@
-//! `sealane check --pre` for this machine: whether its kernel, its ports and its network do what the programs of Sealane need.
+//! `sealane check --pre` for this machine: whether its kernel, ports and network meet Sealane's needs.
 
 use super::cluster::apart;
 use super::report::{Check, Group};
@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long one step may take.
+/// The timeout of one check step.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a program that was reached may take to tell its time. Most programs that are not Sealane's never do.
+/// How long a reached program may take to report its time. Most programs other than Sealane's never do.
 const TIME: Duration = Duration::from_secs(2);
-/// The usual ports of programs on a machine, as docs/ports.md has them.
+/// The default ports of Sealane's programs, as listed in docs/ports.md.
 const USUAL: [(u16, &str); 5] = [
     (7443, "a federation server"),
     (7444, "a server's status API"),
@@ -26,10 +26,10 @@ const USUAL: [(u16, &str); 5] = [
     (15443, "a gateway"),
     (15008, "a sidecar"),
 ];
-/// What a proxy needs for as many connections as it takes by default.
+/// The open files that a proxy needs for its default connection limit.
 const DESCRIPTORS: u64 = 65_536;
 
-/// Looks at this machine. Without addresses to listen at, the usual ports are tried.
+/// Runs the preflight checks for this machine. Without listen addresses, it checks the default ports.
 pub(super) async fn groups(listen: &[SocketAddr], reach: &[Target], whole: bool) -> Vec<Group> {
     let mut groups = Vec::new();
     if whole {
@@ -54,7 +54,7 @@ pub(super) async fn groups(listen: &[SocketAddr], reach: &[Target], whole: bool)
     groups
 }
 
-/// Writes the rules of a sidecar where nobody is: in a network of its own, which ends with the program that writes them.
+/// Installs a sidecar's rules in a throwaway network namespace, which ends with the child process.
 async fn captured() -> io::Result<Output> {
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--net", "--"]).arg(std::env::current_exe()?);
@@ -63,7 +63,7 @@ async fn captured() -> io::Result<Output> {
     timeout(PATIENCE, command.output()).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// What the trial says of the kernel.
+/// Turns the result of that attempt into a check.
 fn redirects(trial: io::Result<Output>) -> Check {
     const NEEDED: &str =
         "only sidecars that capture connections need this; others serve each import at its own address";
@@ -102,7 +102,7 @@ fn descriptors() -> Check {
     }
 }
 
-/// Whether a program could listen there now. The port is free again after this.
+/// Checks that an address can be bound, and frees it again.
 fn free(address: SocketAddr) -> io::Result<()> {
     TcpListener::bind(address).map(drop)
 }
@@ -127,8 +127,8 @@ fn usual(port: u16, program: &str, free: io::Result<()>) -> Check {
     }
 }
 
-/// Whether a program here reaches an address, as agents do: also through an HTTP proxy. If a program of Sealane answers there, its
-/// clock is compared with the one here.
+/// Checks that an address is reachable as agents reach it, also through an HTTP proxy. If a Sealane program responds there,
+/// compares its clock with the local one.
 async fn reached(egress: &Egress, target: &Target) -> Vec<Check> {
     let mut checks = Vec::new();
     let through = egress.through(target);
@@ -201,7 +201,7 @@ mod tests {
             groups.iter().flat_map(|group| &group.checks).map(|check| check.result).collect::<Vec<_>>()
         };
         let door = taken.try_clone().unwrap();
-        // It tells no time.
+        // The peer reports no time.
         let hangs_up = std::thread::spawn(move || drop(door.accept()));
         let found = groups(&[address], std::slice::from_ref(&target), false).await;
         assert_eq!(results(found), [Outcome::Failed, Outcome::Passed]);

@@ -1,4 +1,4 @@
-//! What was checked, in groups, for people and for programs.
+//! The grouped results of checks, as text or JSON.
 
 use anyhow::Result;
 use sealane_client::output::{self, Format};
@@ -6,15 +6,15 @@ use sealane_core::text::one_line;
 use serde::Serialize;
 use std::process::ExitCode;
 
-/// What came of a check; the worst is the greatest.
+/// The outcome of a check, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Outcome {
-    /// It is as it should be.
+    /// The check passed.
     Passed,
-    /// It works, but not as it should; or nobody can tell from here.
+    /// It works but needs attention, or it cannot be checked from here.
     Warning,
-    /// It does not work.
+    /// The check failed.
     Failed,
 }
 
@@ -28,13 +28,13 @@ impl Outcome {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Check {
     pub(super) result: Outcome,
-    /// What was found, as a sentence.
+    /// The check's finding, as a sentence.
     pub(super) found: String,
-    /// What to do.
+    /// The advice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) hint: Option<String>,
 }
@@ -58,17 +58,17 @@ impl Check {
     }
 }
 
-/// Checks of one subject.
+/// A named group of related checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Group {
     pub(super) name: &'static str,
     pub(super) checks: Vec<Check>,
 }
 
-/// All of them.
+/// The results of all checks.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
-    /// Whether nothing failed.
+    /// Whether no check failed.
     ok: bool,
     groups: Vec<Group>,
 }
@@ -79,7 +79,7 @@ impl Report {
         Report { ok, groups }
     }
 
-    /// Prints it. The exit code says whether anything failed.
+    /// Prints the report. The exit code says whether any check failed.
     pub(super) fn print(&self, format: Format) -> Result<ExitCode> {
         output::print(format, self, Report::text)?;
         Ok(if self.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -1,18 +1,17 @@
-//! Takes secrets out of texts. No program of Sealane logs any, but people set filters that log more, and put passwords into
-//! addresses.
+//! Redacts secrets from text. Sealane logs none, but users can enable more verbose log filters, and put passwords into URLs.
 
 use data_encoding::BASE64;
 use sealane_core::text::url::{REDACTED, redact_urls};
 use serde_json::Value;
 
-/// How a join token begins.
+/// The prefix of a join token.
 const JOIN: &str = "sealane-join-v1.";
-/// Words behind which a secret stands.
+/// Keywords that are followed by a secret.
 const BEFORE: [&str; 3] = ["bearer", "password", "passwd"];
-/// The word behind which HTTP has a name and a password. It is also an ordinary word.
+/// The keyword before HTTP Basic credentials. It is also an ordinary word.
 const BASIC: &str = "basic";
 
-/// A value without the secrets in its texts.
+/// Redacts all strings in a JSON value.
 pub(super) fn value(value: &mut Value) {
     match value {
         Value::String(said) => *said = text(said),
@@ -22,7 +21,7 @@ pub(super) fn value(value: &mut Value) {
     }
 }
 
-/// A text without its secrets.
+/// Returns the text with its secrets redacted.
 pub(super) fn text(text: &str) -> String {
     if text.contains("PRIVATE KEY-----") {
         return REDACTED.to_owned();
@@ -31,7 +30,7 @@ pub(super) fn text(text: &str) -> String {
     let (mut is_secret, mut is_basic) = (false, false);
     for (word, rest) in words(&redact_urls(text.to_owned()), " \t\n\"'`,;()<>=&\\") {
         let bare = word.trim_matches(':').to_ascii_lowercase();
-        // A header may have no space behind its name.
+        // A header may have no space after its name.
         let last = bare.rsplit(':').next().unwrap_or_default();
         let is_trigger = BEFORE.contains(&last);
         let is_behind = is_secret && !is_trigger && !bare.is_empty();
@@ -47,18 +46,18 @@ pub(super) fn text(text: &str) -> String {
     shown
 }
 
-/// The words of a text, each with the character that ends it.
+/// Splits a text into words, each with the delimiter that follows it.
 fn words<'a>(text: &'a str, ends: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
     let is_end = move |c: char| ends.contains(c);
     text.split_inclusive(is_end).map(move |piece| piece.split_at(piece.trim_end_matches(is_end).len()))
 }
 
-/// A join token, or one that is signed as JSON.
+/// Whether a word is a join token or a JWT.
 fn is_token(word: &str) -> bool {
     word.contains(JOIN) || word.starts_with("eyJ") && word.matches('.').count() == 2
 }
 
-/// `name:password` in base64. Its padding is not part of the word, and its end may have been cut off.
+/// Whether a word is `name:password` in base64. Its padding is not part of the word, and it may be truncated.
 fn is_account(word: &str) -> bool {
     let mut whole = word.trim_end_matches(['.', ':']).to_owned();
     while !whole.len().is_multiple_of(4) {

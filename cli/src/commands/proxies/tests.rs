@@ -10,7 +10,7 @@ fn images(sidecar: Option<&str>, gateway: Option<&str>) -> Images {
     Images { sidecar: sidecar.map(str::to_owned), gateway: gateway.map(str::to_owned) }
 }
 
-/// A pod of the namespace `shop` with a sidecar of this image.
+/// A pod in the namespace `shop` whose sidecar has this image.
 fn injected(name: &str, image: &str, owner: &Value) -> Value {
     json!({
         "metadata": {"name": name, "namespace": "shop", "ownerReferences": [owner],
@@ -125,7 +125,7 @@ fn a_pod_that_should_have_a_sidecar_and_has_none_is_listed_with_what_replaces_it
     assert!(listed.proxies.iter().all(|proxy| proxy.current == Some(false) && proxy.image.is_none()));
     let command = "\n  kubectl --context east --namespace asking rollout restart deployment/web";
     assert!(text(&listed, false).contains(command));
-    // Where the agent adds no sidecars, a new pod has none either.
+    // If the agent injects no sidecars, a new pod has none either.
     assert!(found(images(None, None), &pods).proxies.is_empty());
 }
 
@@ -143,7 +143,7 @@ fn people_are_told_once_how_the_pods_of_a_workload_are_replaced() {
     let nobody = |outdated| text(&found(images(None, None), &[]), outdated);
     assert!(nobody(true).ends_with("no proxy is of another version"), "{}", nobody(true));
     assert!(nobody(false).ends_with("no proxy runs in a pod"), "{}", nobody(false));
-    // Where the agent adds no sidecars, a new pod has none, and nobody is told to replace the old ones.
+    // If the agent injects no sidecars, there is no advice to replace the old pods.
     let unasked = found(images(None, None), &pods);
     assert!(unasked.proxies.iter().all(|proxy| (proxy.current, &proxy.command) == (None, &None)));
 }

@@ -1,4 +1,4 @@
-//! Who gets in, and with what. Programs of other users and pages of other sites can reach a port on loopback, too.
+//! Authentication for the local UI proxy. Other users' programs and other sites' pages can also reach a loopback port.
 
 use anyhow::Result;
 use data_encoding::HEXLOWER;
@@ -7,20 +7,20 @@ use http::{HeaderMap, Method, StatusCode, header};
 use sealane_trust::sha256;
 use std::sync::{Mutex, PoisonError};
 
-/// Where the link leads.
+/// The path of the login link.
 const ENTRANCE: &str = "/open";
 
-/// What knows the secrets of one run.
+/// Authorizes requests with the secrets of one run.
 #[derive(Debug)]
 pub(super) struct Door {
     port: u16,
-    /// The secret of the link, until it is used.
+    /// The one-time secret in the login link; `None` once used.
     link: Mutex<Option<Secret>>,
-    /// What a browser has afterwards.
+    /// The session cookie that the browser gets at login.
     cookie: Secret,
 }
 
-/// 128 random bits, in hexadecimal digits.
+/// A secret of 128 random bits, in hexadecimal.
 struct Secret(String);
 
 impl std::fmt::Debug for Secret {
@@ -34,18 +34,18 @@ impl Secret {
         Ok(Secret(HEXLOWER.encode(&sealane_trust::random::<16>()?)))
     }
 
-    /// Compares hashes, so that the time that it takes says nothing.
+    /// Compares hashes, so that timing reveals nothing.
     fn is(&self, text: &str) -> bool {
         sha256(self.0.as_bytes()) == sha256(text.as_bytes())
     }
 }
 
-/// What a request may do.
+/// What an authorized request may do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Let {
-    /// Get this cookie, and then the pages.
+    /// Log in: set this cookie, and redirect to the pages.
     Enter(String),
-    /// Be passed on to a server.
+    /// Forward the request to a server.
     Pass,
 }
 
@@ -56,14 +56,14 @@ impl Door {
         Ok(Door { port, link: Mutex::new(Some(Secret::new()?)), cookie: Secret::new()? })
     }
 
-    /// The link that opens the door once.
+    /// The single-use login link.
     pub(super) fn link(&self) -> String {
         let link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         let secret = link.as_ref().map_or("", |secret| secret.0.as_str());
         format!("http://127.0.0.1:{}{ENTRANCE}?{secret}", self.port)
     }
 
-    /// Ports of one host share their cookies, so the name has the port.
+    /// Cookies are shared between the ports of a host, so the name includes the port.
     fn cookie_name(&self) -> String {
         format!("sealane-{}", self.port)
     }
@@ -90,7 +90,7 @@ impl Door {
         if !known {
             return Err((StatusCode::FORBIDDEN, "open the link that `sealane ui` printed"));
         }
-        // Other ports of this machine count as the same site, and their pages would come with the cookie.
+        // Other ports of this machine count as the same site, so requests from their pages would carry the cookie.
         let from = head.headers.get("sec-fetch-site").map(|value| value.as_bytes());
         if from.is_some_and(|from| from != b"same-origin" && from != b"none") {
             return Err((StatusCode::FORBIDDEN, "a page of another site asked for this"));
@@ -127,7 +127,7 @@ impl Door {
     }
 }
 
-/// What servers show people. A backup is no page, and may be large.
+/// Whether a path is forwarded: the pages and the status API, but not the possibly large backup.
 fn is_passed(path: &str) -> bool {
     let is_below = ["/ui/", "/api/v1/"].iter().any(|root| path.starts_with(root));
     matches!(path, "/" | "/ui") || (is_below && path != "/api/v1/backup")

@@ -1,14 +1,14 @@
-//! Opens the link in whatever browser this machine has. The arguments of a program can be read by every user of the machine, so the
-//! browser is given a file with the link and not the link.
+//! Opens the link in the default browser. Every local user can read a program's arguments, so the browser gets a file that
+//! redirects to the link.
 
 use sealane_runtime::file::{self, Access};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// The program that opens files.
+/// The program that opens a file in its default application.
 const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
-/// Tries to; the file lasts as long as the outcome. Where there is no browser, people have the link.
+/// Tries to open the browser. The file exists until the result is dropped. Without a browser, the user has the printed link.
 pub(super) fn open(url: &str) -> Option<TempDir> {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if !has_screen && !cfg!(target_os = "macos") {
@@ -21,7 +21,7 @@ pub(super) fn open(url: &str) -> Option<TempDir> {
     opener.arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     match opener.spawn() {
         Ok(mut child) => {
-            // It may last as long as the browser.
+            // Wait in a thread: the opener may run as long as the browser.
             std::thread::spawn(move || child.wait());
             Some(directory)
         }

@@ -1,4 +1,4 @@
-//! The way to servers that only their Kubernetes cluster reaches: a port of this machine that kubectl forwards to a ready server.
+//! `kubectl port-forward` to a ready server, for servers that are reachable only inside their Kubernetes cluster.
 
 use crate::k8s::hub::Hub;
 use anyhow::{Context, Result, bail};
@@ -7,12 +7,12 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::{sleep, timeout};
 
-/// How long kubectl may take to begin.
+/// How long kubectl may take to start forwarding.
 const BEGIN: Duration = Duration::from_secs(30);
-/// The pause before it is started again: its server's pod may just be replaced.
+/// The delay before kubectl is restarted. The server's pod may be in the middle of a replacement.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// A port that is forwarded.
+/// A forwarded local port.
 #[derive(Debug)]
 pub(super) struct Tunnel<'a> {
     hub: &'a Hub,
@@ -32,16 +32,16 @@ impl<'a> Tunnel<'a> {
         Ok(Tunnel { hub, port, running })
     }
 
-    /// Where the status API of a server answers.
+    /// The local address of the server's status API.
     pub(super) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Starts kubectl again, at the same port, whenever it ends.
+    /// Restarts kubectl on the same port whenever it exits.
     pub(super) async fn keep(self) {
         let Tunnel { hub, port, mut running } = self;
         loop {
-            // It says a line for each connection, and would stop if nobody read them.
+            // kubectl prints a line for each connection, and would block if they were not read.
             while let Ok(Some(_)) = running.lines.next_line().await {}
             let _ = running.child.wait().await;
             tracing::warn!("kubectl no longer forwards to a server; starting it again");
@@ -62,14 +62,14 @@ async fn start(hub: &Hub, port: Option<u16>) -> Result<(Running, u16)> {
     let mut lines = BufReader::new(out).lines();
     let first = timeout(BEGIN, lines.next_line()).await;
     let first = first.with_context(|| format!("kubectl did not forward within {} s", BEGIN.as_secs()))??;
-    // What went wrong, kubectl said itself.
+    // kubectl has already printed its own error.
     let Some(port) = first.as_deref().and_then(forwarded) else {
         bail!("kubectl does not forward a port to a server")
     };
     Ok((Running { child, lines }, port))
 }
 
-/// The local port in kubectl's first line.
+/// Parses the local port from the first output line of `kubectl port-forward`.
 fn forwarded(line: &str) -> Option<u16> {
     let (_, rest) = line.split_once("127.0.0.1:")?;
     rest.split_whitespace().next()?.parse().ok()

@@ -1,4 +1,4 @@
-//! The way from a browser to a server: whichever answers, the one that did last first.
+//! Forwards browser requests to the servers, with failover. The server that responded last is tried first.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, REFERRER_POLICY, SET_COOKIE,
@@ -15,16 +15,16 @@ use sealane_runtime::https::{Coming, GetError};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// What a browser gets.
+/// The body of a response to the browser.
 pub(super) type Body = UnsyncBoxBody<Bytes, GetError>;
 
-/// How long a page may take, and each piece of it.
+/// The timeout for a page's headers, and for each chunk.
 const PAGE: Duration = Duration::from_secs(20);
-/// How long a stream of events may be silent: servers say something more often.
+/// How long an event stream may be idle. Servers send more often.
 const EVENTS: Duration = Duration::from_secs(90);
-/// What is passed on of a request.
+/// The request headers that are forwarded.
 const ASKED: [&str; 3] = ["accept", "if-none-match", "last-event-id"];
-/// What is passed back of an answer.
+/// The response headers that are forwarded.
 const TOLD: [&str; 7] = [
     "content-type",
     "cache-control",
@@ -35,11 +35,11 @@ const TOLD: [&str; 7] = [
     "referrer-policy",
 ];
 
-/// The servers of a context.
+/// Forwards UI requests to the servers of a context.
 #[derive(Debug)]
 pub(super) struct Way {
     client: StatusClient,
-    /// The place of the server that answered last.
+    /// The index of the server that responded last.
     last: AtomicUsize,
 }
 
@@ -48,7 +48,7 @@ impl Way {
         Way { client, last: AtomicUsize::new(0) }
     }
 
-    /// Asks one server after the other until one answers.
+    /// Tries one server after another until one responds.
     pub(super) async fn pass(&self, head: &Parts) -> Response<Body> {
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let patience = if head.uri.path() == "/api/v1/events" { EVENTS } else { PAGE };
@@ -58,7 +58,7 @@ impl Way {
         let first = self.last.load(Ordering::Relaxed);
         for (place, server) in servers.iter().enumerate().cycle().skip(first).take(servers.len()) {
             match self.client.pass(server, path, &headers, patience).await {
-                // Another server may have room, or a leader.
+                // Another server may have capacity, or a leader.
                 Ok((head, coming)) if head.status == StatusCode::SERVICE_UNAVAILABLE => {
                     busy = Some((head, coming));
                 }
@@ -89,7 +89,7 @@ fn given(head: &response::Parts, coming: Coming) -> Response<Body> {
         let mut coming = coming?;
         match coming.piece().await {
             Ok(piece) => piece.map(|piece| (Ok(Frame::data(piece)), Some(coming))),
-            // The browser sees that the answer is cut short.
+            // Pass the error on, so that the browser sees a truncated response.
             Err(error) => Some((Err(error), None)),
         }
     });
@@ -99,13 +99,13 @@ fn given(head: &response::Parts, coming: Coming) -> Response<Body> {
     response
 }
 
-/// A sentence in the place of a page.
+/// A one-line plain text response.
 pub(super) fn text(status: StatusCode, message: &str) -> Response<Body> {
     whole(status, "text/plain; charset=utf-8", format!("{}\n", one_line(message.to_owned())))
 }
 
-/// Gives a browser its cookie, and then the pages. A redirect would do, but browsers send no strict cookie where the link stood on
-/// a page of another site.
+/// Sets the session cookie, and refreshes to the pages. An HTTP redirect would not do: browsers send no strict cookie if the
+/// link was on another site's page.
 pub(super) fn entrance(cookie: &str) -> Response<Body> {
     let page = "<!DOCTYPE html><html lang=\"en\"><meta charset=\"utf-8\"><title>Sealane</title>\
                 <meta http-equiv=\"refresh\" content=\"0;url=/ui/\"><a href=\"/ui/\">Show the federation</a></html>";

@@ -1,35 +1,35 @@
-//! From what runs to what is upgraded next. Pure.
+//! Computes the upgrade steps from the running versions. Pure.
 //!
-//! Law: the order is that of docs/kubernetes/upgrade.md. Servers come before agents, for an older server does not understand all
-//! that a newer agent says; and nothing that ends the way back comes before everything else is done.
+//! Invariant: the order is that of docs/kubernetes/upgrade.md. Servers come before agents, because an older server does not
+//! understand everything from a newer agent. The step that prevents a rollback comes last.
 
 use super::version::Version;
 use serde::Serialize;
 
-/// A server, or the agent of a cluster.
+/// The version of a server, or of a cluster's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Runs {
     pub(super) name: String,
-    /// Absent where it does not answer, or is too old to say.
+    /// Absent if it does not respond, or is too old to report it.
     pub(super) version: Option<String>,
-    /// Whether anybody hears it.
+    /// Whether it is reachable.
     pub(super) answers: bool,
 }
 
-/// What is known of a federation.
+/// The running versions of a federation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Federation {
     pub(super) servers: Vec<Runs>,
     pub(super) clusters: Vec<Runs>,
-    /// Which of the clusters are of Kubernetes, by name.
+    /// The names of the Kubernetes clusters among them.
     pub(super) kubernetes: Vec<String>,
-    /// The cluster where the servers run, by its context, if it is none of these: they read objects there.
+    /// The kubeconfig context of the servers' cluster, if it is not a member. The servers read objects there.
     pub(super) home: Option<String>,
-    /// The command version that is in force; 0 where the servers do not say.
+    /// The active command version; 0 if the servers do not report it.
     pub(super) command_version: u32,
 }
 
-/// What is upgraded together.
+/// The components that one step upgrades.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Part {
@@ -40,22 +40,22 @@ pub(super) enum Part {
     CommandVersion,
 }
 
-/// One step, which ends before the next one begins.
+/// One upgrade step, which must finish before the next one starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Step {
     pub(super) upgrade: Part,
-    /// The servers or clusters where it is to be done.
+    /// The servers or clusters to upgrade.
     pub(super) of: Vec<String>,
 }
 
-/// The answer.
+/// The upgrade plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Plan {
-    /// The version of this program, to which everything is upgraded.
+    /// The target version, which is this CLI's version.
     pub(super) to: String,
     pub(super) servers: Vec<Runs>,
     pub(super) clusters: Vec<Runs>,
-    /// In the order that is safe; empty where nothing is left to do.
+    /// The steps in a safe order; empty if nothing is left to do.
     pub(super) steps: Vec<Step>,
     pub(super) warnings: Vec<String>,
 }
@@ -65,13 +65,13 @@ impl Runs {
         self.version.as_ref()?.parse().ok()
     }
 
-    /// Whether it is older than a version. Who answers and can not say which one it is comes from before that question.
+    /// Whether it is older than `version`. A component that responds without a version predates version reporting.
     fn is_before(&self, version: &Version) -> bool {
         self.answers && self.parsed().is_none_or(|own| own < *version)
     }
 }
 
-/// What to upgrade to a version whose servers understand commands up to `understood`.
+/// Plans the upgrade to a version whose servers support commands up to `understood`.
 pub(super) fn plan(federation: Federation, to: &Version, understood: u32) -> Plan {
     let Federation { servers, clusters, kubernetes, home, command_version } = federation;
     let old = |all: &[Runs]| -> Vec<String> {
@@ -81,9 +81,10 @@ pub(super) fn plan(federation: Federation, to: &Version, understood: u32) -> Pla
     let home = home.filter(|_| !old_servers.is_empty());
     let members = old_clusters.iter().filter(|name| kubernetes.contains(name)).cloned();
     let with_crds = home.into_iter().chain(members).collect();
-    // Servers that are too old to say it are upgraded first in any case.
+    // Servers too old to report a command version are upgraded first in any case.
     let behind = if command_version == 0 { !old_servers.is_empty() } else { command_version < understood };
-    // Proxies do not say their version to the servers. Old ones may be left beside a new agent, and go before the way back ends.
+    // Proxies do not report their version to the servers. Old ones may remain next to a new agent, and must be replaced
+    // while a rollback is still possible.
     let with_old_proxies: Vec<String> = if behind {
         clusters.iter().filter(|one| one.answers).map(|one| one.name.clone()).collect()
     } else {
@@ -102,7 +103,7 @@ pub(super) fn plan(federation: Federation, to: &Version, understood: u32) -> Pla
     Plan { to: to.to_string(), servers, clusters, steps, warnings }
 }
 
-/// What makes the plan unsafe or incomplete.
+/// The warnings about what makes the plan unsafe or incomplete.
 fn warnings(servers: &[Runs], clusters: &[Runs], to: &Version) -> Vec<String> {
     let names = |all: &[Runs], is_meant: &dyn Fn(&Runs) -> bool| {
         let names: Vec<&str> = all.iter().filter(|one| is_meant(one)).map(|one| one.name.as_str()).collect();

@@ -1,19 +1,19 @@
-//! Versions of releases, in their order.
+//! Semantic versions and their order.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One, such as `1.2.0` or `1.2.0-rc.1`. The order is that in which they are released.
+/// A version such as `1.2.0` or `1.2.0-rc.1`, ordered as in SemVer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version {
     numbers: [u64; 3],
-    /// A release comes after all that only led to it.
+    /// A final release sorts after all its pre-releases.
     is_final: bool,
-    /// Numbers come before words.
+    /// The pre-release identifiers. Numbers sort before words.
     before: Vec<Result<u64, String>>,
 }
 
-/// A text that names none.
+/// The text is not a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a version has three numbers, as in 1.2.0")]
 pub(super) struct Unreadable;
@@ -22,7 +22,7 @@ impl FromStr for Version {
     type Err = Unreadable;
 
     fn from_str(text: &str) -> Result<Self, Unreadable> {
-        // What follows a plus tells builds apart, and says nothing of their order.
+        // Build metadata after a plus does not affect the order.
         let text = text.split('+').next().unwrap_or_default();
         let (numbers, before) = text.split_once('-').unwrap_or((text, ""));
         let numbers = numbers.split('.').map(str::parse::<u64>).collect::<Result<Vec<_>, _>>();

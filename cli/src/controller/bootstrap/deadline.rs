@@ -1,15 +1,15 @@
-//! How long it may take until a disk is ready.
+//! The timeouts for preparing a disk.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long all but the download may take; then the pod's next start goes on with it.
+/// The timeout for everything but the download. After it, the pod's next start continues.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// How long a backup may take to arrive: that depends on its size and on the bucket.
+/// The timeout for downloading a backup, which depends on its size and the bucket.
 const DOWNLOAD: Duration = Duration::from_secs(1800);
 
-/// The time that is left.
+/// The deadline of the bootstrap.
 #[derive(Debug)]
 pub(super) struct Patience {
     end: Instant,
@@ -20,7 +20,7 @@ impl Patience {
         Patience { end: Instant::now() + PATIENCE }
     }
 
-    /// Does something in the time that is left.
+    /// Runs work within the deadline.
     pub(super) async fn within<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         timeout_at(self.end, work).await.with_context(|| {
             format!(
@@ -30,7 +30,7 @@ impl Patience {
         })?
     }
 
-    /// Downloads something, which takes nothing of that time.
+    /// Runs a download with its own timeout, and extends the deadline by its duration.
     pub(super) async fn besides<T>(&mut self, download: impl Future<Output = Result<T>>) -> Result<T> {
         let begun = Instant::now();
         let arrived = timeout(DOWNLOAD, download).await;

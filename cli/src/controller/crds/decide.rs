@@ -1,18 +1,18 @@
-//! What is to be done about one CRD.
+//! Decides the action for one CRD.
 
 use super::schema_version::Age;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// The labels that the chart `sealane-crds` gives what it installs, in whatever way.
+/// The labels on every CRD that the chart `sealane-crds` installs.
 pub(super) const CHART: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane-crds"), ("app.kubernetes.io/part-of", "sealane")];
 
-/// What counts of a CRD.
+/// The facts about a CRD that the decision needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Crd {
-    /// `None` where its labels can not be read.
+    /// `None` if its version labels are invalid.
     age: Option<Age>,
-    /// Whether this chart installed it.
+    /// Whether this chart installed the CRD.
     ours: bool,
 }
 
@@ -24,31 +24,31 @@ impl Crd {
         Crd { age: Age::of(labels), ours: CHART.iter().all(bears) }
     }
 
-    /// Whether its schema is newer than another one; what nobody can read may be.
+    /// Whether its schema is newer than another. An unknown version counts as newer.
     fn is_newer_than(&self, other: &Crd) -> bool {
         self.age.is_none() || self.age > other.age
     }
 }
 
-/// What the caller wants.
+/// How to treat an existing CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// To have the CRD, whoever installed it.
+    /// Accept another product's CRD.
     Auto,
-    /// To have this one.
+    /// Install the given CRD in any case.
     Always,
 }
 
-/// What is to be done.
+/// The action for a CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// There is none.
+    /// Create the missing CRD.
     Create,
-    /// To put the given one in its place.
+    /// Replace it with the given one.
     Replace,
-    /// Only to write the annotations by which tools leave it alone.
+    /// Write only the annotations that keep tools from pruning it.
     Mark,
-    /// Nothing.
+    /// Leave it unchanged.
     Leave(Foreign),
 }
 
@@ -63,19 +63,19 @@ impl std::fmt::Display for Step {
     }
 }
 
-/// Why a CRD is left alone.
+/// Another product installed the CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("somebody else installed it")]
 pub(super) struct Foreign;
 
-/// Why nothing may be done.
+/// The installed schema is newer than the given one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the schema that is installed is newer, and --always would lower it: set the chart's value `install` to auto or never"
 )]
 pub(super) struct WouldLower;
 
-/// What is to be done about the CRD that is there, if any.
+/// Decides the action, given the existing CRD if there is one.
 pub(super) fn decide(there: Option<&Crd>, given: &Crd, mode: Mode) -> Result<Step, WouldLower> {
     let Some(there) = there else { return Ok(Step::Create) };
     match (there.is_newer_than(given), there.ours, mode) {

@@ -1,4 +1,4 @@
-//! How old a CRD's schema is, by the labels that every release of the Multi-Cluster Services API gives it.
+//! The version of a CRD's schema, from the labels of the Multi-Cluster Services API's releases.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -6,14 +6,14 @@ use std::str::FromStr;
 const RELEASE: &str = "multicluster.x-k8s.io/release-version";
 const REVISION: &str = "multicluster.x-k8s.io/crd-schema-revision";
 
-/// The age of a schema; the greater one is newer. Without labels it is the oldest.
+/// The version of a schema; greater is newer. Without labels it is the oldest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Age {
     release: Release,
     revision: u64,
 }
 
-/// A version such as `v0.5.2` or `v0.6.0-rc.1`, which goes before `v0.6.0`.
+/// A version such as `v0.5.2` or `v0.6.0-rc.1`, which sorts before `v0.6.0`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Release {
     numbers: [u64; 3],
@@ -22,13 +22,13 @@ struct Release {
 }
 
 impl Age {
-    /// By the labels; `None` where they are there and can not be read, so that nobody knows.
+    /// Parses the labels; `None` if they are present but invalid.
     pub(super) fn of(labels: Option<&BTreeMap<String, String>>) -> Option<Self> {
         Some(Age { release: label(labels, RELEASE)?, revision: label(labels, REVISION)? })
     }
 }
 
-/// What a label says; the least value where it is missing.
+/// Parses a label; the minimum value if it is missing.
 fn label<T: FromStr + Default>(labels: Option<&BTreeMap<String, String>>, name: &str) -> Option<T> {
     match labels.and_then(|labels| labels.get(name)) {
         Some(text) => text.parse().ok(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 fn only_one_definition_with_a_name_is_taken() {
     let taken = given("kind: CustomResourceDefinition\nmetadata: {name: a.b}\nspec: {group: b}\n").unwrap();
     assert_eq!((taken.name.as_str(), &taken.whole["spec"]["group"]), ("a.b", &json!("b")));
-    // It is known again, and nothing of others goes with it.
+    // The CRD gets the chart's labels, and no others.
     let labels = json!({"app.kubernetes.io/name": "sealane-crds", "app.kubernetes.io/part-of": "sealane"});
     assert_eq!(taken.whole["metadata"], json!({"name": "a.b", "labels": labels, "annotations": {}}));
     for bad in ["kind: Service", "kind: CustomResourceDefinition\nmetadata: {}", "a: b: c"] {
@@ -26,7 +26,7 @@ fn a_replacement_is_at_a_version_and_keeps_no_conversion_of_others() {
     assert_eq!(replacement(&given, Some("7".to_owned())), expected);
 }
 
-/// An API server that has one definition, if any; a write at another version than it has is refused.
+/// The state of a mock API server with at most one CRD. It refuses writes with another resourceVersion.
 type There = Arc<Mutex<Option<Value>>>;
 
 fn api_server(there: &There) -> Definitions {
@@ -101,7 +101,7 @@ async fn a_definition_is_made_changed_or_left() {
     assert_eq!(found(), (json!("first"), json!("v0.5.0")));
     definitions.install(&text("v0.5.0", "second"), Mode::Auto).await.unwrap();
     assert_eq!(found(), (json!("second"), json!("v0.5.0")));
-    // What is there is newer: it is marked, and its schema stays.
+    // The existing CRD is newer, so it is only annotated.
     definitions.install(&text("v0.4.0", "third"), Mode::Auto).await.unwrap();
     assert_eq!(found(), (json!("second"), json!("v0.4.0")));
     let refused = definitions.install(&text("v0.4.0", "third"), Mode::Always).await.unwrap_err();

@@ -1,8 +1,8 @@
-//! Admissions: objects in the servers' namespace that let clusters join with tokens of their own issuers.
+//! Reconciles Admissions: objects in the servers' namespace that let clusters join with tokens of their own issuers.
 //!
-//! Law: an object that is gone ends the right to join, and nothing else; only `removed: true` removes a cluster. What somebody
-//! did by `sealane cluster add` without an object stays. What is to be done ([`decide`]) is a function of the object and of what
-//! the servers say.
+//! Invariant: deleting an object ends only the permission to join; only `removed: true` removes a cluster. Clusters that
+//! `sealane cluster add` admitted without an object are left alone. The decision is a pure function of the object and the
+//! servers' state.
 
 mod decide;
 
@@ -29,16 +29,16 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// When what was refused is tried again, though its object did not change: something else may have.
+/// The delay before a refused object is retried although it has not changed. Something else may have.
 const AGAIN: Duration = Duration::from_secs(60);
 
-/// The objects, and what was refused lately.
+/// The Admission API, and the recent refusals.
 pub(super) struct Admissions {
     objects: Api<Object>,
     refused: BTreeMap<String, Refused>,
 }
 
-/// What the servers refused.
+/// A refusal by the servers, for one generation of an object.
 struct Refused {
     generation: Option<i64>,
     why: String,
@@ -53,7 +53,7 @@ impl Admissions {
         Admissions { objects, refused: BTreeMap::new() }
     }
 
-    /// Brings the servers, which have this command version, to what the objects say, and the objects' status to what came of it.
+    /// Applies all objects to the servers, which have this command version, and updates each object's status.
     pub(super) async fn follow(&mut self, context: &AdminContext, version: u32) -> Result<()> {
         let Some(all) = self.list().await? else { return Ok(()) };
         let all: Vec<Wanted> = all.into_iter().map(|wanted| wanted.told_by(context.federation())).collect();
@@ -78,7 +78,7 @@ impl Admissions {
         Ok(())
     }
 
-    /// The objects; `None` where the cluster does not know their kind. That says nothing about any of them.
+    /// Lists the objects; `None` if the CRD is missing, which must not count as their deletion.
     async fn list(&self) -> Result<Option<Vec<Wanted>>> {
         let listed = match in_time(self.objects.list(&ListParams::default())).await? {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
@@ -87,7 +87,7 @@ impl Admissions {
         Ok(Some(listed.items.into_iter().filter_map(wanted).collect()))
     }
 
-    /// Does what one object asks for, and says whether anything changed.
+    /// Applies one object, and returns whether anything changed.
     async fn apply(
         &mut self,
         (context, version): (&AdminContext, u32),
@@ -127,7 +127,7 @@ impl Admissions {
         }
     }
 
-    /// Writes the object's status, where it says something else.
+    /// Writes the object's status, if it differs.
     async fn say(
         &self,
         context: &AdminContext,
@@ -154,7 +154,7 @@ impl Admissions {
         let patch = Patch::Merge(json!({ "status": status }));
         let parameters = PatchParams::default();
         match in_time(self.objects.patch_status(&wanted.name, &parameters, &patch)).await? {
-            // Deleted a moment ago.
+            // The object was just deleted.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             patched => {
                 patched
@@ -165,7 +165,7 @@ impl Admissions {
     }
 }
 
-/// What an object says. One that cannot be read is there all the same, and asks for nothing that could be done.
+/// Parses an object. One with an invalid spec still counts as present, but is not applied.
 fn wanted(object: Object) -> Option<Wanted> {
     let mut stored = object.data["spec"].clone();
     // The API server fills in the default subject, also where kubectl dropped a null.
@@ -179,19 +179,19 @@ fn wanted(object: Object) -> Option<Wanted> {
     Some(Wanted { name, generation: object.metadata.generation, spec, conditions, status })
 }
 
-/// What the servers know of a cluster: whether it was added, and whether it is a member.
+/// A cluster's admission on the servers, if any, and whether it is a member.
 fn find<'a>(known: &'a Clusters, name: &str) -> (Option<&'a Added>, bool) {
     let is_member = known.clusters.iter().any(|cluster| cluster.name == name);
     (known.added.iter().find(|added| added.name == name), is_member)
 }
 
-/// What changes when the servers are restored from a backup: the generation of their revisions.
+/// The generation of the servers' revisions, which changes when they are restored from a backup.
 fn epoch(known: &Clusters) -> &str {
     let revision = known.freshness.revision.as_str();
     revision.split_once('.').map_or(revision, |(generation, _)| generation)
 }
 
-/// Whether a status has all that it should; a field without a value may be missing.
+/// Whether a status has all expected fields. A null field may be missing.
 fn says(status: &Value, expected: &Value) -> bool {
     let mut fields = expected.as_object().into_iter().flatten();
     fields.all(|(name, value)| status[name.as_str()] == *value)

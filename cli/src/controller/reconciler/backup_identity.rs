@@ -1,4 +1,4 @@
-//! The identity by which backups are made, in a Secret of its own: a reader's, so that whoever has it can change nothing.
+//! The identity for backups, in its own Secret. It is a reader's, so it can change nothing.
 
 use crate::controller::PodArgs;
 use crate::controller::federation_secret::Record;
@@ -18,7 +18,7 @@ use sealane_trust::svid::Svid;
 use sealane_trust::{CertificateDer, clock, pem};
 use std::collections::BTreeMap;
 
-/// The files of a context, which are the keys of the Secret.
+/// The file names of a context, which are also the Secret's data keys.
 const CONTEXT: &str = "context.json";
 const IDENTITY: &str = "identity.pem";
 const KEY: &str = "identity.key";
@@ -26,8 +26,7 @@ const ROOTS: &str = "roots.pem";
 
 type Content = BTreeMap<String, ByteString>;
 
-/// Writes a new identity where there is none, the one that is there has lived for half of its time, or it is not of this
-/// federation any more.
+/// Writes a new identity if the current one is missing, past half-life, or from another federation.
 pub(super) async fn keep(at: &PodArgs, client: &Client, name: &str) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), at.namespace.as_str());
     let found = in_time(secrets.get_opt(name)).await?;
@@ -51,7 +50,7 @@ fn text(record: &Record, servers: Vec<Reach>) -> Result<Vec<u8>> {
     AdminContext::file_text(&record.federation.to_string(), record.root.trust_domain(), servers)
 }
 
-/// Whether an identity can stay as it is.
+/// Whether the identity needs no renewal.
 fn is_current(data: &Content, context: &[u8], root: &CertificateDer<'static>, now: Millis) -> bool {
     let get = |key: &str| data.get(key).map(|value| value.0.as_slice());
     let certificates = |key: &str| get(key).and_then(|text| pem::certificates(text).ok()).unwrap_or_default();
@@ -61,7 +60,7 @@ fn is_current(data: &Content, context: &[u8], root: &CertificateDer<'static>, no
         && svid.is_some_and(|svid| now < svid.half_life())
 }
 
-/// A new identity with everything that goes with it.
+/// Issues a new identity, with all files of its context.
 fn make(record: &Record, context: Vec<u8>) -> Result<Content> {
     let validity = Validity::starting(clock::now(), pki::ADMIN_VALIDITY);
     let issuer = record.root.intermediate(PrivateKey::generate()?, "Sealane readers", validity)?;

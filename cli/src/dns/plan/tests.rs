@@ -12,7 +12,7 @@ fn map(key: &str, value: &str) -> ConfigMap {
     }
 }
 
-/// A cluster of kubeadm with this CoreDNS, and the agents in it.
+/// A kubeadm cluster with this CoreDNS version and with agents installed.
 fn kubeadm(version: [u32; 3]) -> Found {
     Found {
         distribution: Distribution::Kubeadm,
@@ -49,7 +49,7 @@ fn gke(cloud_dns: Option<bool>) -> Found {
     }
 }
 
-/// What the cluster is once a plan is carried out.
+/// The cluster's state after a plan is applied.
 fn after(mut found: Found, plan: &Plan) -> Found {
     for change in &plan.changes {
         match change {
@@ -81,7 +81,7 @@ fn after(mut found: Found, plan: &Plan) -> Found {
     found
 }
 
-/// Applies, once more, and takes everything out again; the first plan.
+/// Applies twice, then undoes. Returns the first plan.
 fn round(found: &Found) -> Plan {
     let plan = apply(found, None).unwrap();
     let applied = after(found.clone(), &plan);
@@ -92,7 +92,7 @@ fn round(found: &Found) -> Plan {
     plan
 }
 
-/// The changes, by what they are about.
+/// The targets of the changes.
 fn about(plan: &Plan) -> Vec<&str> {
     let about = |change: &Change| match change {
         Change::ConfigMap(write) => write.name,
@@ -127,7 +127,7 @@ fn a_method_that_the_server_can_not_do_is_refused() {
 #[test]
 fn a_provider_that_writes_the_corefile_gets_the_block_beside_it() {
     assert_eq!(about(&round(&aks())), ["coredns-custom"]);
-    // k3s has no such ConfigMap until somebody makes it; it goes again.
+    // On k3s this ConfigMap does not exist at first, and undo deletes it again.
     let plan = round(&Found { custom: None, ..aks() });
     let Change::ConfigMap(write) = &plan.changes[0] else { panic!("{plan:?}") };
     assert_eq!((write.key, &write.version), ("sealane.server", &None));
@@ -150,7 +150,7 @@ fn what_eks_writes_anew_is_set_where_eks_reads_it() {
     found.corefile.as_mut().unwrap().of_eks = true;
     let plan = round(&found);
     assert!(plan.by_hand[0].text.starts_with(COREFILE), "{plan:?}");
-    // Nodes of Auto Mode, with and without a CoreDNS for other nodes.
+    // EKS Auto Mode nodes, with and without a CoreDNS Deployment for other nodes.
     found.auto_mode = true;
     assert_eq!(apply(&found, None).unwrap().by_hand.len(), 2);
     let plan = apply(&Found { coredns: None, ..found }, None).unwrap();

@@ -1,14 +1,15 @@
-//! What kubectl says on standard error while a command runs in a pod: passed on at once, but for lines of kubectl's own.
+//! Filters kubectl's standard error while a command runs in a pod. Everything is forwarded at once, except kubectl's own
+//! lines.
 
 use std::io::{ErrorKind, Read, Write};
 
-/// How the lines begin that are kubectl's own.
+/// The prefixes of kubectl's own lines.
 const OWN: [&[u8]; 3] =
     [b"command terminated with exit code", b"Error from server (NotFound)", b"error: context "];
-/// How much of such a line is kept back at most.
+/// The maximum length of such a line that is buffered.
 const LONGEST: usize = 4096;
 
-/// Passes text on until it ends, and says `instead` of each line of kubectl's own; nothing for `None`.
+/// Forwards text until EOF. Each of kubectl's own lines is replaced by the result of `rewrite`, or dropped for `None`.
 pub(super) fn retell(mut said: impl Read, mut to: impl Write, instead: impl Fn(&str) -> Option<String>) {
     let (mut line, mut is_begun, mut bytes) = (Vec::new(), false, [0; LONGEST]);
     loop {
@@ -31,7 +32,7 @@ pub(super) fn retell(mut said: impl Read, mut to: impl Write, instead: impl Fn(&
             } else {
                 std::mem::take(&mut line)
             };
-            // Whoever closed standard error does not want to know.
+            // Ignore a closed standard error.
             let _ = to.write_all(&text);
             line.clear();
             is_begun = !is_whole;
@@ -48,7 +49,7 @@ fn begins_as_own(line: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    /// Text that comes in these pieces.
+    /// A reader that returns these chunks.
     struct Pieces(Vec<&'static str>);
 
     impl Read for Pieces {

@@ -1,4 +1,4 @@
-//! Who is let in from this cluster's proxies.
+//! Authenticates this cluster's proxies at the agent's TLS listener.
 
 use super::Ca;
 use sealane_runtime::acceptor::revocation::Revocations;
@@ -7,10 +7,10 @@ use sealane_trust::verify::{Expiry, RENEW_GRACE};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A handshake that began under former roots is over by then.
+/// Any handshake that began under the previous roots has ended after this time.
 const HANDSHAKES: Duration = Duration::from_secs(6);
 
-/// Lets in who has a certificate of this cluster. One that has expired gets them as far as its renewal. Clones share it.
+/// Accepts peers with a certificate of this cluster. An expired certificate is good only for renewal. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Gate {
     policy: Arc<FederationPeers>,
@@ -18,32 +18,32 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// By the roots that the authority has now.
+    /// Trusts the CA's current roots.
     #[must_use]
     pub fn of(ca: &Ca) -> Self {
         let policy = FederationPeers::matching(ca.bundle(), |_| true).with_expiry(Expiry::Grace(RENEW_GRACE));
         Gate { policy: Arc::new(policy), revocations: Revocations::none() }
     }
 
-    /// Whose certificates are accepted.
+    /// The policy that verifies client certificates.
     #[must_use]
     pub fn policy(&self) -> Arc<FederationPeers> {
         self.policy.clone()
     }
 
-    /// Whose connections end.
+    /// The revocations that close existing connections.
     #[must_use]
     pub fn revocations(&self) -> Revocations {
         self.revocations.clone()
     }
 
-    /// New connections are judged by the roots that the authority has now.
+    /// Verifies new connections against the CA's current roots.
     pub(crate) fn follow(&self, ca: &Ca) {
-        // It is of the same trust domain.
+        // The trust domain is unchanged, so this cannot fail.
         self.policy.replace(ca.bundle());
     }
 
-    /// Ends the connections of all who showed a certificate: whoever has a stolen root could go on to renew one.
+    /// Closes all authenticated connections: a holder of a stolen root could otherwise keep renewing over one.
     pub(crate) async fn clear(&self) {
         self.revocations.set(|_| true);
         tokio::time::sleep(HANDSHAKES).await;

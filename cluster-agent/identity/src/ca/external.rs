@@ -1,7 +1,6 @@
-//! A root that the cluster's owner gives the agent: an authority of their own, in the form in which cert-manager writes one into a
-//! Secret.
+//! An external CA that the cluster's owner provides, in the format that cert-manager writes into a Secret.
 //!
-//! Only the first certificate of the file counts. Whatever is above it may have signed the authority of another cluster too.
+//! Only the first certificate of the file is trusted. Its issuers may also have signed another cluster's CA.
 
 use super::{CaError, leaf};
 use sealane_core::identity::SpiffeId;
@@ -18,55 +17,54 @@ use std::time::Duration;
 
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
-/// The largest file.
 const MAX_FILE: u64 = 256 * 1024;
-/// How long the certificate lasts by which an authority is tried.
+/// Lifetime of the test certificate that validates the CA.
 const TRIAL: Duration = Duration::from_secs(60);
 
-/// A given root can not be used.
+/// The external CA is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum GivenError {
-    /// A file can not be read.
+    /// A file of the external CA cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The certificates are damaged.
+    /// The external CA's certificates are not valid PEM.
     #[error("{}: {_1}", .0.display())]
     Certificate(PathBuf, PemError),
-    /// The key is none that we use.
+    /// The key type is unsupported.
     #[error("{}: {_1}. Let it be made with the algorithm ECDSA and the size 256", .0.display())]
     Key(PathBuf, KeyError),
-    /// It is no authority, or the key is not its own.
+    /// The certificate is not a CA, or the key does not match.
     #[error(
         "{}: {_1}. Its first certificate must be an authority (isCA) with the URI spiffe://{_2} and no other one",
         .0.display()
     )]
     Authority(PathBuf, Box<IssueError>, TrustDomain),
-    /// It is another cluster's.
+    /// The CA belongs to another cluster.
     #[error("{} is for the trust domain {_1}, but that of this cluster is {_2}", .0.display())]
     Foreign(PathBuf, TrustDomain, TrustDomain),
-    /// It may not sign.
+    /// The certificate is not allowed to sign.
     #[error("{}: {_1}", .0.display())]
     Bundle(PathBuf, BundleError),
-    /// What it signs is refused.
+    /// Certificates that the CA signs fail verification.
     #[error("{}: what this authority signs for the cluster's proxies is not valid: {_1}", .0.display())]
     Useless(PathBuf, Box<VerifyError>),
 }
 
-/// Where it is given.
+/// The directory that holds the external CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Given(PathBuf);
 
 impl Given {
-    /// A directory with `tls.crt` and `tls.key`.
+    /// Uses the external CA in a directory that holds `tls.crt` and `tls.key`.
     #[must_use]
     pub fn in_directory(path: &Path) -> Self {
         Given(path.to_owned())
     }
 
-    /// The authority that is there now, unless it is the one that is known.
+    /// Reads the CA. Returns `None` if its certificate equals `known`.
     ///
     /// # Errors
-    /// When there is none, or it can not be used for the cluster's proxies.
+    /// Fails if the CA is missing or cannot sign for the cluster's proxies.
     pub fn read(
         &self,
         domain: &TrustDomain,
@@ -90,8 +88,8 @@ impl Given {
     }
 }
 
-/// The authority, if a proxy of another cluster would take what it signs: it may have constraints that forbid it, or a name
-/// that can not be written once more.
+/// Checks that a proxy of another cluster would accept what this CA signs. Name constraints may forbid it, or the CA's
+/// subject may not be reproducible.
 fn tried(authority: &Authority, path: PathBuf) -> Result<Authority, GivenError> {
     let domain = authority.trust_domain();
     let refused = |e| GivenError::Authority(path.clone(), Box::new(e), domain.clone());

@@ -1,5 +1,5 @@
-//! The roots of a cluster as they are kept: the one that signs, and what is left of the one before it. Each change makes a new
-//! value, which is kept before it counts.
+//! The stored roots of a cluster: the signing root and the remains of the previous one. Each change yields a new value,
+//! which is persisted before it takes effect.
 
 use super::CaError;
 use super::rotation_plan::Rest;
@@ -14,57 +14,57 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use zeroize::{Zeroize, Zeroizing};
 
-/// How long a root lasts that the agent makes.
+/// Lifetime of a root that the agent generates.
 const ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The number of the published roots where nothing states one: 0647be0 made such.
+/// The bundle sequence number of a root that carries none, as version 0647be0 created them.
 const FIRST: u64 = 1;
-/// How long certificates last at most, where nobody has noted for how long they were issued.
+/// The certificate lifetime to assume when none was recorded.
 const LONGEST: Duration = Duration::from_secs(86_400);
 
-/// The roots.
+/// The signing root and the rotation state.
 #[derive(Debug, Clone)]
 pub struct Roots {
     pub(super) authority: Authority,
-    /// Counts the changes, so that replicas notice them.
+    /// Incremented on every change of the roots, so that other replicas notice it.
     edition: u64,
-    /// The number of the published roots: higher with every change of them.
+    /// The bundle sequence number. It grows with every change of the published roots.
     sequence: u64,
-    /// For how long certificates were issued at most.
+    /// The longest lifetime of any issued certificate.
     life: Duration,
     pub(super) former: Option<Former>,
-    /// The last request that was fulfilled.
+    /// The last completed rotation request.
     done: Option<Done>,
 }
 
-/// What is left of the root that signed before.
+/// The root that signed before the last rotation.
 #[derive(Debug, Clone)]
 pub(super) struct Former {
     certificate: CertificateDer<'static>,
-    /// Its word for the present root; `None` where its own time was over.
+    /// The current root, cross-signed by this one; `None` if this one had expired.
     pub(super) word: Option<CertificateDer<'static>>,
-    /// What its agent's tokens bear.
+    /// The seal on tokens created under this root.
     seal: Seal,
     rest: Rest,
 }
 
-/// A request for another root, as a command leaves it to the agent.
+/// A rotation request that the command stores for the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Which request it is.
+    /// The request ID.
     pub id: String,
-    /// Whether nothing that was before is trusted any more.
+    /// Whether to distrust all earlier roots immediately.
     pub now: bool,
 }
 
-/// A request that was fulfilled.
+/// A completed rotation request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
-    /// Which one.
+    /// The request ID.
     pub id: String,
-    /// Whether nothing that was before is trusted any more. Older versions did not note it.
+    /// Whether all earlier roots were distrusted. Absent in files of older versions.
     #[serde(default)]
     pub now: bool,
-    /// What its author should know, in sentences.
+    /// Messages for the requester.
     pub said: Vec<String>,
 }
 
@@ -85,55 +85,55 @@ struct FormerFile {
     certificate: String,
     word: Option<String>,
     seal: String,
-    /// Until when it is published at least.
+    /// The root stays published at least until this time.
     until_ms: u64,
     withdrawn_ms: Option<u64>,
 }
 
 impl Roots {
-    /// A new root. The store refuses roots whose number is not higher than that of the former ones, and nothing may be left here
-    /// by which to know that: the time is always higher.
+    /// Generates a root. The servers reject a bundle whose sequence number does not increase, and the last number may be
+    /// lost locally, so the current time is used.
     pub(super) fn make(domain: &TrustDomain) -> Result<Self, IssueError> {
         let sequence = clock::now().0;
         Ok(Roots { sequence, life: Duration::ZERO, ..Roots::of(own_root(domain, sequence)?) })
     }
 
-    /// A root that somebody gives the cluster, as its first one.
+    /// Adopts an external CA as the cluster's first root.
     pub(super) fn given(authority: Authority) -> Self {
         Roots { sequence: clock::now().0, life: Duration::ZERO, ..Roots::of(authority) }
     }
 
-    /// A root of which nothing else is kept.
+    /// Wraps a root that has no other stored state.
     pub(super) fn of(authority: Authority) -> Self {
         let sequence = authority.sequence().unwrap_or(FIRST);
         Roots { authority, edition: 0, sequence, life: LONGEST, former: None, done: None }
     }
 
-    /// Counts the changes.
+    /// The version of the roots, incremented on every change.
     #[must_use]
     pub fn edition(&self) -> u64 {
         self.edition
     }
 
-    /// The number of the published roots.
+    /// The bundle sequence number.
     #[must_use]
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// For how long certificates were issued at most.
+    /// The longest lifetime of any issued certificate.
     #[must_use]
     pub fn life(&self) -> Duration {
         self.life
     }
 
-    /// When the present root ends.
+    /// When the current root expires.
     #[must_use]
     pub fn end(&self) -> Millis {
         self.authority.not_after()
     }
 
-    /// Whether the certificate of the only root says all that is to be kept of it.
+    /// Whether the only root's certificate holds all the state that must be stored.
     pub(crate) fn says_all(&self) -> bool {
         self.authority.sequence() == Some(self.sequence)
     }
@@ -144,31 +144,32 @@ impl Roots {
         self.authority.trust_domain()
     }
 
-    /// The certificate of the root that signs.
+    /// The certificate of the signing root.
     #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.authority.chain()[0]
     }
 
-    /// What is left of the former root.
+    /// The state of the previous root.
     #[must_use]
     pub fn rest(&self) -> Option<Rest> {
         self.former.as_ref().map(|former| former.rest)
     }
 
-    /// The last request that was fulfilled.
+    /// The last completed rotation request.
     #[must_use]
     pub fn done(&self) -> Option<&Done> {
         self.done.as_ref()
     }
 
-    /// The roots that others verify this cluster's proxies to.
+    /// The roots with which other clusters verify this cluster's proxies.
     pub(super) fn published(&self) -> Vec<CertificateDer<'static>> {
         let former = self.former.as_ref().filter(|former| matches!(former.rest, Rest::Trusted(_)));
         self.with(former)
     }
 
-    /// The roots that the agent verifies its proxies to: with an expired certificate they may come for a new one.
+    /// The roots with which the agent verifies its proxies. Includes a withdrawn root, since proxies may renew an expired
+    /// certificate.
     pub(super) fn members(&self) -> Vec<CertificateDer<'static>> {
         self.with(self.former.as_ref())
     }
@@ -178,7 +179,7 @@ impl Roots {
         std::iter::once(present).chain(former.map(|former| former.certificate.clone())).collect()
     }
 
-    /// The seal that tokens bear which are made now: the former one for as long as some replica may not know the next.
+    /// The seal for new tokens. Uses the previous seal while a replica may not know the new one.
     pub(super) fn seal(&self) -> Seal {
         match &self.former {
             Some(Former { seal, rest: Rest::Trusted(_), .. }) => seal.clone(),
@@ -186,7 +187,7 @@ impl Roots {
         }
     }
 
-    /// The seals of tokens that are taken.
+    /// The seals of acceptable tokens.
     pub(super) fn seals(&self) -> impl Iterator<Item = Seal> {
         let former = self.former.as_ref().map(|former| former.seal.clone());
         std::iter::once(Seal::of_key(&self.authority.key().to_pem())).chain(former)
@@ -196,17 +197,17 @@ impl Roots {
         Roots { edition: self.edition + 1, ..self.clone() }
     }
 
-    /// Notes for how long certificates are issued from now on; `None` where that is noted, or was longer.
+    /// Records a longer certificate lifetime; `None` if the recorded one is at least as long.
     #[must_use]
     pub fn lasting(&self, life: Duration) -> Option<Self> {
         (life > self.life).then(|| Roots { life, ..self.changed() })
     }
 
-    /// Another root signs from now on, which is made unless it is given, and its certificates last so long. `lag` is how long a
-    /// replica may take to learn of it.
+    /// Rotates to a new root, generated unless an external CA is passed, whose certificates last `svid_ttl`. `lag` is how
+    /// long a replica may take to see the change.
     ///
     /// # Errors
-    /// When it can not be made.
+    /// Fails if the root cannot be generated or cross-signed.
     pub fn replaced(
         &self,
         given: Option<Authority>,
@@ -217,7 +218,7 @@ impl Roots {
         let sequence = self.next_sequence(now);
         let authority = self.next_authority(given, sequence)?;
         let word = match self.authority.vouch_for(&authority) {
-            // Nothing that it signed is valid any more.
+            // Everything that the previous root signed has expired.
             Err(IssueError::IssuerExpired) => None,
             word => Some(word?),
         };
@@ -230,10 +231,10 @@ impl Roots {
         Ok(Roots { authority, sequence, life, former: Some(former), ..self.changed() })
     }
 
-    /// The same, and nothing that was before is trusted.
+    /// Rotates to a new root and distrusts all earlier ones.
     ///
     /// # Errors
-    /// When it can not be made.
+    /// Fails if the root cannot be generated.
     pub fn dropped(&self, given: Option<Authority>, now: Millis, life: Duration) -> Result<Self, CaError> {
         let sequence = self.next_sequence(now);
         let authority = self.next_authority(given, sequence)?;
@@ -247,32 +248,32 @@ impl Roots {
         }
     }
 
-    /// The present root stays, and nothing else is trusted.
+    /// Keeps the current root and distrusts the previous one.
     #[must_use]
     pub fn alone(&self, now: Millis) -> Self {
         Roots { sequence: self.next_sequence(now), former: None, ..self.changed() }
     }
 
-    /// The former root is not published any more.
+    /// Removes the previous root from the published bundle.
     #[must_use]
     pub fn withdrawn(&self, now: Millis) -> Self {
         let former = self.former.clone().map(|former| Former { rest: Rest::Withdrawn(now), ..former });
         Roots { sequence: self.next_sequence(now), former, ..self.changed() }
     }
 
-    /// Nothing is left of the former root.
+    /// Deletes the previous root.
     #[must_use]
     pub fn forgotten(&self) -> Self {
         Roots { former: None, ..self.changed() }
     }
 
-    /// The same, with a request that was fulfilled.
+    /// Records a completed rotation request.
     #[must_use]
     pub fn answering(self, request: Request, said: Vec<String>) -> Self {
         Roots { done: Some(Done { id: request.id, now: request.now, said }), ..self }
     }
 
-    /// The same as a change of its own.
+    /// The same roots with the next edition number.
     #[must_use]
     pub fn renumbered(&self) -> Self {
         self.changed()
@@ -282,12 +283,12 @@ impl Roots {
         now.0.max(self.sequence + 1)
     }
 
-    /// The root that signs, as certificate and key in PEM: all that older versions know.
+    /// The signing root's certificate and key in PEM, the only format that older versions read.
     pub(crate) fn pair(&self) -> (String, Zeroizing<String>) {
         (self.authority.chain_pem(), self.authority.key().to_pem())
     }
 
-    /// As they are kept, with the key.
+    /// Serializes the stored form, including the key.
     pub(crate) fn to_json(&self) -> Zeroizing<Vec<u8>> {
         let certificate = |der: &CertificateDer<'static>| pem::encode_certificates(std::slice::from_ref(der));
         let former = self.former.as_ref().map(|former| {
@@ -313,16 +314,16 @@ impl Roots {
             former,
             done: self.done.clone(),
         };
-        // Strings and numbers: nothing in it can not be written.
+        // Serializing strings and numbers cannot fail.
         let text = Zeroizing::new(serde_json::to_vec_pretty(&file).unwrap_or_default());
         file.key.zeroize();
         text
     }
 
-    /// What was kept.
+    /// Parses the stored form.
     ///
     /// # Errors
-    /// When it is damaged.
+    /// Fails if the data is corrupt.
     pub(crate) fn from_json(text: &[u8]) -> Result<Self, CaError> {
         let damaged = |why: &dyn std::fmt::Display| CaError::Kept(why.to_string());
         let mut file: RootsFile = serde_json::from_slice(text).map_err(|e| damaged(&e))?;

@@ -1,9 +1,9 @@
-//! What happens next to the roots of a cluster. Pure.
+//! The state machine of root rotation. Pure.
 //!
-//! Law: whoever trusts the cluster by any root that it published can verify every certificate of its proxies that is valid. The
-//! new root signs at once, and what it signs is shown with the former root's word for it. So nobody has to learn of the new
-//! one first, and a cluster that was away finds nothing changed. The former root leaves the published ones once all that it
-//! signed has expired and every cluster with a live lease has the new one. Its word is shown for as long after that as an expired
+//! Invariant: a peer that trusts any root the cluster published can verify every valid certificate of its proxies. The new
+//! root signs immediately, and its chains include a cross-signature by the previous root. So no peer needs the new root
+//! first, and a disconnected cluster keeps working. The previous root leaves the bundle once all it signed has expired and
+//! every cluster with a live lease has the new one. The cross-signature stays in chains for as long as an expired
 //! certificate can be renewed.
 
 use sealane_agent_model::timestamp::rfc3339;
@@ -13,84 +13,83 @@ use sealane_trust::verify::RENEW_GRACE;
 use std::fmt;
 use std::time::Duration;
 
-/// Who does not have the published roots of this cluster yet, as a server said.
+/// A server's report of which clusters lack this cluster's published roots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holders {
-    /// The number of these roots.
+    /// The sequence number of the bundle.
     pub sequence: u64,
-    /// The clusters with a live lease that do not have them.
+    /// The clusters with a live lease that do not have it.
     pub missing: Vec<String>,
 }
 
-/// How many names are listed.
 const MOST: usize = 50;
 
-/// What is left of the root that signed before the present one.
+/// The state of the previous root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rest {
-    /// It is published beside the present one; what it signed has expired at this time.
+    /// Published beside the current root. Its last certificate expires at this time.
     Trusted(Millis),
-    /// It is not published any more, since this time.
+    /// Removed from the bundle at this time.
     Withdrawn(Millis),
 }
 
-/// What somebody asks for.
+/// The kind of rotation requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wish {
-    /// Another root.
+    /// Rotate, and keep trusting the previous root for a while.
     Another,
-    /// Another root, and no trust in what was before it.
+    /// Rotate, and distrust all earlier roots.
     Now,
 }
 
-/// All that the decision depends on.
+/// The inputs that determine the next root rotation step.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts<'a> {
-    /// The time.
+    /// The current time.
     pub now: Millis,
-    /// The number of the published roots.
+    /// The bundle sequence number.
     pub sequence: u64,
-    /// What is left of the former root.
+    /// The state of the previous root.
     pub rest: Option<Rest>,
-    /// When the present root ends.
+    /// When the current root expires.
     pub end: Millis,
-    /// How long its certificates last.
+    /// The lifetime of issued certificates.
     pub life: Duration,
-    /// What is asked for.
+    /// The pending request.
     pub wish: Option<Wish>,
-    /// Whether the cluster's owner gives it another root than the present one.
+    /// Whether the external CA differs from the current root.
     pub is_offered: bool,
-    /// Who does not have the published roots yet; `None` where no server has said so.
+    /// The clusters that lack the published roots; `None` until a server reports them.
     pub holders: Option<&'a Holders>,
 }
 
-/// What to do.
+/// The next step of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing.
+    /// Nothing to do.
     Rest,
-    /// Nothing yet.
+    /// The rotation is blocked.
     Wait(Awaited),
-    /// Another root signs from now on.
+    /// Start signing with a new root.
     Replace,
-    /// The same, and nothing else is trusted.
+    /// Start signing with a new root, and distrust all others.
     Drop,
-    /// The wish is being fulfilled already.
+    /// The requested rotation is already in progress.
     GoOn,
-    /// The former root is not published any more.
+    /// Remove the previous root from the bundle.
     Withdraw,
-    /// Nothing is left of the former root.
+    /// Delete the previous root.
     Forget,
 }
 
-/// What a step waits for.
+/// The condition that blocks the next root rotation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Awaited {
-    /// What the former root signed expires at this time.
+    /// The previous root's last certificate, which expires at this time.
     Expiry(Millis),
-    /// These clusters do not have the present root yet.
+    /// The listed clusters do not have the current root yet.
     Clusters(Vec<String>),
-    /// No server has said which clusters have it.
+    /// No server has reported which clusters have the current root.
     Servers,
 }
 
@@ -108,7 +107,7 @@ impl fmt::Display for Awaited {
     }
 }
 
-/// Names as people can read them: the first ones, and how many more there are.
+/// Joins the first names and appends how many more there are.
 #[must_use]
 pub fn listed(names: &[String]) -> String {
     let said = names.iter().take(MOST).map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -118,13 +117,13 @@ pub fn listed(names: &[String]) -> String {
     }
 }
 
-/// Decides.
+/// Decides the next rotation step.
 #[must_use]
 pub fn next(facts: &Facts<'_>) -> Step {
     let is_wanted = facts.wish.is_some() || facts.is_offered;
     match (facts.wish, facts.rest) {
         (Some(Wish::Now), _) => Step::Drop,
-        // A root that is about to end is worse than a cluster that knows only the one before it.
+        // An expiring root is worse than a cluster that knows only the previous one.
         _ if is_wanted && facts.end <= facts.now.plus(clock::millis(facts.life)) => Step::Replace,
         (Some(Wish::Another), Some(Rest::Trusted(_))) => Step::GoOn,
         (None, Some(Rest::Trusted(until))) if facts.now < until => Step::Wait(Awaited::Expiry(until)),
@@ -138,7 +137,7 @@ pub fn next(facts: &Facts<'_>) -> Step {
 }
 
 impl Facts<'_> {
-    /// Who has to be waited for, so that everybody who lives has the published roots.
+    /// What to wait for until all live clusters have the published roots.
     fn awaited(&self) -> Option<Awaited> {
         match self.holders.filter(|holders| holders.sequence == self.sequence) {
             None => Some(Awaited::Servers),

@@ -1,7 +1,7 @@
-//! What shows that a token was made by an agent of this cluster, before anybody is asked about it.
+//! The seal of workload tokens: an HMAC that proves, without a lookup, that an agent of this cluster created a token.
 //!
-//! It decides nothing: a token whose seal is right may be used up, expired or unknown. But whoever may dial the agent may send
-//! it tokens, and each that is looked up in a Secret costs the API server a request; an invented one costs nothing.
+//! It is only a filter: a correctly sealed token may still be used, expired or unknown. Any client can send tokens, and each
+//! lookup in a Secret costs an API request. With the seal, a forged token costs none.
 
 use data_encoding::HEXLOWER;
 use std::fmt;
@@ -11,7 +11,7 @@ const PURPOSE: &[u8] = b"sealane workload token";
 const NONCE: usize = 32;
 const TAG: usize = 32;
 
-/// A key that every replica has, because it is made from that of the cluster's root.
+/// The HMAC key. It is derived from the root's key, so every replica has it.
 #[derive(Clone)]
 pub(crate) struct Seal(Zeroizing<[u8; 32]>);
 
@@ -22,23 +22,23 @@ impl fmt::Debug for Seal {
 }
 
 impl Seal {
-    /// That of a root, by its key in PEM.
+    /// Derives the seal key from a root's key in PEM.
     pub(crate) fn of_key(key: &str) -> Self {
         Seal(Zeroizing::new(sealane_trust::hmac_sha256(key.as_bytes(), PURPOSE)))
     }
 
-    /// As text, to be kept where the root's key is.
+    /// Encodes the key for storage beside the root's key.
     pub(crate) fn to_text(&self) -> String {
         HEXLOWER.encode(self.0.as_slice())
     }
 
-    /// What was kept.
+    /// Decodes a stored key.
     pub(crate) fn from_text(text: &str) -> Option<Self> {
         let key: [u8; TAG] = HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()?;
         Some(Seal(Zeroizing::new(key)))
     }
 
-    /// The secret of a token: random bytes, and that they are ours.
+    /// A token's secret: the nonce followed by its HMAC.
     pub(crate) fn secret(&self, nonce: [u8; NONCE]) -> Vec<u8> {
         [nonce, sealane_trust::hmac_sha256(self.0.as_slice(), &nonce)].concat()
     }

@@ -1,4 +1,4 @@
-//! The agent's certificates as `/status` shows them, and what is said of the one towards the store once it has expired. Pure.
+//! The agent's certificates in `/status`, and the messages for an expired federation certificate. Pure.
 
 use crate::enroll::START_WITH_IT;
 use sealane_agent_model::timestamp::rfc3339;
@@ -8,20 +8,20 @@ use sealane_trust::svid::Svid;
 use sealane_trust::verify::last_renewal;
 use serde::Serialize;
 
-/// One certificate.
+/// One of the agent's certificates, as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct CertificateReport {
-    /// Who it speaks for.
+    /// The certificate's SPIFFE ID.
     pub spiffe_id: String,
-    /// When it ends.
+    /// When the certificate expires.
     pub not_after: String,
-    /// The same, for metrics.
+    /// The expiry time, for metrics.
     #[serde(skip)]
     pub end: Millis,
 }
 
 impl CertificateReport {
-    /// Describes a certificate.
+    /// Builds the status report of an SVID.
     #[must_use]
     pub fn of(svid: &Svid) -> Self {
         let (spiffe_id, end) = (svid.spiffe_id.to_string(), svid.not_after);
@@ -29,37 +29,37 @@ impl CertificateReport {
     }
 }
 
-/// Whether the store takes the agent's certificate.
+/// Whether the servers accept the agent's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Standing {
-    /// As far as the agent knows.
+    /// Valid as far as the agent knows.
     #[default]
     Valid,
-    /// It has expired, and the agent gets another one by itself: when.
+    /// Expired, and the agent will replace it automatically. The text says when.
     Expired(String),
-    /// It has expired, and a person must help: how.
+    /// Expired, and an operator must act. The text says how.
     Over(String),
 }
 
-/// By what an agent whose certificate has expired can come back.
+/// How an agent with an expired certificate can rejoin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WayBack {
-    /// By the tokens of the cluster's own issuer, whenever it likes.
+    /// With a token from the cluster's own issuer, at any time.
     Issuer {
-        /// Why the last one did not help, where the next one may not either.
+        /// Why the last token failed, if the next one may fail too.
         problem: Option<String>,
     },
-    /// By a join token that a person makes.
+    /// With a join token that an operator creates.
     Token {
-        /// What the person does with it; `None` where the agent does not look for one.
+        /// Where to put the token; `None` if the agent does not watch for one.
         advice: Option<String>,
-        /// Why the token that is there does not help.
+        /// Why the current token is unusable.
         problem: Option<String>,
     },
 }
 
 impl Standing {
-    /// As of now, by the certificate's end.
+    /// The state at `now` of a certificate that expires at `end`.
     #[must_use]
     pub fn of(cluster: &ClusterName, end: Millis, now: Millis, way: &WayBack) -> Self {
         if now <= end {
@@ -90,7 +90,7 @@ impl Standing {
         }
     }
 
-    /// What is to say of it; `None` while it is valid.
+    /// The message for the operator; `None` while the certificate is valid.
     #[must_use]
     pub fn said(&self) -> Option<&str> {
         match self {

@@ -1,4 +1,5 @@
-//! What a cluster joins by: a single-use join token, or a token of its own issuer, as the kubelet projects it into a pod.
+//! The credential with which a cluster joins: a single-use join token, or a projected ServiceAccount token from its own
+//! issuer.
 
 use super::EnrollError;
 use sealane_core::identity::FederationId;
@@ -12,34 +13,34 @@ use sealane_trust::join_token::JoinToken;
 use sealane_trust::oidc;
 use std::path::PathBuf;
 
-/// What a cluster joins by.
+/// The credential with which a cluster joins.
 #[derive(Debug, Clone)]
 pub enum Ticket {
-    /// A single-use token that was handed over.
+    /// A single-use join token.
     Token(JoinToken),
-    /// Tokens of the cluster's own issuer.
+    /// Projected ServiceAccount tokens from the cluster's own issuer.
     Projected(Projected),
 }
 
-/// By tokens of the cluster's own issuer: what `sealane cluster add` printed, and where the tokens come from.
+/// The settings for joining with projected tokens: the values that `sealane cluster add` printed, and the token file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Projected {
-    /// The file that always holds a token that has not run out.
+    /// The file that always holds an unexpired token.
     pub file: PathBuf,
-    /// The name by which the cluster was added.
+    /// The cluster name that was given to `sealane cluster add`.
     pub cluster: ClusterName,
-    /// The federation.
+    /// The id of the federation to join.
     pub federation: FederationId,
-    /// The root that its servers must prove to descend from.
+    /// The hash of the root to which the servers' certificates must chain.
     pub root: RootHash,
-    /// Where they listen, as HOST:PORT.
+    /// The servers' addresses, as HOST:PORT.
     pub servers: Vec<String>,
-    /// Which Kubernetes cluster this is.
+    /// The UID that identifies this Kubernetes cluster.
     pub uid: Option<ClusterUid>,
 }
 
 impl Ticket {
-    /// The federation that it leads to.
+    /// The federation that the credential is for.
     #[must_use]
     pub fn federation(&self) -> FederationId {
         match self {
@@ -48,7 +49,7 @@ impl Ticket {
         }
     }
 
-    /// The name under which the cluster joins; of a single-use token the federation alone knows it.
+    /// The name under which the cluster joins; `None` for a single-use token, where only the servers know it.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterName> {
         match self {
@@ -57,7 +58,7 @@ impl Ticket {
         }
     }
 
-    /// The hash of its secret, by which another token is told from it; of projected ones none is the same for long.
+    /// The hash that identifies a single-use token; `None` for projected tokens, which rotate.
     #[must_use]
     pub fn secret_hash(&self) -> Option<[u8; 32]> {
         match self {
@@ -80,7 +81,7 @@ impl Ticket {
         }
     }
 
-    /// The request of a join. What is projected is read anew each time: the kubelet writes the next one before it runs out.
+    /// Builds a join request. A projected token is reread each time, because the kubelet rotates it.
     pub(super) fn request(&self, csr: &Csr) -> Result<wire::JoinRequest, EnrollError> {
         let csr = csr.der().to_vec();
         Ok(match self {
@@ -94,8 +95,8 @@ impl Ticket {
         })
     }
 
-    /// Whether trying again may help. A single-use token that was refused stays refused; a projected one is followed by
-    /// others, and a cluster may be added later.
+    /// Whether a retry may succeed. A rejected single-use token stays rejected. Projected tokens rotate, and the cluster may
+    /// be added later.
     #[must_use]
     pub fn may_pass(&self, error: &EnrollError) -> bool {
         match self {

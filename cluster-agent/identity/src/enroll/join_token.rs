@@ -1,4 +1,4 @@
-//! Where a join token is given to the agent: in a file, which may come later and may change, or on standard input.
+//! The source of a join token: a file, which may appear or change later, or standard input.
 
 use super::EnrollError;
 use sealane_runtime::file;
@@ -7,25 +7,24 @@ use sealane_trust::oidc;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-/// The largest token file.
 const MAX_TOKEN: u64 = 16 * 1024;
 
-/// What `--join-token-file` names.
+/// The source that `--join-token-file` names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GivenToken {
-    /// A file, whose token may be replaced by another one.
+    /// A token file, whose content may be replaced later.
     File(PathBuf),
-    /// The file that a Secret of the cluster becomes.
+    /// A file mounted from a Secret.
     Secret(PathBuf),
     /// Standard input, which is read once.
     Input(JoinToken),
 }
 
 impl GivenToken {
-    /// The token that is there now.
+    /// Reads the current token.
     ///
     /// # Errors
-    /// When there is none, it can not be read, is exposed to others, or is no cluster's token.
+    /// Fails if the token is missing, unreadable, readable by other users, or not a cluster token.
     pub fn read(&self) -> Result<JoinToken, EnrollError> {
         match self {
             GivenToken::File(path) | GivenToken::Secret(path) => {
@@ -36,27 +35,27 @@ impl GivenToken {
         }
     }
 
-    /// The token on standard input.
+    /// Reads the token from standard input.
     ///
     /// # Errors
-    /// As [`GivenToken::read`].
+    /// As [`JoinTokenSource::read`].
     pub fn from_input() -> Result<Self, EnrollError> {
         Ok(GivenToken::Input(parse(&file::read_stdin_text(MAX_TOKEN)?)?))
     }
 
-    /// Whether something other than a person's keyboard is on standard input.
+    /// Whether standard input is not a terminal.
     #[must_use]
     pub fn is_piped() -> bool {
         !std::io::stdin().is_terminal()
     }
 
-    /// Whether another token may come to the same place.
+    /// Whether the source can yield a new token later.
     #[must_use]
     pub fn may_change(&self) -> bool {
         !matches!(self, GivenToken::Input(_))
     }
 
-    /// What a person does with a new token.
+    /// Tells the operator where to put a new token.
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
@@ -71,12 +70,12 @@ impl GivenToken {
     }
 }
 
-/// What a person does with a new token where the agent does not look for one.
+/// The advice when the agent does not watch for a new token.
 pub const START_WITH_IT: &str = "start the agent with it (--join-token-file FILE) and with the same --dir";
 
 fn parse(text: &str) -> Result<JoinToken, EnrollError> {
     let token = match JoinToken::parse(text) {
-        // Easily mixed up: both are files that join a cluster.
+        // Users easily confuse a join token with a projected ServiceAccount token.
         Err(TokenError::NotAToken) if oidc::Token::parse(text).is_ok() => {
             return Err(EnrollError::Projected);
         }
@@ -88,7 +87,7 @@ fn parse(text: &str) -> Result<JoinToken, EnrollError> {
     Ok(token)
 }
 
-/// Whether an argument means standard input.
+/// Whether the path is `-`, which means standard input.
 #[must_use]
 pub fn is_input(path: &Path) -> bool {
     path == Path::new("-")

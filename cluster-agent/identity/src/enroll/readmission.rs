@@ -1,4 +1,4 @@
-//! Coming back by a join token that was made for this member, where its certificate can not be renewed any more.
+//! Readmission: rejoins with a join token created for this member when its certificate can no longer be renewed.
 
 use super::{EnrollError, GivenToken, admitted, bounded, stranger};
 use crate::federation_client::Store;
@@ -11,13 +11,13 @@ use sealane_trust::key::PrivateKey;
 use sealane_trust::signed_statement::Signed;
 use tonic::Code;
 
-/// The token that is given to the agent, and what became of the last one.
+/// The join token source and the result of the last attempt.
 #[derive(Debug, Clone)]
 pub(super) struct Readmission {
     given: GivenToken,
-    /// The token that was tried last, by the hash of its secret.
+    /// The hash of the last tried token's secret.
     tried: Option<[u8; 32]>,
-    /// Why the token that is there does not help, however often it is tried.
+    /// Why the current token is permanently unusable.
     problem: Option<String>,
 }
 
@@ -26,22 +26,22 @@ impl Readmission {
         Readmission { given, tried: None, problem: None }
     }
 
-    /// Why the token that is there does not help.
+    /// Why the current token is unusable.
     pub(super) fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }
 
-    /// What a person does with a new token.
+    /// Tells the operator where to put a new token.
     pub(super) fn advice(&self) -> String {
         self.given.advice()
     }
 
-    /// Whether there is a token that was not tried yet.
+    /// Whether a join token is available that has not been tried yet.
     pub(super) fn is_due(&self) -> bool {
         self.given.read().is_ok_and(|token| self.tried != Some(token.secret_hash()))
     }
 
-    /// The token that is there, unless it was refused for good.
+    /// The current token, unless it was permanently rejected.
     fn token(&mut self) -> Option<JoinToken> {
         match self.given.read() {
             Ok(token) if self.tried == Some(token.secret_hash()) && self.problem.is_some() => None,
@@ -57,8 +57,8 @@ impl Readmission {
         }
     }
 
-    /// Comes back, if there is a token that was not refused yet. The key is kept before it is shown, so that an agent that fell
-    /// over half-way may show it again.
+    /// Rejoins if there is a token that was not rejected yet. The key is stored before it is used, so an agent that crashes
+    /// midway can retry with it.
     pub(super) async fn attempt(
         &mut self,
         store: &Store,
@@ -70,7 +70,7 @@ impl Readmission {
             Ok(brought) => Ok(Some(brought)),
             Err(error) if error.is_transient() => Err(error),
             Err(error) => {
-                // One that stays where it was when the cluster joined does no harm.
+                // Not a warning: the used token from the first join often stays in place.
                 tracing::info!(reason = %error, "the join token does not bring this cluster back");
                 self.problem = Some(error.to_string());
                 Ok(None)

@@ -21,58 +21,56 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The least time between two renewals, whatever the certificates say.
+/// The minimum time between two renewals, however short the certificate's lifetime.
 const AFTER: Duration = Duration::from_millis(500);
-/// How often a replica that does not lead looks for what the leader kept, when it is time.
+/// How often a follower checks for the leader's renewed certificate once renewal is due.
 const FOLLOW: Duration = Duration::from_secs(5);
-/// How often the certificate is looked at.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long to wait after the server list could not be saved.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// What renewing needs.
+/// The state of the renewal loop.
 pub struct Renewal {
-    /// Where the certificate is kept.
+    /// Where the credentials are stored.
     pub vault: Vault,
-    /// What is kept there.
+    /// The stored credentials.
     pub kept: Credentials,
-    /// The way to the store, which uses it.
+    /// The federation client that uses the certificate.
     pub store: Arc<Store>,
-    /// Of several replicas one renews.
+    /// Only the leader renews.
     pub leadership: Leadership,
-    /// Whether the store has removed the cluster.
+    /// Whether the servers have removed the cluster.
     pub removal: Removal,
-    /// Where that is kept.
+    /// The state directory, which records the removal.
     pub state: StateDir,
-    /// The view, which ends with a proven removal.
+    /// The view, which is cleared on a proven removal.
     pub held: watch::Sender<Arc<Held>>,
-    /// By what the cluster may join again, where renewing can not help.
+    /// The projected token with which the cluster can rejoin if renewal is impossible.
     pub projected: Option<Projected>,
-    /// Where a join token is given to the agent, by which it may come back.
+    /// The source of a join token for readmission.
     pub given: Option<GivenToken>,
-    /// Where it tells whether the store takes the certificate.
+    /// Publishes whether the servers accept the certificate.
     pub standing: watch::Sender<Standing>,
 }
 
-/// What became of one try.
+/// The outcome of one renewal attempt.
 enum Turn {
-    /// The certificate is a new one.
+    /// The certificate was renewed.
     Renewed,
-    /// Another replica renews.
+    /// Another replica is responsible for renewing the certificate.
     Followed,
-    /// The cluster is another member now: what runs is of the former one.
+    /// The cluster rejoined as a new member, so the running process has a stale identity.
     Another(Membership),
 }
 
-/// Renews the certificate at half of its life, and for as long as the store allows after its end; with a new key
-/// each time. Of several replicas the one that leads does; the others take what it kept. Where the store takes the
-/// certificate no more, it comes back by a join token that was made for it, or joins again by a projected token; by a
-/// projected one also where the store has removed the cluster.
+/// Renews the certificate with a new key at half of its lifetime, and after expiry for as long as the servers allow. The
+/// leader renews; followers load what it stored. If the servers no longer accept the certificate, the agent rejoins with a
+/// join token created for it or with a projected token. A projected token also works after the cluster was removed.
 ///
-/// Returns when stopped. It stops the process itself when the cluster became another member.
+/// Returns when stopped. Stops the process if the cluster became a new member.
 pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-    // Of all tries to join again: a token is used by one key.
+    // All rejoin attempts share one key, because a token is bound to the first key that uses it.
     let mut joining = None;
     let mut back = renewal.given.clone().map(Readmission::by);
     let mut next_save = Instant::now();
@@ -126,7 +124,7 @@ pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
 }
 
 impl Renewal {
-    /// Tells whether the store takes the certificate, as far as that is known without asking.
+    /// Publishes the certificate's state as far as it is known without a server.
     pub fn begin(&self) {
         self.tell(self.given.clone().map(Readmission::by).as_ref(), None);
     }
@@ -160,7 +158,7 @@ impl Renewal {
         }
         self.tell(back, Some(error));
         match &*self.standing.borrow() {
-            // It was said. Trying on may help where it is the clock that is wrong; saying so again does not.
+            // Already logged. Keep retrying in case the clock is wrong, but do not repeat the error.
             Standing::Over(_) => tracing::debug!(%error, "cannot renew the agent's certificate"),
             Standing::Expired(said) => tracing::warn!(%error, "{said}"),
             Standing::Valid => {
@@ -184,7 +182,7 @@ impl Renewal {
         Ok(())
     }
 
-    /// Waits until somebody gives the agent another join token, where it needs one.
+    /// Waits until the agent needs a join token and a new one is available.
     async fn new_token(&self, back: Option<&Readmission>) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -202,7 +200,7 @@ impl Renewal {
         back: Option<&mut Readmission>,
     ) -> Result<Turn, EnrollError> {
         let found = match &self.vault {
-            // Nobody else writes there.
+            // No other process writes to the directory.
             Vault::Directory(_) => None,
             Vault::Secrets(_) => {
                 self.vault.credentials().await?.filter(|found| found.identity != self.kept.identity)
@@ -223,8 +221,8 @@ impl Renewal {
         self.take(kept)
     }
 
-    /// A certificate that has expired is renewed only where nobody made a token for this member: who did wants its former keys
-    /// to end.
+    /// Tries readmission before renewing an expired certificate: an operator who created a token for this member wants its
+    /// old keys revoked.
     async fn renew(
         &self,
         joining: &mut Option<PrivateKey>,
@@ -247,13 +245,13 @@ impl Renewal {
                 tracing::warn!(error = %error, "cannot renew the agent's certificate: joining again");
                 self.join_again(joining).await
             }
-            // Servers say nothing to who comes with a certificate that is too old.
+            // Prefer the readmission error: servers give no reason when a certificate is too old.
             Err(error) => Err(failed.unwrap_or(error)),
             asked => asked,
         }
     }
 
-    /// Whether renewing can not help any more, and joining again can.
+    /// Whether renewal is impossible but rejoining can work.
     fn is_over(&self, error: &EnrollError) -> bool {
         let expired = self.store.expired().is_some();
         self.projected.is_some()
@@ -276,7 +274,7 @@ impl Renewal {
         let (renewed, roots) = load(&next)?;
         let (was, is) = (&self.kept.membership, &next.membership);
         if (was.cluster_id, &was.trust_domain) != (is.cluster_id, &is.trust_domain) {
-            // What was said of the former member is not true of this one.
+            // The previous member's removal does not apply to the new one.
             if let Err(error) = self.state.set_removed(None) {
                 tracing::warn!(error = %error, "cannot remove the note on disk that this cluster was removed");
             }

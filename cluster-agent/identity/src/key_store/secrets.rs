@@ -1,4 +1,4 @@
-//! The two Secrets.
+//! The key store in two Kubernetes Secrets.
 
 mod grants;
 
@@ -19,9 +19,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-/// The Secret with the key and certificate towards the store, and what joining brought beside them.
+/// The Secret with the agent's federation key and certificate, its membership and the federation's roots.
 pub const IDENTITY: &str = "sealane-agent-identity";
-/// The Secret with the cluster's root.
+/// The name of the Secret that holds the cluster's root CA.
 pub const CA: &str = "sealane-agent-ca";
 
 const JOINING: &str = "joining.key";
@@ -30,60 +30,60 @@ const ROOTS: &str = "federation.pem";
 const MEMBER: &str = "member.json";
 const CA_KEY: &str = "tls.key";
 const CA_CERTIFICATE: &str = "tls.crt";
-/// All that is kept of the roots. It is missing where an older version made the Secret: then there is only the one above, and the
-/// certificates that it signed may last for a day.
+/// The full root state. A Secret from an older version lacks it: then there is only the one root, and its certificates may
+/// last a day.
 const ROOTS_OF_CLUSTER: &str = "roots.json";
-/// The last request for another root.
+/// The last rotation request.
 const REQUEST_OF_ROOT: &str = "request.json";
 
-/// How often a Secret that others write at the same time is tried.
+/// How often a write is tried when it conflicts with other writers.
 const TRIES: usize = 5;
 
-/// A Secret can not be used. No text of it is ever in here.
+/// A Secret cannot be used. The error never includes its content.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    /// The API server did not answer.
+    /// The API server did not answer in time.
     #[error("Secret {name}: the API server has not answered for {REQUEST:?}")]
     Silent {
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
     },
     /// The API server refused, or could not be reached.
     #[error("cannot {verb} Secret {name}: {}", sealane_agent_k8s::why(.source))]
     Call {
-        /// What was tried.
+        /// The operation.
         verb: &'static str,
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
-        /// Why it failed.
+        /// The underlying API error.
         source: Box<kube::Error>,
     },
-    /// Others write it all the time.
+    /// Every write attempt conflicted.
     #[error("cannot write Secret {name}: others keep changing it")]
     Contended {
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
     },
     /// Another replica joined meanwhile.
     #[error("Secret {name} says that another replica has joined")]
     Joined {
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
     },
-    /// As many workload tokens wait as may.
+    /// The limit of pending workload tokens is reached.
     #[error(
         "Secret {name} has no room for another workload token: use those that were made, or wait until they expire"
     )]
     Full {
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
     },
-    /// What it holds is not what we wrote.
+    /// The Secret's content is corrupt.
     #[error("Secret {name} is damaged: {reason}")]
     Damaged {
-        /// The Secret.
+        /// The name of the Secret.
         name: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
 }
@@ -94,14 +94,14 @@ impl SecretError {
     }
 }
 
-/// The agent's Secrets.
+/// The key store in the agent's Secrets.
 #[derive(Debug, Clone)]
 pub struct Secrets(Box<Api<Secret>>);
 
 type Contents = BTreeMap<String, ByteString>;
 
 impl Secrets {
-    /// Those of a namespace.
+    /// Uses the Secrets in `namespace`.
     #[must_use]
     pub fn new(client: Client, namespace: &Namespace) -> Self {
         Secrets(Box::new(Api::namespaced(client, namespace.as_str())))
@@ -140,7 +140,8 @@ impl Secrets {
         let expected = before.map(|c| c.identity.clone());
         let contents = self
             .fill::<SecretError>(IDENTITY, "Opaque", |contents| {
-                // Another replica's stays: its key is as good, and two keys would follow each other for ever.
+                // Keep another replica's credentials. They are as good, and overwriting them would make the replicas
+                // alternate forever.
                 let known = |there: &ByteString| expected.as_ref().is_some_and(|e| e.as_slice() == there.0);
                 if !contents.get(AGENT).is_none_or(known) {
                     return Ok(false);
@@ -176,10 +177,10 @@ impl Secrets {
         ca(&contents, domain)
     }
 
-    /// The cluster's own root, which an agent has made.
+    /// The CA that an agent has stored.
     ///
     /// # Errors
-    /// When it is not there, can not be read, or is another cluster's.
+    /// Fails if the root is missing, unreadable, or belongs to another cluster.
     pub async fn kept_ca(&self, domain: &TrustDomain) -> Result<Ca, VaultError> {
         let contents = self.get(CA).await?.map(held).unwrap_or_default();
         ca(&contents, domain)
@@ -213,8 +214,8 @@ impl Secrets {
         Ok(())
     }
 
-    /// Changes a Secret, or makes it, unless the change finds that there is nothing to do. A change is never made to
-    /// what was not read: when somebody else was faster it is read again. Returns what holds.
+    /// Updates or creates a Secret by read-modify-write, and retries on conflict. Skips the write if `change` returns false.
+    /// Returns the effective content.
     async fn fill<E: From<SecretError>>(
         &self,
         name: &'static str,
@@ -278,7 +279,7 @@ fn held(secret: Secret) -> Contents {
     secret.data.unwrap_or_default()
 }
 
-/// Puts the key of a join that has not succeeded there, unless there is one or the cluster has joined.
+/// Adds a joining key, unless there is one or the cluster has joined.
 fn add_joining_key<E>(
     contents: &mut Contents,
     make: impl FnOnce() -> Result<PrivateKey, E>,
@@ -286,7 +287,7 @@ fn add_joining_key<E>(
     if contents.contains_key(MEMBER) { Ok(false) } else { add_key(contents, make) }
 }
 
-/// The same, also where the cluster has joined.
+/// Adds a joining key unless there is one, even if the cluster has joined.
 fn add_key<E>(contents: &mut Contents, make: impl FnOnce() -> Result<PrivateKey, E>) -> Result<bool, E> {
     if contents.contains_key(JOINING) {
         return Ok(false);
@@ -307,7 +308,7 @@ fn ca(contents: &Contents, domain: &TrustDomain) -> Result<Ca, VaultError> {
     Ok(Ca::load(certificate, key, domain)?)
 }
 
-/// Notes for how long certificates are issued, before any is, unless that is noted or was longer.
+/// Records the certificate lifetime before any is issued, unless the recorded one is at least as long.
 fn note_life(contents: &mut Contents, domain: &TrustDomain, life: Duration) -> Result<bool, VaultError> {
     match ca(contents, domain)?.roots().lasting(life) {
         Some(next) => Ok(put_roots(contents, &next)?),
@@ -315,7 +316,7 @@ fn note_life(contents: &mut Contents, domain: &TrustDomain, life: Duration) -> R
     }
 }
 
-/// Puts roots there, unless they follow others than are there.
+/// Stores roots, but only if they are the next edition after the stored ones.
 fn put_roots(contents: &mut Contents, next: &Roots) -> Result<bool, CaError> {
     let before = roots(contents)?.map_or(0, |roots| roots.edition());
     if before + 1 != next.edition() {
@@ -328,8 +329,7 @@ fn put_roots(contents: &mut Contents, next: &Roots) -> Result<bool, CaError> {
     Ok(true)
 }
 
-/// Puts a root there where there is none. Half of one is somebody's mistake: the certificates that hang on it would be
-/// worth nothing under another.
+/// Adds a root if there is none. Half a key pair is an error: replacing it would invalidate all existing certificates.
 fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -> Result<bool, VaultError> {
     let has = |key| contents.get(key).is_some_and(|b: &ByteString| !b.0.is_empty());
     if has(ROOTS_OF_CLUSTER) {
@@ -339,7 +339,7 @@ fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -
         (true, true) => Ok(false),
         (false, false) => {
             let ca = make()?;
-            // The certificate does not say for how long others are issued.
+            // The certificate alone does not record the lifetime of issued certificates.
             contents.insert(ROOTS_OF_CLUSTER.to_owned(), ByteString(ca.roots().to_json().to_vec()));
             contents.insert(CA_KEY.to_owned(), ByteString(ca.key_pem().as_bytes().to_vec()));
             contents.insert(CA_CERTIFICATE.to_owned(), ByteString(ca.root_pem().into_bytes()));
@@ -399,7 +399,7 @@ mod tests {
         let mut contents = Contents::new();
         assert!(add_joining_key(&mut contents, PrivateKey::generate).unwrap());
         assert!(PrivateKey::from_pem(&contents[JOINING].0).is_ok());
-        // A member that comes back needs one beside what it has.
+        // A rejoining member needs a key besides its current one.
         let mut contents = Contents::from([(MEMBER.to_owned(), bytes("kept"))]);
         assert!(add_key(&mut contents, PrivateKey::generate).unwrap());
         assert!(!add_key(&mut contents, never).unwrap());
@@ -421,7 +421,7 @@ mod tests {
             (found.record(), found.record().roots.len()),
             (Ca::new(second, &east).unwrap().record(), 2)
         );
-        // What an older version reads there.
+        // The entries that an older version reads.
         let older = Ca::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).unwrap();
         assert_eq!(older.record().roots[0], found.record().roots[0]);
         assert!(!add_ca(&mut contents, || panic!("a root was made for nothing")).unwrap());
@@ -431,7 +431,7 @@ mod tests {
     fn a_former_root_stays_for_as_long_as_certificates_last_and_for_a_day_where_nobody_noted_that() {
         let (east, now, hour) =
             (TrustDomain::parse("east.fed").unwrap(), clock::now(), Duration::from_secs(3600));
-        // An agent that issues certificates for an hour opens the Secret, and exchanges the root.
+        // An agent that issues one-hour certificates opens the Secret and rotates the root.
         let kept_for = |contents: &Contents| {
             let mut contents = contents.clone();
             assert!(!add_ca(&mut contents, || panic!("a root was made for nothing")).unwrap());
@@ -449,7 +449,7 @@ mod tests {
         add_ca(&mut made, || Ca::make(&east, None)).unwrap();
         assert_eq!(kept_for(&made), hour);
 
-        // Older versions kept nothing but the pair; the released one did not number its root.
+        // Older versions stored only the key pair, and the released one did not number its root.
         made.remove(ROOTS_OF_CLUSTER);
         assert_eq!(kept_for(&made), hour * 24);
         let validity = Validity::starting(now, hour * 48);

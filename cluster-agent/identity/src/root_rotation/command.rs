@@ -1,4 +1,4 @@
-//! The command that has the agent exchange the root of its cluster.
+//! The `rotate-root` command, which asks the agent to rotate the cluster's root.
 
 use super::reconciler::stays;
 use crate::ca::rotation_plan::Rest;
@@ -11,27 +11,26 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the command waits for the agent to begin.
+/// How long `rotate-root` waits for the agent to start the rotation.
 const PATIENCE: Duration = Duration::from_secs(25);
-/// How often it looks.
 const LOOK: Duration = Duration::from_millis(500);
-/// What is said of a request that the agent has not taken up.
+/// The status of a request that the agent has not picked up.
 const UNBEGUN: &str = "the agent has not begun to exchange the root certificate yet: it may be stopped, or wait for a federation \
                        server (see `root` in its /status)";
 
-/// The root was not exchanged.
+/// The root was not rotated.
 #[derive(Debug, thiserror::Error)]
 pub enum RotateError {
-    /// There is no agent, or no way to what it keeps.
+    /// The agent never ran, or its state is unreachable.
     #[error(transparent)]
     Agent(#[from] TokenFileError),
-    /// What it keeps can not be read or written.
+    /// The key store cannot be read or written.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// No random bytes.
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] sealane_trust::RandomError),
-    /// The agent does not begin.
+    /// The agent did not start the rotation in time.
     #[error(
         "the agent has not exchanged the root certificate yet, and does so as soon as it can: it may be stopped, or wait for a \
          federation server (see `root` in its /status). The request is kept; run the command with --status to see what became \
@@ -40,10 +39,10 @@ pub enum RotateError {
     Waiting,
 }
 
-/// Has the agent exchange the root, and gives what it says about it. A request that was made before and is not done goes on.
+/// Requests a rotation and returns the agent's messages about it. Reuses a pending request.
 ///
 /// # Errors
-/// When there is no agent, it does not begin in time, or its state can not be used.
+/// Fails if there is no agent, it does not start in time, or its state is unusable.
 pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateError> {
     let (vault, domain) = vault_of(state_path).await?;
     let roots = vault.kept_ca(&domain).await?.roots();
@@ -74,10 +73,10 @@ pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateE
     Err(RotateError::Waiting)
 }
 
-/// Says how far the exchange of the root is, and changes nothing.
+/// Returns the rotation status without changing anything.
 ///
 /// # Errors
-/// When the agent never ran, or its state can not be read.
+/// Fails if the agent never ran or its state cannot be read.
 pub async fn progress(state_path: &Path) -> Result<String, RotateError> {
     let (vault, domain) = vault_of(state_path).await?;
     let roots = vault.kept_ca(&domain).await?.roots();

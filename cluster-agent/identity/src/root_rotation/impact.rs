@@ -1,4 +1,4 @@
-//! Who can not talk to whom once nothing is trusted any more that was signed before. Pure.
+//! Describes which proxies and clusters are cut off by an emergency root rotation. Pure.
 
 use crate::ca::rotation_plan::listed;
 use crate::workload::Proxied;
@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What is said where the present root stays, and the one before it is not trusted any more.
+/// The message for dropping the previous root while the current one stays.
 const FORMER: &str = "the former root certificate is not trusted any more. A proxy that has no certificate of the present one yet is \
                       cut off until it gets one: by itself within minutes if it uses the ServiceAccount of its pod, and else by \
                       a new token. The agent does not know which proxies these are";
 
-/// Says it in sentences where only the former root is dropped. The clusters in `missing` do not have the present one; it is `None`
-/// where nobody knows that.
+/// Describes the impact of dropping only the previous root. `missing` lists the clusters without the current root; `None` if
+/// unknown.
 pub(crate) fn by_former(missing: Option<Vec<String>>) -> Vec<String> {
     let clusters = match missing {
         Some(missing) => until_told(&missing),
@@ -29,7 +29,7 @@ pub(crate) fn by_former(missing: Option<Vec<String>>) -> Vec<String> {
     [FORMER.to_owned()].into_iter().chain(clusters).collect()
 }
 
-/// Which clusters are cut off until they are told of the present root; `None` where all have it.
+/// Names the clusters that are cut off until they receive the current root; `None` if all have it.
 pub(crate) fn until_told(missing: &[String]) -> Option<String> {
     (!missing.is_empty()).then(|| {
         format!(
@@ -39,8 +39,8 @@ pub(crate) fn until_told(missing: &[String]) -> Option<String> {
     })
 }
 
-/// The same where nothing is trusted that was before. `connected` are the proxies of this replica, and `pods` are those that have a
-/// proxy, or the reason why they are not known.
+/// Describes the impact of dropping all earlier roots. `connected` holds this replica's proxies; `pods` holds the pods with
+/// a proxy, or why they are unknown.
 pub(crate) fn by_all(
     connected: &BTreeMap<u64, ProxyStatus>,
     pods: Result<Vec<Proxied>, String>,
@@ -94,7 +94,7 @@ fn names(peers: &[&Arc<Peer>]) -> String {
     listed(&peers.iter().map(|peer| peer.name.to_string()).collect::<Vec<_>>())
 }
 
-/// The proxies by their names, each once.
+/// The names of the proxies, without duplicates.
 fn proxies(connected: &BTreeMap<u64, ProxyStatus>, pods: &[Proxied]) -> Vec<String> {
     let of_pods = pods.iter().map(|found| match found.is_gateway {
         true => format!("the gateway in Pod {}", found.pod),
@@ -108,7 +108,7 @@ fn proxies(connected: &BTreeMap<u64, ProxyStatus>, pods: &[Proxied]) -> Vec<Stri
     of_pods.chain(others).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Whether a proxy that names no pod is the gateway in this one. One that listens on all addresses names none of them.
+/// Whether a proxy that reports no pod is the gateway in `found`. A proxy on a wildcard address matches any gateway pod.
 fn is_in(proxy: &ProxyStatus, found: &Proxied) -> bool {
     let at = proxy.inbound_address.parse::<SocketAddr>().map(|at| at.ip());
     found.is_gateway

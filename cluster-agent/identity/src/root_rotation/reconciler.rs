@@ -1,7 +1,7 @@
-//! The part of the agent that follows the cluster's roots, and takes the next step with them when it is time.
+//! Tracks the cluster's roots and drives their rotation.
 //!
-//! A change is kept first and counts then, so that an agent that is stopped in between goes on where it was. Of several replicas
-//! the one that leads takes steps; all of them follow.
+//! Each change is persisted before it takes effect, so a restarted agent resumes where it stopped. Only the leader advances
+//! the rotation; all replicas apply it.
 
 use super::impact;
 use crate::ca::rotation_plan::{Awaited, Facts, Holders, Rest, Step, Wish, next};
@@ -27,75 +27,75 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked whether something is to do, where that costs nobody anything.
+/// Poll interval when the key store is a local directory.
 const LOOK: Duration = Duration::from_secs(1);
-/// The same where the API server is asked.
+/// Poll interval when each poll calls the API server.
 const ASK: Duration = Duration::from_secs(5);
 
-/// What is said to who wants another root where the cluster's owner gives it.
+/// The reply to a rotation request when the root comes from an external CA.
 const FIXED: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl renew`), and the \
                      agent exchanges it by itself. If the former one was stolen, run this command with --now after that";
 
-/// What the store learns of the roots.
+/// The roots to publish to the federation servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// The roots.
+    /// The cluster's trust bundle.
     pub bundle: Bundle,
-    /// Whether it matters who has them already.
+    /// Whether the agent needs to know which clusters have these roots.
     pub matters: bool,
 }
 
 /// The roots as `/status` shows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct RootReport {
-    /// The number of the published roots.
+    /// The sequence number of the published bundle.
     pub sequence: u64,
-    /// When the present one ends.
+    /// When the current root expires.
     pub not_after: String,
-    /// The same, for metrics.
+    /// The expiry time, for metrics.
     #[serde(skip)]
     pub end: Millis,
-    /// Whether the one before it is still trusted.
+    /// Whether the previous root is still trusted.
     pub former_trusted: bool,
-    /// What the next step waits for, or which clusters are cut off until they have the present root.
+    /// The condition that blocks the next rotation step, or the clusters that are cut off until they have the current root.
     pub waits: Option<String>,
-    /// Why the root that the cluster's owner gives can not be used.
+    /// Why the external CA is unusable.
     pub problem: Option<String>,
 }
 
-/// What following the roots needs.
+/// The inputs and outputs of root rotation.
 pub struct Keeping {
-    /// The authority of all parts of the agent.
+    /// The CA that the whole agent shares.
     pub ca: Arc<Ca>,
-    /// Where the roots are kept.
+    /// Where the roots are stored.
     pub vault: Vault,
-    /// Where commands read the present root.
+    /// The state directory, from which commands read the current root.
     pub state: StateDir,
-    /// Of several replicas one takes steps.
+    /// Only the leader advances the rotation.
     pub leadership: Leadership,
-    /// Who is let in.
+    /// Authenticates proxies.
     pub gate: Gate,
-    /// The agent's identity towards its proxies.
+    /// The serving identity that the agent presents to its proxies.
     pub serving: Identity,
-    /// How long certificates last.
+    /// The lifetime of issued certificates.
     pub life: Duration,
-    /// Where the cluster's owner gives it a root.
+    /// The external CA, if configured.
     pub given: Option<Given>,
     /// The pods of the cluster.
     pub pods: Pods,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// The other clusters.
+    /// The view, which lists the other clusters.
     pub held: watch::Receiver<Arc<Held>>,
-    /// Which clusters do not have the published roots yet.
+    /// The report of which clusters do not have the published roots yet.
     pub holders: watch::Receiver<Option<Holders>>,
-    /// Where it tells what the store should have.
+    /// Publishes the roots for the servers.
     pub published: watch::Sender<Published>,
-    /// Where it tells how far it is.
+    /// Publishes the rotation status.
     pub told: watch::Sender<RootReport>,
 }
 
-/// Follows the roots until stopped.
+/// Runs the rotation loop until stopped.
 pub async fn keep(keeping: Keeping, stop: CancellationToken) {
     let mut looks = interval(match &keeping.vault {
         Vault::Directory(_) => LOOK,
@@ -108,7 +108,7 @@ pub async fn keep(keeping: Keeping, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = looks.tick() => {}
         }
-        // A step that has begun is ended: what it keeps must also count here.
+        // Do not cancel a step: whatever it persists must also take effect here.
         let error = keeping.turn().await.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != failed) {
             tracing::warn!(error, "cannot follow the root certificates of this cluster");
@@ -133,14 +133,14 @@ impl Keeping {
         }
         let next = self.after(&roots, looked.request, &step, offered.ok().flatten())?;
         let Some(next) = next else { return Ok(()) };
-        // Another replica may have been faster: the next look finds what it did.
+        // Another replica may have written first; the next poll picks that up.
         if self.vault.keep_roots(&next).await? {
             self.take(next).await?;
         }
         Ok(())
     }
 
-    /// The root that the cluster's owner gives, where it is another one than the present.
+    /// The external CA, if it differs from the current root.
     fn offered(&self, roots: &Roots) -> Result<Option<Authority>, String> {
         let Some(given) = &self.given else { return Ok(None) };
         given.read(roots.trust_domain(), Some(roots.certificate())).map_err(|error| error.to_string())
@@ -160,7 +160,7 @@ impl Keeping {
         })
     }
 
-    /// The roots after a step; `None` where they stay.
+    /// The roots after `step`; `None` if unchanged.
     fn after(
         &self,
         roots: &Roots,
@@ -169,7 +169,7 @@ impl Keeping {
         offered: Option<Authority>,
     ) -> Result<Option<Roots>, CaError> {
         let (now, lag) = (clock::now(), self.vault.lag());
-        // Whoever gives the root renews it, too.
+        // The owner of an external CA also renews it.
         let is_fixed = self.given.is_some() && offered.is_none();
         let (next, said) = match step {
             Step::Rest | Step::Wait(_) => return Ok(roots.lasting(self.life)),
@@ -202,30 +202,30 @@ impl Keeping {
         }))
     }
 
-    /// Who can not talk to whom once nothing is trusted that was before.
+    /// Describes what is cut off when all earlier roots are dropped.
     fn cut_off(&self) -> Vec<String> {
         let pods = self.pods.proxied().map_err(|denial| denial.why().to_owned());
         let held = self.held.borrow().clone();
         impact::by_all(&self.proxies.borrow(), pods, &held)
     }
 
-    /// Who does not have the published roots yet; `None` as long as no server has said it.
+    /// The clusters that lack the published roots; `None` until a server reports them.
     fn missing(&self, roots: &Roots) -> Option<Vec<String>> {
         let holders = self.holders.borrow();
         let holders = holders.as_ref().filter(|holders| holders.sequence == roots.sequence());
         holders.map(|holders| holders.missing.clone())
     }
 
-    /// The same after all that was before was dropped; else nobody is cut off.
+    /// The clusters that lack the published roots after an emergency rotation; otherwise empty.
     fn behind(&self, roots: &Roots) -> Option<Vec<String>> {
         let is_dropped = roots.rest().is_none() && roots.done().is_some_and(|done| done.now);
         if is_dropped { self.missing(roots) } else { Some(Vec::new()) }
     }
 
-    /// Has all parts of the agent work with these roots.
+    /// Activates these roots in all components of the agent.
     async fn take(&self, roots: Roots) -> Result<(), VaultError> {
         let before = self.ca.root_pem();
-        // Nothing changes for others when what is left of a former root is forgotten.
+        // Forgetting an already withdrawn root changes nothing for other clusters.
         let is_dropped = roots.rest().is_none() && roots.sequence() != self.ca.roots().sequence();
         self.ca.replace(roots)?;
         self.gate.follow(&self.ca);
@@ -271,7 +271,7 @@ fn waits(awaited: &Awaited) -> String {
     format!("the exchange of this cluster's root certificate waits {awaited}")
 }
 
-/// What is left of the trust in the former root.
+/// Describes how long the previous root stays trusted.
 pub(crate) fn stays(roots: &Roots) -> String {
     match roots.rest() {
         Some(Rest::Trusted(until)) => format!(

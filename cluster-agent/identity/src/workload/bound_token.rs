@@ -1,4 +1,4 @@
-//! Whose a ServiceAccount token is: the pod that the kubelet got it for. Pure.
+//! Finds the pod to which a ServiceAccount token is bound. Pure.
 
 use data_encoding::BASE64URL_NOPAD;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
@@ -6,20 +6,20 @@ use sealane_core::name::{NameError, Namespace, PodKey, PodUid, ServiceAccount};
 use sealane_trust::oidc::MAX_TOKEN;
 use serde::Deserialize;
 
-/// What the API server calls ServiceAccounts among its users.
+/// The prefix of ServiceAccount user names in the API server.
 const USER: &str = "system:serviceaccount:";
-/// Where it names the pod of a token.
+/// The keys under which a TokenReview names the token's pod.
 const POD_NAME: &str = "authentication.kubernetes.io/pod-name";
 const POD_UID: &str = "authentication.kubernetes.io/pod-uid";
 
-/// A pod with its ServiceAccount.
+/// The pod and ServiceAccount that a token is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bound {
-    /// Its name.
+    /// The pod's namespace and name.
     pub(crate) pod: PodKey,
-    /// What tells it from another one of that name.
+    /// The UID, which distinguishes pods of the same name.
     pub(crate) uid: PodUid,
-    /// Its ServiceAccount.
+    /// The pod's ServiceAccount.
     pub(crate) account: ServiceAccount,
 }
 
@@ -51,7 +51,7 @@ struct Named {
 }
 
 impl Bound {
-    /// Whose a token is by its own word. Nobody has verified that yet.
+    /// The pod that the token's claims name. The claims are not verified.
     pub(crate) fn claimed(token: &str, audience: &str) -> Result<Self, String> {
         let Claims { aud, kubernetes } =
             claims(token).ok_or("this is not a ServiceAccount token as the kubelet writes it")?;
@@ -74,7 +74,7 @@ impl Bound {
         Bound::named(&namespace, pod.name, &pod.uid, &serviceaccount.name).map_err(|e| e.to_string())
     }
 
-    /// Whose a token is by the word of the API server.
+    /// The pod according to the API server's TokenReview.
     pub(crate) fn reviewed(status: &TokenReviewStatus, audience: &str) -> Result<Self, String> {
         if status.authenticated != Some(true) {
             let why = status.error.as_deref().unwrap_or("without a reason");
@@ -101,7 +101,7 @@ impl Bound {
     }
 
     fn named(namespace: &str, name: String, uid: &str, account: &str) -> Result<Self, NameError> {
-        // It is shown to people before anybody has verified it.
+        // Validate the name: it appears in messages before it is verified.
         let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
         if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
             let rule = "must have 1 to 253 characters, only a-z, 0-9, '-' and '.'";
@@ -112,7 +112,7 @@ impl Bound {
     }
 }
 
-/// The claims of a JWT.
+/// Decodes the claims of a JWT without verifying its signature.
 fn claims(token: &str) -> Option<Claims> {
     if token.len() > MAX_TOKEN {
         return None;
@@ -128,7 +128,7 @@ pub(crate) mod tests {
 
     const AUDIENCE: &str = "sealane.dev/east.fed";
 
-    /// A token that says this, and that nobody signed.
+    /// An unsigned token with these claims.
     pub(crate) fn unsigned(claims: &serde_json::Value) -> String {
         format!("e30.{}.AA", BASE64URL_NOPAD.encode(claims.to_string().as_bytes()))
     }
@@ -179,7 +179,7 @@ pub(crate) mod tests {
         assert_eq!(status(&[]), Ok(cart()));
         let refused = [
             (status(&[("/authenticated", json!(false))]), "does not accept the ServiceAccount token"),
-            // One that looks at no audience.
+            // An authenticator that ignores audiences.
             (status(&[("/audiences", json!([]))]), "does not say that the ServiceAccount token is for"),
             (status(&[("/user/username", json!("admin"))]), "does not say which pod"),
             (status(&[("/user/extra", json!({}))]), "does not say which pod"),

@@ -1,7 +1,7 @@
-//! Events about pods that the agent gives no certificate.
+//! Records Events about pods that are refused a certificate.
 //!
-//! Whoever reaches the agent may come with any token. So the Events are few: one an hour for each reason, and not many in all. The
-//! log has each refusal.
+//! Any client can present any token, so Events are rate limited: one per hour per reason, with a total cap. The log has
+//! every refusal.
 
 use super::pods::Denial;
 use sealane_agent_k8s::Bell;
@@ -11,24 +11,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the same is told. An API server keeps Events for an hour.
+/// How often the same reason is reported. An API server keeps Events for an hour.
 const AGAIN: Duration = Duration::from_secs(3600);
-/// How long a refusal has to last that may pass: the agent hears of most new pods within a second.
+/// How long a retryable refusal must persist before it is reported. The agent sees most new pods within a second.
 const LASTS: Duration = Duration::from_secs(10);
-/// When one is forgotten that did not last. Proxies ask again after 10 s at most.
+/// When an unreported refusal is forgotten. Proxies retry within 10 s.
 const PASSED: Duration = Duration::from_secs(60);
-/// The most reasons that are remembered, and so the most Events of an hour.
+/// Also the maximum number of Events per hour.
 const MOST: usize = 64;
 
-/// Tells people of refusals.
+/// Reports refusals as Events.
 #[derive(Clone, Default)]
 pub(super) struct Refusals {
-    /// `None` where there are no Events.
+    /// `None` outside Kubernetes.
     bell: Option<Bell>,
     lately: Arc<Mutex<Lately>>,
 }
 
-/// What was refused lately, by the reason.
+/// The recent refusals, by reason.
 #[derive(Debug, Default)]
 struct Lately(BTreeMap<String, Seen>);
 
@@ -39,20 +39,20 @@ struct Seen {
 }
 
 impl Refusals {
-    /// By Events of the agent's pod.
+    /// Records Events on the agent's pod.
     pub(super) fn by(bell: Option<Bell>) -> Self {
         Refusals { bell, ..Refusals::default() }
     }
 
-    /// Tells of a refusal, if that is news.
+    /// Reports a refusal unless it is rate limited.
     pub(super) fn note(&self, denial: &Denial) {
         let Some(bell) = self.bell.clone() else { return };
-        // After a panic at most one reason is missing.
+        // Ignore lock poisoning: after a panic, at most one reason is missing.
         let is_news =
             self.lately.lock().unwrap_or_else(PoisonError::into_inner).is_news(denial, Instant::now());
         if is_news {
             let message = format!("a pod gets no certificate: {}", denial.why());
-            // Whoever was refused does not wait for it.
+            // Do not delay the refused request.
             tokio::spawn(async move { bell.warn("CertificateRefused", &message).await });
         }
     }
@@ -65,7 +65,7 @@ impl fmt::Debug for Refusals {
 }
 
 impl Lately {
-    /// Whether people are to be told of it now.
+    /// Whether to report this refusal now.
     fn is_news(&mut self, denial: &Denial, now: Instant) -> bool {
         self.0.retain(|_, seen| {
             let kept = if seen.is_told { AGAIN } else { PASSED };

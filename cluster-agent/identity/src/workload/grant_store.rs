@@ -1,4 +1,4 @@
-//! The tokens that an agent may still take: in its directory, or in the Secret that all replicas share.
+//! Stores workload tokens, in the agent's directory or in a Secret that all replicas share.
 
 use crate::ca::Ca;
 use crate::key_store::{Secrets, Vault};
@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The largest file of a token.
 const MAX_FILE: u64 = 16 * 1024;
 
-/// The tokens that the agent may still take.
+/// The workload tokens that can be redeemed.
 #[derive(Debug)]
 pub struct Grants {
     kept: Kept,
-    /// One at a time: two holders of one token must not both find it unused. Replicas are kept apart by the Secret's version.
+    /// Serializes redemption, so that two clients cannot both find a token unused. Across replicas the Secret's resource
+    /// version does this.
     redeeming: Arc<Mutex<()>>,
 }
 
@@ -28,13 +28,13 @@ enum Kept {
 }
 
 impl Grants {
-    /// Those of a state directory.
+    /// Stores tokens in a state directory.
     #[must_use]
     pub fn new(state: StateDir) -> Self {
         Grants { kept: Kept::Directory(state), redeeming: Arc::default() }
     }
 
-    /// Those of a vault, whose secrets bear a seal of the cluster where it is shared.
+    /// Stores tokens beside the key store. With Secrets, each token must carry the cluster's seal.
     #[must_use]
     pub fn of(vault: &Vault, ca: &Arc<Ca>) -> Self {
         let kept = match vault {
@@ -44,13 +44,13 @@ impl Grants {
         Grants { kept, redeeming: Arc::default() }
     }
 
-    /// Takes a token in for a key.
+    /// Redeems a token for a key.
     pub async fn redeem(&self, secret: &[u8], key: [u8; 32]) -> Redeemed {
         let one = self.redeeming.clone().lock_owned().await;
         match &self.kept {
             Kept::Directory(state) => {
                 let path = grant_path(state, secret);
-                // Whoever asked may be gone before it is done; the next one still waits for it.
+                // Move the guard into the task: the request may be cancelled, and the next one must still wait.
                 let taken = tokio::task::spawn_blocking(move || {
                     let _one = one;
                     take(&path, key)
@@ -58,7 +58,7 @@ impl Grants {
                 .await;
                 taken.map_err(|e| e.to_string()).flatten().unwrap_or_else(Redeemed::Failed)
             }
-            // Anybody may come with anything: what no agent of this cluster made costs no request.
+            // Reject unsealed tokens locally, so that forged ones cost no API request.
             Kept::Secrets(_, ca) if !ca.has_sealed(secret) => Redeemed::UNKNOWN,
             Kept::Secrets(secrets, _) => {
                 let redeemed = secrets.redeem(secret, key, clock::now()).await;
@@ -67,10 +67,10 @@ impl Grants {
         }
     }
 
-    /// Removes what expired; a Secret's are removed with its next token.
+    /// Removes expired token files. Expired tokens in a Secret are removed when the next one is added.
     ///
     /// # Errors
-    /// When the directory can not be read.
+    /// Fails if the directory cannot be read.
     pub fn sweep(&self) -> std::io::Result<()> {
         let Kept::Directory(state) = &self.kept else { return Ok(()) };
         let now = clock::now();
@@ -85,7 +85,7 @@ impl Grants {
     }
 }
 
-/// Where the agent's half of a token is, in a directory.
+/// The path of a token's record.
 pub(super) fn grant_path(state: &StateDir, secret: &[u8]) -> PathBuf {
     state.tokens().join(Grant::name(secret))
 }

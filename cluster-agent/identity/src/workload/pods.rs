@@ -1,8 +1,8 @@
-//! Which pods the agent issues certificates to, and for how long it renews them.
+//! Decides which pods get certificates, and for how long they are renewed.
 //!
-//! Law: a ServiceAccount token counts only if it comes from the address of its own pod, by a list of pods that is up to date, and
-//! if the API server accepts it. The list is asked first, so that what a stranger sends costs the API server nothing. A
-//! certificate that was issued to a pod is renewed until the pod is known to be gone: also while the API server is away.
+//! Invariant: a ServiceAccount token is accepted only if it comes from its own pod's address, according to an up-to-date pod
+//! list, and the API server accepts it. The list is checked first, so unauthenticated peers cause no API requests. A pod's
+//! certificate is renewed until the pod is known to be gone, even while the API server is down.
 
 use super::bound_token::Bound;
 use super::denial_events::Refusals;
@@ -17,24 +17,24 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 use tonic::Status;
 
-/// The audience that the tokens of the chart's gateways are for: the chart may not know the cluster's trust domain.
+/// The token audience of the chart's gateways. It is fixed because the chart may not know the cluster's trust domain.
 const GATEWAYS: &str = "sealane.dev/gateway";
 
-/// The audience that the tokens of all other pods of a cluster are for.
+/// The token audience of all other pods.
 pub fn audience(trust_domain: &TrustDomain) -> String {
     format!("sealane.dev/{trust_domain}")
 }
 
-/// The pods of the cluster, as the agent knows them.
+/// Attests pods against the index and the API server.
 #[derive(Debug, Clone)]
 pub struct Pods {
     index: Arc<RwLock<Index>>,
     reading: watch::Receiver<Reading>,
-    /// `None` where no API server is read.
+    /// `None` outside Kubernetes.
     reviews: Option<Reviews>,
     trust_domain: TrustDomain,
     audience: String,
-    /// As whom this cluster's gateways run; `None` where they have no ServiceAccount.
+    /// The gateways' workload identity; `None` if they have no ServiceAccount.
     gateway: Option<Workload>,
     refusals: Refusals,
 }
@@ -42,25 +42,25 @@ pub struct Pods {
 /// A pod that has a proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proxied {
-    /// Which one.
+    /// The pod's namespace and name.
     pub(crate) pod: PodKey,
-    /// Whether it is one of this cluster's gateways; others have a sidecar.
+    /// Whether the pod is one of this cluster's gateways; otherwise it has a sidecar.
     pub(crate) is_gateway: bool,
-    /// Its addresses.
+    /// The pod's IP addresses.
     pub(crate) ips: Vec<IpAddr>,
 }
 
-/// Why a pod gets no certificate.
+/// The reason why a pod is denied a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Denial {
-    /// It may not have one.
+    /// The pod is not entitled to a certificate.
     Refused(String),
-    /// The agent can not tell yet.
+    /// The agent cannot decide yet; the client should retry.
     Later(String),
 }
 
 impl Denial {
-    /// The reason.
+    /// The reason for the denial.
     pub(crate) fn why(&self) -> &str {
         match self {
             Denial::Refused(why) | Denial::Later(why) => why,
@@ -78,7 +78,7 @@ impl From<Denial> for Status {
 }
 
 impl Pods {
-    /// Those of an index that is filled as far as `reading` says.
+    /// Creates an attestor. `reading` reports the sync state of `index`.
     #[must_use]
     pub fn new(
         index: Arc<RwLock<Index>>,
@@ -91,24 +91,24 @@ impl Pods {
         Pods { index, reading, reviews, trust_domain, audience, gateway: None, refusals }
     }
 
-    /// The same, where gateways run as this workload.
+    /// Sets the gateways' workload identity.
     #[must_use]
     pub fn with_gateways(self, gateway: Option<Workload>) -> Self {
         Pods { gateway, ..self }
     }
 
-    /// The same, where people are told by this bell of pods that get no certificate.
+    /// Sets the recorder for Events about refused pods.
     #[must_use]
     pub fn with_bell(self, bell: Option<Bell>) -> Self {
         Pods { refusals: Refusals::by(bell), ..self }
     }
 
-    /// Tells people that a pod gets no certificate.
+    /// Records an Event about a refusal.
     pub(crate) fn tell(&self, denial: &Denial) {
         self.refusals.note(denial);
     }
 
-    /// The pods that have a proxy, as far as they say so.
+    /// The gateway pods, and the pods whose annotation declares a sidecar.
     pub(crate) fn proxied(&self) -> Result<Vec<Proxied>, Denial> {
         let index = self.whole()?;
         let found = index.pods.iter().filter_map(|(key, pod)| {
@@ -126,7 +126,7 @@ impl Pods {
         self.gateway.as_ref().is_some_and(|gateway| (&gateway.namespace, &gateway.account) == workload)
     }
 
-    /// The identity of a pod.
+    /// The SPIFFE ID of a pod.
     pub(crate) fn identity(&self, bound: &Bound) -> SpiffeId {
         if self.is_gateway(bound) {
             return SpiffeId::gateway(&self.trust_domain);
@@ -134,10 +134,10 @@ impl Pods {
         SpiffeId::workload(&self.trust_domain, &bound.pod.namespace, &bound.account)
     }
 
-    /// The identity under which a gateway calls for a workload: one that has a pod here.
+    /// The delegated identity with which a gateway calls for a workload. The workload must have a pod here.
     pub(crate) fn on_behalf(&self, workload: &Workload) -> Result<SpiffeId, Denial> {
         if !self.whole()?.has(workload) {
-            // Another replica of the agent may have heard of the pod first.
+            // Retryable: another replica may have seen the pod first.
             return Err(Denial::Later(format!(
                 "the agent knows no pod of {workload} (namespace and ServiceAccount) that a gateway could call for: it was \
                  deleted, has ended, or is very new"
@@ -146,7 +146,7 @@ impl Pods {
         Ok(SpiffeId::gateway_for(&self.trust_domain, &workload.namespace, &workload.account))
     }
 
-    /// Whose a ServiceAccount token is that came from an address.
+    /// Verifies a ServiceAccount token that came from `from`, and returns its pod.
     pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<Bound, Denial> {
         let Some(reviews) = &self.reviews else {
             return Err(Denial::Refused(
@@ -162,7 +162,7 @@ impl Pods {
             Denial::Later(format!("cannot have the API server check the ServiceAccount token: {why}"))
         })?;
         let bound = Bound::reviewed(&status, audience).map_err(Denial::Refused)?;
-        // Until here the token spoke for itself, also of the account that its audience is for.
+        // The claims were unverified so far, including the ServiceAccount that selected the audience.
         if bound != claimed {
             return Err(Denial::Refused(
                 "the API server says that the ServiceAccount token belongs to another pod than the token itself says"
@@ -173,7 +173,7 @@ impl Pods {
         Ok(bound)
     }
 
-    /// Whose a token is by its own word, and the audience that it is for: the usual one, or for a gateway its own.
+    /// The pod in the token's unverified claims, and its audience: the cluster's, or the gateways'.
     fn claimed(&self, token: &str) -> Result<(Bound, &str), Denial> {
         let of_gateway = Bound::claimed(token, GATEWAYS).ok().filter(|bound| self.is_gateway(bound));
         if let Some(bound) = of_gateway {
@@ -182,7 +182,7 @@ impl Pods {
         Ok((Bound::claimed(token, &self.audience).map_err(Denial::Refused)?, &self.audience))
     }
 
-    /// Whether a certificate that was issued to a pod may be renewed.
+    /// Checks that a certificate bound to a pod may be renewed.
     pub(crate) fn renews(&self, id: &SpiffeId, uid: &PodUid) -> Result<(), Denial> {
         let workload = if *id == SpiffeId::gateway(&self.trust_domain) {
             self.gateway.clone()
@@ -208,9 +208,9 @@ impl Pods {
         is_home(&*self.whole()?, bound, from)
     }
 
-    /// The index, once it has every pod. What an outage keeps from it is not gone.
+    /// The index, after the initial sync. Pods stay in it during an outage.
     fn whole(&self) -> Result<RwLockReadGuard<'_, Index>, Denial> {
-        // Whoever fills the index tells of it under its lock: nothing of that may be held here.
+        // Release the borrow before locking: the index's writer updates this channel under its lock.
         let unfinished = self.reading.borrow().unfinished();
         match unfinished {
             Some(unfinished) => Err(Denial::Later(unfinished)),
@@ -219,19 +219,19 @@ impl Pods {
     }
 }
 
-/// Whether there is a pod of a workload with this UID.
+/// Whether the workload has a pod with this UID.
 fn exists(index: &Index, workload: &Workload, uid: &PodUid) -> bool {
     let found = index.pod_with(&workload.namespace, uid);
     found.is_some_and(|(_, pod)| pod.account.as_ref() == Some(&workload.account))
 }
 
-/// Whether the pod has an address of its own, and this is it.
+/// Checks that `from` is the pod's own address.
 fn is_home(index: &Index, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
     let Bound { pod: key, uid, account } = bound;
     let found = index.pod_with(&key.namespace, uid);
     let found = found.filter(|&(name, pod)| name == key && pod.account.as_ref() == Some(account));
     let Some((_, pod)) = found else {
-        // The API server may have told it to the kubelet first.
+        // Retryable: the kubelet may have learned of the pod before the agent.
         return Err(Denial::Later(format!(
             "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was deleted, has ended, or is \
              very new"
@@ -388,7 +388,7 @@ mod tests {
         assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
         assert!(matches!(pods.renews(&id("other"), &uid), Err(Denial::Refused(_))));
 
-        // While pods can not be followed, those that were there count; but nobody knows whose address is whose.
+        // While the pod watch is down, known pods still renew, but addresses cannot be verified.
         findings.unavailable(Failures::from([(PODS, "away".to_owned())]));
         assert_eq!(pods.renews(&id("cart"), &uid), Ok(()));
         assert!(matches!(pods.is_home(&cart(), "10.0.0.1".parse().unwrap()), Err(Denial::Later(_))));

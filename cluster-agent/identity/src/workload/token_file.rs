@@ -1,8 +1,8 @@
 //! Workload tokens: single-use files by which a proxy gets its first certificate.
 //!
-//! Two halves: the proxy's, with the secret, and the agent's, named by the secret's hash. The agent's is changed once, to say
-//! which key consumed it. It lies where the agent keeps its keys: in its directory, or in the Secret of all replicas, so that a
-//! proxy may dial any of them.
+//! A token has two parts: the proxy's file with the secret, and the agent's record, named by the secret's hash. The record
+//! changes once, to note which key consumed it. It is stored with the agent's keys: in its directory, or in a Secret shared
+//! by all replicas, so that a proxy may dial any of them.
 
 use super::grant_store::grant_path;
 use crate::key_store::{Secrets, Vault, VaultError};
@@ -19,10 +19,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a token waits for its agent to come up, and after how long it says that it does.
+/// How long the command waits for the agent to start, and after how long it logs that it is waiting.
 const PATIENCE: Duration = Duration::from_secs(10);
 const SAY: Duration = Duration::from_secs(1);
-/// How often it looks.
 const LOOK: Duration = Duration::from_millis(50);
 
 #[derive(Serialize)]
@@ -34,13 +33,13 @@ struct TokenFile<'a> {
     secret: String,
 }
 
-/// A token was not made.
+/// A token could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
-    /// The agent never ran on this directory.
+    /// No agent has ever run with this state directory.
     #[error("no agent runs on {path}: start one first, with `sealane agent run --dir`", path = .0.display())]
     NoAgent(PathBuf),
-    /// Something is there already.
+    /// The output file already exists.
     #[error("{path} exists: a token is not written over another file", path = .0.display())]
     Exists(PathBuf),
     /// The state directory can not be used.
@@ -49,32 +48,32 @@ pub enum TokenFileError {
     /// A file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It could not be encoded.
+    /// The token could not be encoded.
     #[error("cannot encode the token")]
     Encode(#[from] serde_json::Error),
-    /// No random bytes.
+    /// The random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
-    /// There is no way to the API server that the agent uses.
+    /// No client could be created for the agent's API server.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The Secrets that the replicas share can not be used.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// A name that the agent wrote is none.
+    /// The agent's state contains an invalid name.
     #[error("what the running agent wrote is damaged: {0}")]
     Name(#[from] NameError),
 }
 
-/// Waits a moment for an agent that was just started on this directory; whether it came up is for the next step to say.
+/// Waits briefly for an agent that was just started on this directory. The next step reports if it did not come up.
 ///
 /// # Errors
-/// When the directory can not be read.
+/// Fails if the directory cannot be read.
 pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
     let state = StateDir::at(state_path);
     let began = Instant::now();
     let mut said = false;
-    // An agent makes its directory first of all.
+    // An agent creates its directory first, so wait only briefly if there is none.
     let patience = || if state_path.exists() { PATIENCE } else { SAY };
     while state.serving()?.is_none() && began.elapsed() < patience() {
         if !said && began.elapsed() >= SAY {
@@ -86,10 +85,10 @@ pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
     Ok(())
 }
 
-/// Makes a token and writes it into a file.
+/// Creates a token and writes it to a file.
 ///
 /// # Errors
-/// When the agent never ran, or a file can not be written.
+/// Fails if the agent never ran or a file cannot be written.
 pub async fn write_workload_token(
     state_path: &Path,
     claim: Claim,
@@ -102,10 +101,11 @@ pub async fn write_workload_token(
     Ok(file::write(out, &make_workload_token(state_path, claim, ttl).await?, Access::Private)?)
 }
 
-/// Makes a token, as the text of its file: the agent's half first, so that no token exists that nobody would take.
+/// Creates a token and returns the content of its file. The agent's record is stored first, so that every token can be
+/// redeemed.
 ///
 /// # Errors
-/// When the agent never ran, or its half can not be written.
+/// Fails if the agent never ran or the record cannot be stored.
 pub async fn make_workload_token(
     state_path: &Path,
     claim: Claim,
@@ -131,10 +131,10 @@ pub async fn make_workload_token(
     Ok(serde_json::to_vec_pretty(&token)?)
 }
 
-/// Where the agent of a state directory keeps what must not be lost, and the trust domain of its cluster.
+/// The key store and trust domain of the agent with this state directory.
 ///
 /// # Errors
-/// When the agent never ran, or there is no way to its API server.
+/// Fails if the agent never ran or no client can be created for its API server.
 pub(crate) async fn vault_of(path: &Path) -> Result<(Vault, TrustDomain), TokenFileError> {
     let state = StateDir::at(path);
     let serving = state.serving()?.ok_or_else(|| TokenFileError::NoAgent(path.to_owned()))?;
@@ -151,7 +151,7 @@ async fn secrets(place: &ApiServer) -> Result<Secrets, TokenFileError> {
     Ok(Secrets::new(sealane_agent_k8s::client(&args).await?, &args.namespace))
 }
 
-/// Keeps the agent's half where every replica finds it; gives the secret of the other one.
+/// Stores the token's record in the shared Secret. Returns the token's secret.
 async fn share(
     place: &ApiServer,
     serving: &Serving,

@@ -92,7 +92,7 @@ fn where_a_policy_minds_open_ports_the_sidecar_stands_before_them_and_answers_th
     assert!(args(&done, 1).contains(&r#"--app-probe=app/readiness={"tcpSocket":{"port":80}}"#));
 }
 
-/// A pod whose sidecar stands before the ports of its application, but for port 9090.
+/// A pod with inbound capture, except on port 9090.
 fn captured() -> Value {
     let ranges = ["10.96.0.0/12".parse().unwrap()];
     let pod = json!({"metadata": {}, "spec": {"containers": [
@@ -102,7 +102,7 @@ fn captured() -> Value {
     patched(&pod, &inject(&pod, &wish, (Capture::Redirect(&ranges, Some(&inbound)), None), &settings()))
 }
 
-/// What the container at this place among the first ones is told.
+/// The arguments of the init container at this index.
 fn args(pod: &Value, at: usize) -> Vec<&str> {
     let args = pod["spec"]["initContainers"][at]["args"].as_array().unwrap();
     args.iter().map(|arg| arg.as_str().unwrap()).collect()
@@ -116,7 +116,7 @@ fn the_sidecar_also_answers_the_probes_of_containers_that_another_webhook_adds_l
     let containers = later["spec"]["containers"].as_array_mut().unwrap();
     containers[0]["readinessProbe"] = json!({"tcpSocket": {"port": 81}});
     containers.insert(0, json!({"name": "added", "livenessProbe": {"httpGet": {"path": "/up", "port": 82}}}));
-    // Another one's sidecar, before ours.
+    // A third-party sidecar, before Sealane's.
     let added = json!({"name": "early", "restartPolicy": "Always", "startupProbe": {"grpc": {"port": 83}}});
     later["spec"]["initContainers"].as_array_mut().unwrap().insert(0, added);
 

@@ -5,7 +5,7 @@ fn resources(requests: &str, limits: &str) -> Resources {
     Resources { requests: requests.parse().unwrap(), limits: limits.parse().unwrap() }
 }
 
-/// Fits the chart's defaults.
+/// Fits the chart's default sidecar resources to a pod.
 fn fitted(spec: &Value, limit_range: Value, quota: Value) -> Result<Resources, String> {
     let constraints =
         Constraints { limit_ranges: vec![json!({"spec": {"limits": [limit_range]}})], quotas: vec![quota] };

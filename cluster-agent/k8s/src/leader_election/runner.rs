@@ -1,4 +1,4 @@
-//! The loop around the election: one request at a time to the API server.
+//! The leader election loop. It sends one request at a time to the API server.
 
 use super::{DURATION, Election, Name, RENEW, Record, Standing, Step, WRITE};
 use crate::{Break, History, Restored, is_overtaken};
@@ -16,38 +16,37 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How soon the Lease is read after a write of somebody else was in the way.
+/// How soon the Lease is reread after a write conflict.
 const AGAIN: Duration = Duration::from_millis(100);
-/// The Lease's name.
 const NAME: &str = "sealane-agent";
 
-/// What the loop needs.
+/// The inputs and outputs of the election loop.
 #[derive(Debug)]
 pub struct Keeper {
-    /// Who this process is.
+    /// This process's holder identity.
     pub name: Name,
-    /// Where the standing goes.
+    /// Publishes this replica's role.
     pub standing: watch::Sender<Standing>,
-    /// Where the loop tells which replica holds the Lease, for `/status`.
+    /// Publishes the Lease's state for `/status`.
     pub told: watch::Sender<Option<LeaseStatus>>,
-    /// Whoever writes under the Lease: it is given back when they ended.
+    /// The tasks that write under the Lease. It is released only after they have ended.
     pub writers: TaskTracker,
-    /// Where the loop tells that the API server may have been restored from a backup.
+    /// Signals that the API server may have been restored from a backup.
     pub restored: Restored,
 }
 
 /// The Lease as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LeaseStatus {
-    /// This replica.
+    /// The name of this replica.
     pub replica: String,
-    /// The one that writes, as far as is known.
+    /// The last known leader.
     pub holder: Option<String>,
-    /// The term, when this one does.
+    /// The term, if this replica is the leader.
     pub term: Option<u32>,
-    /// How often the Lease went from one holder to the next, as it was last read.
+    /// The number of leader changes, as last read.
     pub transitions: Option<u32>,
-    /// Why the Lease can not be read or written.
+    /// The error from reading or writing the Lease, if any.
     pub error: Option<String>,
 }
 
@@ -61,7 +60,7 @@ enum RequestError {
     Unversioned,
 }
 
-/// Takes part in the election until stopped, then gives back what it holds.
+/// Runs the election until stopped, then releases the Lease if it is held.
 pub async fn keep(client: Client, namespace: Namespace, keeper: Keeper, stop: CancellationToken) {
     let leases: Api<Lease> = Api::namespaced(client, namespace.as_str());
     let mut election = Election::new(keeper.name.clone());
@@ -80,10 +79,10 @@ pub async fn keep(client: Client, namespace: Namespace, keeper: Keeper, stop: Ca
             keeper.tell_restored(why);
         }
         pause = match &acted {
-            // What was seen may have to be acted on at once.
+            // A read may allow acquiring the Lease immediately.
             Ok(()) => match election.step(Instant::now()) {
                 Step::Write { .. } if term(election.standing()).is_none() => Duration::ZERO,
-                // A write was refused, or its answer lost.
+                // A write conflicted, or its response was lost.
                 Step::Look if election.is_blind() => AGAIN,
                 _ => RENEW,
             },
@@ -92,7 +91,7 @@ pub async fn keep(client: Client, namespace: Namespace, keeper: Keeper, stop: Ca
         keeper.tell(&election, before, acted.err());
     }
     keeper.standing.send_replace(Standing::Follower);
-    // They are stopped by the same token, and a write ends in this time.
+    // The same token stops the writers, and any write ends within this timeout.
     if timeout(WRITE, keeper.writers.wait()).await.is_ok() {
         give_back(&leases, &election, &keeper.name.own).await;
     }
@@ -166,7 +165,7 @@ async fn act(leases: &Api<Lease>, election: &mut Election, me: &str) -> Result<(
                 Ok(lease) => election.wrote(began, record(lease)?),
                 Err(RequestError::Call(error)) if is_overtaken(&error) => election.refused(),
                 Err(error) => {
-                    // Whether it was written is not known.
+                    // The write may or may not have been applied, so reread.
                     election.refused();
                     return Err(error);
                 }
@@ -202,8 +201,7 @@ fn by_us() -> PostParams {
     PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }
 }
 
-/// A Lease as whoever reads it expects: with the time of the term's begin, that of this write without one, and the number of
-/// times that it changed hands.
+/// Builds a Lease with the conventional fields. `acquired` is the start of the term, and defaults to now.
 fn lease(
     holder: Option<&str>,
     term: u32,

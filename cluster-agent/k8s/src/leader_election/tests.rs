@@ -11,17 +11,17 @@ fn election(me: &str) -> Election {
     Election::new(Name { own: me.to_owned(), former: Vec::new() })
 }
 
-/// Takes it over.
+/// The step that takes over the Lease.
 fn write(term: u32, over: &str) -> Step {
     Step::Write { term, over: Some(over.to_owned()), acquired: None }
 }
 
-/// Goes on with a term.
+/// The step that renews a term.
 fn renew(term: u32, over: &str) -> Step {
     Step::Write { term, over: Some(over.to_owned()), acquired: Some(Timestamp::UNIX_EPOCH) }
 }
 
-/// Makes it.
+/// The step that creates the Lease.
 fn make(term: u32) -> Step {
     Step::Write { term, over: None, acquired: None }
 }
@@ -127,23 +127,23 @@ fn a_term_outlasts_an_api_server_that_is_away_and_a_lost_answer() {
     let start = Instant::now();
     let mut a = election("a");
     a.wrote(start, record("a", 3, "7"));
-    // The answer to a renewal was lost: it is found to have been applied.
+    // A renewal's response was lost; the next read shows that it was applied.
     a.refused();
     assert_eq!(a.standing(), leader(3, start));
     a.saw(start + s(60), Some(record("a", 3, "8")));
     assert_eq!(a.step(start + s(60)), renew(3, "8"));
-    // Somebody makes another Lease that says the same: it is not ours.
+    // A recreated Lease with the same content does not confirm the term.
     let mut other = a.clone();
     other.saw(start + s(61), Some(Record { uid: "other".to_owned(), ..record("a", 3, "8") }));
     assert_eq!(other.standing(), Standing::Follower);
-    // Somebody deletes the Lease: the term after it is a later one all the same.
+    // After the Lease is deleted, the next term is still higher.
     a.saw(start + s(61), None);
     assert_eq!(a.step(start + s(61)), make(4));
 }
 
 #[test]
 fn a_holder_that_was_stopped_never_writes_after_the_take_over() {
-    // Whenever the holder is stopped within a renewal, its right ends a write before the other's begins.
+    // Wherever in a renewal the leader is paused, its write permission ends one write timeout before its successor's begins.
     let start = Instant::now();
     let mut a = election("a");
     a.wrote(start, record("a", 1, "1"));

@@ -11,20 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// An endpoint with what stands behind it in this cluster.
+/// An endpoint with its pod, node and access policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
-    /// The endpoint, as other clusters learn of it.
+    /// The endpoint as it is published to other clusters.
     pub endpoint: Endpoint,
-    /// The pod, where there is one.
+    /// The pod behind the endpoint, if any.
     pub pod: Option<PodKey>,
-    /// The name of its node, where it is known: for this cluster's own use.
+    /// The node name, if known. It is not published.
     pub node: Option<String>,
-    /// The policies that keep callers from it.
+    /// The access policies that apply.
     pub access: Vec<Arc<Access>>,
 }
 
-/// The id of an endpoint by what it is made of.
+/// Derives an endpoint ID from its seed.
 #[must_use]
 pub fn endpoint_id(seed: &str) -> EndpointId {
     let hash = sealane_trust::sha256(seed.as_bytes());
@@ -63,7 +63,7 @@ pub(super) fn join(
                 }
                 (_, Some((pod, Pod { notes, .. }))) => {
                     let notes = notes.iter().map(|note| format!("Pod {}: {note}", short(pod, key)));
-                    // It may have several endpoints.
+                    // A pod may have several endpoints; report each note once.
                     let news: Vec<String> = notes.filter(|note| !told.mistakes.contains(note)).collect();
                     told.mistakes.extend(news);
                 }
@@ -71,13 +71,13 @@ pub(super) fn join(
             }
             let seed = seed(slice_key, slice, given, pod);
             let mut endpoint = endpoint(index, own, given, pod, endpoint_id(&seed), ports.clone());
-            // Who may call a pod through its own proxy is for the owner of its namespace to say.
+            // Only the owner of a pod's namespace decides who may call it through its sidecar.
             if pod.is_some_and(|(pod, _)| pod.namespace != key.namespace) {
                 endpoint.inbound_port = None;
             }
             endpoint.stray = !is_of_pod(given.address, key, pod) && !own.allows(given.address);
             let node = node_name(given, pod).cloned();
-            // Who may call a pod is for the owner of its namespace to say, whatever service it backs.
+            // The pod's namespace decides its access policies, whatever service it backs.
             let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
             let access = index.access_to(namespace, pod.map(|(_, facts)| facts));
             let pod = pod.map(|(key, _)| key.clone());
@@ -87,7 +87,7 @@ pub(super) fn join(
     backends
 }
 
-/// Leaves only so many, the ready ones first.
+/// Truncates to `limit` backends, keeping ready ones first.
 pub(super) fn shorten(backends: &mut BTreeMap<EndpointId, Backend>, most: usize) {
     let mut surplus = backends.len().saturating_sub(most);
     for ready in [false, true] {
@@ -101,13 +101,13 @@ pub(super) fn shorten(backends: &mut BTreeMap<EndpointId, Backend>, most: usize)
     }
 }
 
-/// The name of a pod for the owner of a service.
+/// The pod's name, qualified with its namespace if that differs from the service's.
 fn short(pod: &PodKey, service: &ServiceKey) -> String {
     if pod.namespace == service.namespace { pod.name.clone() } else { pod.to_string() }
 }
 
-/// Two slices may hold one endpoint with different ports (then it has both), and one pod may have several addresses
-/// of one family (then each is an endpoint).
+/// Adds a backend. An endpoint that appears in two slices gets the ports of both. Each address of a pod with several in one
+/// family becomes its own endpoint.
 fn add(backends: &mut BTreeMap<EndpointId, Backend>, seed: &str, mut backend: Backend) {
     if let Some(other) = backends.get_mut(&backend.endpoint.id) {
         if other.endpoint.address == backend.endpoint.address {
@@ -122,7 +122,7 @@ fn add(backends: &mut BTreeMap<EndpointId, Backend>, seed: &str, mut backend: Ba
     backends.insert(backend.endpoint.id.clone(), backend);
 }
 
-/// What an endpoint's id is made of: stable for the life of its pod, or else of its place in its slice.
+/// The seed of an endpoint ID. It is stable for the life of the pod, or without a pod, of the address in its slice.
 fn seed(key: &SliceKey, slice: &Slice, given: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> String {
     let base = match pod {
         Some((_, Pod { uid: Some(uid), .. })) => uid.clone(),
@@ -162,15 +162,15 @@ fn endpoint(
     }
 }
 
-/// Whether an address is the pod's, as the pod itself states. On its host's network it counts only for services of its own
-/// namespace: the node and all its other programs have that address too.
+/// Whether the pod's status lists `address`. A host-network pod counts only for services of its own namespace, because the
+/// node and its other programs share the address.
 fn is_of_pod(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &Pod)>) -> bool {
     pod.is_some_and(|(key, pod)| {
         pod.ips.contains(&address) && (!pod.on_host || key.namespace == service.namespace)
     })
 }
 
-/// Its pod's, else its node's; `None` is the cluster's.
+/// The pod's network, else the node's; `None` means the cluster's.
 fn network(index: &Index, given: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> Option<NetworkName> {
     let of_pod = pod.and_then(|(_, pod)| pod.network.clone());
     of_pod.or_else(|| node(index, given, pod).and_then(|node| node.network.clone()))
@@ -184,7 +184,7 @@ fn node_name<'a>(given: &'a SliceEndpoint, pod: Option<(&PodKey, &'a Pod)>) -> O
     given.node.as_ref().or(pod.and_then(|(_, pod)| pod.node.as_ref()))
 }
 
-/// Where a pod runs: its node's place, else the cluster's own; `None` for a pod that is not known.
+/// A pod's locality: its node's, else the cluster's default; `None` for an unknown pod.
 #[must_use]
 pub fn locality_of(index: &Index, own: &Own, pod: &PodKey) -> Option<Locality> {
     let node = index.pods.get(pod)?.node.as_ref();
@@ -197,8 +197,9 @@ pub(super) fn zones(index: &Index, own: &Own) -> BTreeSet<Locality> {
     zoned.map(|node| locality(own, Some(node), None)).collect()
 }
 
-/// By its node's labels, else its slice's zone, else the cluster's own: region and zone come from one of them, because a
-/// zone belongs to its region. Only where a zone is said alone, and the cluster's own region may hold it, they meet.
+/// The locality from the node's labels, else the slice's zone, else the cluster's default. Region and zone come from one
+/// source, because a zone belongs to its region. A zone without a region gets the cluster's region only if the cluster's
+/// default zone is equal or unset.
 fn locality(own: &Own, node: Option<&Node>, of_slice: Option<&TopologyName>) -> Locality {
     let region = node.and_then(|n| n.region.clone());
     let zone = node.and_then(|n| n.zone.clone());
@@ -212,7 +213,7 @@ fn locality(own: &Own, node: Option<&Node>, of_slice: Option<&TopologyName>) -> 
     }
 }
 
-/// The target port of each Service port that the slice serves: they have the same name and protocol.
+/// Maps each Service port to its target port in the slice. Ports match by name and protocol.
 fn target_ports(slice: &Slice, spec: &ExportSpec) -> BTreeMap<PortName, u16> {
     let serves = |p: &&crate::index::SlicePort| {
         spec.ports.iter().any(|s| (&s.name, s.protocol) == (&p.name, p.protocol))
@@ -220,7 +221,7 @@ fn target_ports(slice: &Slice, spec: &ExportSpec) -> BTreeMap<PortName, u16> {
     slice.ports.iter().filter(serves).map(|p| (p.name.clone(), p.port)).collect()
 }
 
-/// That a slice that serves none of its Service's ports calls them otherwise. An API server never does, but people do.
+/// Describes a slice whose port names match none of its Service's. This happens only in user-written slices.
 fn misnamed(slice: &Slice, spec: &ExportSpec) -> Option<String> {
     let called = |name: &PortName, protocol: Protocol| match name.as_str() {
         "" => format!("{protocol} without a name"),
@@ -228,7 +229,7 @@ fn misnamed(slice: &Slice, spec: &ExportSpec) -> Option<String> {
     };
     let serves: Vec<String> = slice.ports.iter().map(|port| called(&port.name, port.protocol)).collect();
     let has: Vec<String> = spec.ports.iter().map(|port| called(&port.name, port.protocol)).collect();
-    // A headless name leads to an endpoint whatever its ports.
+    // A headless service resolves to its endpoints regardless of ports.
     let is_needed = !serves.is_empty() && !has.is_empty() && spec.service_type != ServiceType::Headless;
     is_needed.then(|| {
         let (serves, has) = (serves.join(", "), has.join(", "));

@@ -1,30 +1,30 @@
-//! Labels and annotations that may not cross clusters.
+//! Filters the labels and annotations that may be exported to other clusters.
 
 use super::Told;
 use std::collections::BTreeMap;
 
-/// The longest name of a key, without its prefix, and the longest value of a label.
+/// The maximum length of a key's name (without its prefix) and of a label value.
 const LONGEST: usize = 63;
-/// The longest prefix of a key.
+/// The maximum length of a label or annotation key's prefix.
 const LONGEST_PREFIX: usize = 253;
 
-/// How many bytes of labels and annotations the store takes of one export. A few are for annotations of our own.
+/// The servers' byte limit for the labels and annotations of one export, including Sealane's own annotations.
 pub(super) const ROOM: usize = 64 * 1024;
-/// The most that those have.
+/// The bytes reserved for Sealane's own annotations.
 pub(super) const OURS: usize = 64;
 
-/// What a map of an export is for.
+/// Which metadata map of an export is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
-    /// `spec.exportedLabels`.
+    /// The ServiceExport's `spec.exportedLabels`.
     Labels,
-    /// `spec.exportedAnnotations`.
+    /// The ServiceExport's `spec.exportedAnnotations`.
     Annotations,
 }
 
-/// What is left without the keys that stay at home, without what no API server takes, and without what is more than the store
-/// takes: one such label, and no importer could have the whole ServiceImport. What was dropped is told. `room` is for so many
-/// bytes.
+/// Drops and reports keys that are not exportable, entries that an API server would reject, and entries beyond the size
+/// limit. One such label would otherwise break the whole ServiceImport in every importer. `bytes_left` is the remaining
+/// budget.
 pub(super) fn keep(
     field: Field,
     given: &BTreeMap<String, String>,
@@ -49,7 +49,7 @@ pub(super) fn keep(
                     ROOM >> 10
                 )),
             },
-            // Charts write these wherever labels may stand: that is no mistake.
+            // Helm charts put these labels everywhere, so this is a note and not an error.
             Some(OWNED) => told.notes.push(format!("spec.{name}: {key} {OWNED}, so it is left out")),
             Some(flaw) => told.mistakes.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
@@ -57,12 +57,12 @@ pub(super) fn keep(
     kept
 }
 
-/// Why the owner of a cluster may not give this label to an object of ours; `None` if they may.
+/// Why this label may not be set on a managed object; `None` if it may.
 pub fn flaw_of_label(key: &str, value: &str) -> Option<&'static str> {
     flaw(Field::Labels, key, value)
 }
 
-/// The same of an annotation.
+/// Why this annotation may not be set on a managed object; `None` if it may.
 pub fn flaw_of_annotation(key: &str, value: &str) -> Option<&'static str> {
     flaw(Field::Annotations, key, value)
 }
@@ -76,7 +76,7 @@ fn flaw(field: Field, key: &str, value: &str) -> Option<&'static str> {
     }
     let well_named = match field {
         Field::Labels => is_key(key),
-        // Of annotations the API server takes upper-case prefixes, too.
+        // The API server accepts uppercase prefixes in annotation keys.
         Field::Annotations => is_key(&key.to_lowercase()),
     };
     match field {
@@ -88,12 +88,12 @@ fn flaw(field: Field, key: &str, value: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether an API server takes a text as the application protocol of a port: it has the form of a label's key.
+/// Whether an API server accepts `text` as an `appProtocol`, which has the syntax of a label key.
 pub(crate) fn is_protocol(text: &str) -> bool {
     is_key(text)
 }
 
-/// Whether it is `NAME` or `PREFIX/NAME`, where the prefix is a DNS name.
+/// Whether `key` is a valid label or annotation key: `NAME` or `PREFIX/NAME`, where the prefix is a DNS name.
 fn is_key(key: &str) -> bool {
     match key.split_once('/') {
         None => is_word(key),
@@ -103,7 +103,7 @@ fn is_key(key: &str) -> bool {
     }
 }
 
-/// One part of a DNS name. A prefix as a whole has a bound, its parts have none.
+/// Whether `part` is a DNS label. Only the whole prefix has a length limit.
 fn is_label(part: &str) -> bool {
     is_framed(part, |byte| byte.is_ascii_lowercase() || byte.is_ascii_digit(), |byte| byte == b'-')
 }
@@ -113,55 +113,54 @@ fn is_word(text: &str) -> bool {
         && is_framed(text, |byte| byte.is_ascii_alphanumeric(), |byte| b"-_.".contains(&byte))
 }
 
-/// Whether it begins and ends with one of the `ends`, and has nothing but them and the `others` between.
+/// Whether the first and last bytes match `ends`, and all bytes match `ends` or `others`.
 fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     let framed = |end: Option<&u8>| end.is_some_and(|byte| ends(*byte));
     framed(bytes.first()) && framed(bytes.last()) && bytes.iter().all(|byte| ends(*byte) || others(*byte))
 }
 
-/// What is said of a key by which a tool knows what it owns.
+/// The message for a key with which a tool tracks its objects.
 const OWNED: &str = "marks what belongs to a tool of this cluster";
 
-/// Where the keys are by which tools know what they own. Kustomize's are below `kubernetes.io`.
+/// The domains of keys with which tools track their objects. Kustomize's are under `kubernetes.io`.
 const TOOLS: [&str; 20] = [
-    // Argo CD, Flux, Helm, kapp
+    // Key domains of Argo CD, Flux, Helm and kapp.
     "argoproj.io",
     "fluxcd.io",
     "fluxcd.controlplane.io",
     "helm.sh",
     "k14s.io",
-    // Rancher Fleet and k3s, k0s
+    // Key domains of Rancher Fleet, k3s and k0s.
     "cattle.io",
     "k0sproject.io",
-    // Config Sync, kpt
+    // Key domains of Config Sync and kpt.
     "configsync.gke.io",
     "configmanagement.gke.io",
     "kpt.dev",
-    // Operator Lifecycle Manager
+    // Key domains of Operator Lifecycle Manager.
     "operators.coreos.com",
     "operatorframework.io",
-    // what deploys to many clusters
+    // Multi-cluster deployment tools
     "kubefed.io",
     "karmada.io",
     "open-cluster-management.io",
     "gardener.cloud",
     "projectsveltos.io",
-    // others that delete by label
+    // Other tools that prune by label
     "kluctl.io",
     "skaffold.dev",
     "crossplane.io",
 ];
 
-/// The keys of the Operator Lifecycle Manager that have no domain begin so.
+/// The prefix of the Operator Lifecycle Manager's keys that have no domain.
 const OLM: &str = "olm.";
 
-/// The recommended labels of applications describe, and cross; by these two tools mark what they made, and delete what is not in
-/// their sources.
+/// The recommended `app.kubernetes.io` labels are exportable, except these two: tools use them to track and prune their
+/// objects.
 const OWNERS: [&str; 2] = ["app.kubernetes.io/managed-by", "app.kubernetes.io/instance"];
 
-/// Whether a key may come from another cluster: controllers and tools of this one do not act on it. Agents of before let some
-/// cross that do not any more.
+/// Whether a key is safe to import: no local controller or tool acts on it. Older agents export some keys that this rejects.
 #[must_use]
 pub fn crosses(key: &str) -> bool {
     !is_owner(key) && !is_reserved(key)
@@ -187,7 +186,7 @@ fn is_within(key: &str, domain: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// What is noted of a key and its value.
+    /// The diagnostic for a key and its value.
     fn noted(field: Field, key: &str, value: &str) -> Option<String> {
         let mut told = Told::default();
         let given = BTreeMap::from([(key.to_owned(), value.to_owned())]);

@@ -71,7 +71,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
     assert_eq!(shard.endpoints().cloned().collect::<Vec<_>>(), expected);
 }
 
-/// Other clusters could not make the Service at all.
+/// Otherwise importers could not create the Service at all.
 #[test]
 fn an_application_protocol_that_no_api_server_takes_is_left_out_and_told() {
     let Part::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
@@ -154,7 +154,7 @@ fn an_endpoint_keeps_its_id_for_the_life_of_its_pod() {
     assert_eq!(id(None, "10.1.0.1"), id(None, "10.1.0.9"), "by its name where it has no UID");
 }
 
-/// A pod of its own ServiceAccount at the address of the endpoint.
+/// Builds a pod with its own ServiceAccount at the endpoint's address.
 fn named_pod(name: &str, change: impl Fn(&mut Pod)) -> Part {
     let Part::Pod(mut at, mut facts) = pod(Some(name)) else { unreachable!() };
     at.name = name.to_owned();
@@ -219,7 +219,7 @@ fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_
     assert!(is_stray(endpoint("10.1.0.1", None), at("10.1.0.1", true), &[]), "it is the address of a node");
     assert!(is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16"]));
     assert!(!is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16", "10.1.0.9/32"]));
-    // Only a pod can state that something serves on the gateway's own machine.
+    // A loopback endpoint is allowed only if a Pod states that address.
     assert!(is_stray(endpoint("127.0.0.1", None), None, &["0.0.0.0/0"]));
     assert!(!is_stray(endpoint("127.0.0.1", None), at("127.0.0.1", false), &[]));
     let Some(Part::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };
@@ -276,7 +276,7 @@ fn of_pods_that_had_an_address_one_after_the_other_the_last_has_it() {
     for pods in [vec![since("a", 2), since("b", 1)], vec![since("b", 1), since("a", 2)]] {
         assert_eq!(identities(unnamed(), pods), [Some("ns/shop/sa/a".to_owned())]);
     }
-    // A later pod of the same name is not the one that is meant.
+    // A later pod with the same name does not match.
     let named = |uid: &str| {
         let pod = PodRef { key: pod_key("a"), uid: Some(uid.to_owned()) };
         vec![SliceEndpoint { pod: Some(pod), ..endpoint("10.1.0.1", None) }]
@@ -374,7 +374,7 @@ fn a_pods_network_is_its_annotations_else_its_nodes_else_its_clusters() {
 
 #[test]
 fn a_zone_is_never_joined_with_the_region_of_something_else() {
-    // The node's region and zone, the slice's zone, the cluster's own; and what comes of it.
+    // Columns: the node's region and zone, the slice's zone, the cluster's default, the result.
     let table = [
         (("r1", "z1"), "zs", ("r0", "z0"), ("r1", "z1")),
         (("r1", ""), "zs", ("r0", "z0"), ("r1", "")),

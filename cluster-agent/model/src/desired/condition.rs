@@ -1,51 +1,51 @@
-//! Conditions, and how `lastTransitionTime` stays where it was.
+//! Status conditions with a stable `lastTransitionTime`.
 
 use crate::timestamp::rfc3339;
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
 
-/// A condition as Kubernetes writes it.
+/// A Kubernetes status condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// What it is about.
+    /// The condition type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// `True`, `False` or `Unknown`.
+    /// The condition's status: `True`, `False` or `Unknown`.
     pub status: String,
-    /// The generation of the object that it is about.
+    /// The object generation that the condition reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// Since when the status is so.
+    /// When the status last changed.
     pub last_transition_time: String,
-    /// The reason, in one word or several joined by commas.
+    /// The condition's reason: one word, or several joined by commas.
     pub reason: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
-/// A condition before it is known since when it is so.
+/// A condition without its transition time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Draft {
-    /// What it is about.
+    /// The condition type.
     pub kind: &'static str,
-    /// `True`, `False` or `Unknown`.
+    /// The condition's status: `True`, `False` or `Unknown`.
     pub status: &'static str,
-    /// The reason, in one word or several joined by commas.
+    /// The condition's reason: one word, or several joined by commas.
     pub reason: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }
 
 impl Draft {
-    /// A draft of these parts.
+    /// Creates a draft.
     #[must_use]
     pub fn new(kind: &'static str, status: &'static str, reason: &str, message: String) -> Self {
         Draft { kind, status, reason: reason.to_owned(), message }
     }
 
-    /// The condition: the time of the one that was there before where the status is the same, else now.
+    /// Completes the condition. Keeps the previous transition time if the status is unchanged, and uses `now` otherwise.
     #[must_use]
     pub fn stamp(self, before: &[Condition], observed_generation: Option<i64>, now: Millis) -> Condition {
         let before = before.iter().find(|c| c.kind == self.kind && c.status == self.status);
@@ -56,13 +56,13 @@ impl Draft {
             observed_generation,
             last_transition_time: since.unwrap_or_else(|| rfc3339(Millis(now.0 / 1000 * 1000))),
             reason: self.reason,
-            // Other clusters have a say in it, and people read it in a terminal.
+            // Sanitize: other clusters influence this text, and users read it in a terminal.
             message: one_line(self.message),
         }
     }
 }
 
-/// A message with notes behind it, shortened.
+/// Appends notes to a message and truncates it.
 pub fn with_notes(mut message: String, notes: &[String]) -> String {
     for note in notes {
         message.push_str("; ");
@@ -71,7 +71,7 @@ pub fn with_notes(mut message: String, notes: &[String]) -> String {
     shorten(message)
 }
 
-/// The API takes messages of up to 32768 bytes.
+/// Truncates a condition message. The Kubernetes API accepts up to 32768 bytes.
 pub fn shorten(mut message: String) -> String {
     const MOST: usize = 4096;
     if message.len() > MOST {

@@ -1,4 +1,4 @@
-//! The conditions of ServiceExports. Their spec is not ours.
+//! The conditions of ServiceExports. The agent never writes their spec.
 
 use super::Sources;
 use super::condition::{Condition, Draft, with_notes};
@@ -11,20 +11,19 @@ use sealane_core::view::{Conflict, ExportStatus, ViewItem, ViewKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// How many addresses a message names.
 const TOLD: usize = 10;
 
-/// What an export says that the store refuses.
+/// The condition message for an export that the servers rejected.
 #[must_use]
 pub fn refusal(why: &str) -> String {
     format!("{REFUSED}{why}")
 }
 
-/// The conditions of an export, each with the generation that it is about: `Valid`, `Ready` and, once the store has judged
-/// it, `Conflict`.
+/// The conditions of an export, each with its observed generation: `Valid`, `Ready` and, once the servers have evaluated it,
+/// `Conflict`.
 ///
-/// `before` is what the export says. What the view says before the store acknowledged this generation goes on to be about
-/// the one that it was about; where there was none, nothing is known yet.
+/// `before` holds the export's current conditions. Until the servers acknowledge this generation, the view's status keeps
+/// its previous observed generation; without one, the status is unknown.
 #[must_use]
 pub fn conditions(
     sources: &Sources,
@@ -55,14 +54,14 @@ pub fn conditions(
         .collect()
 }
 
-/// What an export may say under `Valid`: every sentence of it names the service.
+/// All possible `Valid` conditions of an export. Each message names the service.
 #[must_use]
 pub fn validities(service: &ServiceKey) -> [Draft; 3] {
     [Ok(()), Err(Invalid::NoService), Err(Invalid::InvalidServiceType)].map(|found| valid(service, found))
 }
 
-/// Never change these texts: if nobody is named as the writer of a status, the agent recognises by them that a released agent
-/// wrote it.
+/// Builds the `Valid` condition. Never change these texts: if a status names no field manager, the agent uses them to
+/// recognize that a released agent wrote it.
 fn valid(service: &ServiceKey, validity: Result<(), Invalid>) -> Draft {
     match validity {
         Ok(()) => Draft::new("Valid", "True", "Valid", format!("Service {service} can be exported")),
@@ -77,7 +76,7 @@ fn valid(service: &ServiceKey, validity: Result<(), Invalid>) -> Draft {
 }
 
 fn ready(sources: &Sources, service: &ServiceKey, shard: &Shard, status: Option<&ExportStatus>) -> Draft {
-    // A mistake may well be the reason.
+    // Append the notes: a configuration error may be the cause.
     let noted = |message: String| with_notes(message, &shard.notes);
     if validity(shard).is_err() {
         return Draft::new("Ready", "False", "Pending", noted("the export is not valid".to_owned()));
@@ -95,14 +94,14 @@ fn ready(sources: &Sources, service: &ServiceKey, shard: &Shard, status: Option<
             message.extend(uncarried(shard));
             Draft::new("Ready", "True", "Exported", noted(message))
         }
-        // What the store has of an older, invalid Service; the newer one is on its way.
+        // The servers still have an older, invalid Service; the update is in flight.
         Some(Err(refusal)) if refusal.code == RefusalCode::Invalid => pending(),
         Some(Err(refusal)) => Draft::new("Ready", "False", "Failed", refusal.message.clone()),
         None => pending(),
     }
 }
 
-/// Where this cluster's gateways do not connect to, and the way out.
+/// A note that lists the addresses to which gateways do not connect, and the fix.
 fn kept_away(sources: &Sources, shard: &Shard) -> Option<String> {
     let stray: BTreeSet<IpAddr> = shard.endpoints().filter(|e| e.stray).map(|e| e.address).collect();
     let mut peers = sources.common.peers.values();
@@ -120,7 +119,7 @@ fn kept_away(sources: &Sources, shard: &Shard) -> Option<String> {
     ))
 }
 
-/// The ports that clusters of other networks import and do not reach: gateways carry TCP.
+/// A note that lists the ports that other networks cannot reach, because gateways carry only TCP.
 fn uncarried(shard: &Shard) -> Option<String> {
     let ports = shard.export.spec.as_ref().ok()?.ports.iter().filter(|port| port.protocol != Protocol::Tcp);
     let named = ports.map(|port| match port.name.as_str() {

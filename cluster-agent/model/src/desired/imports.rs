@@ -65,7 +65,7 @@ struct SourceCluster {
 }
 
 impl ImportSpec {
-    /// The spec of an import that has these addresses, and these families whether or not it has addresses.
+    /// Builds a ServiceImport spec. The IP families are set even if the import has no addresses.
     #[must_use]
     pub fn of(import: &Import, addresses: &[IpAddr], families: &[IpFamily]) -> Self {
         let headless = import.service_type == ServiceType::Headless;
@@ -86,14 +86,15 @@ impl ImportSpec {
 }
 
 impl ImportStatus {
-    /// The status of an import that these clusters export.
+    /// Builds a ServiceImport status from the exporting clusters and the conditions.
     pub fn of<'a>(clusters: impl IntoIterator<Item = &'a ClusterName>, conditions: Vec<Condition>) -> Self {
         let clusters = clusters.into_iter().map(|c| SourceCluster { cluster: c.to_string() });
         ImportStatus { clusters: clusters.collect(), conditions }
     }
 }
 
-/// Labels or annotations of an import as its ServiceImport has them. Where callers go first is said by an agent, not by users.
+/// Filters exported labels or annotations for the ServiceImport. Keeps the traffic annotation, which the exporting agent
+/// sets and users cannot.
 #[must_use]
 pub fn crossing(exported: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let crossing = exported.iter().filter(|(key, _)| crosses(key) || *key == TRAFFIC);
@@ -109,7 +110,7 @@ fn port(port: &Port) -> SpecPort {
     }
 }
 
-/// The family of an address.
+/// The IP family of an address.
 #[must_use]
 pub fn family_of(address: IpAddr) -> IpFamily {
     if address.is_ipv4() { IpFamily::V4 } else { IpFamily::V6 }

@@ -1,5 +1,5 @@
-//! Which generation of each export the view is about. What it says of an export follows from what the store had of it: only
-//! after the store acknowledged what is exported now, and the view reached that, it is about this generation.
+//! Tracks which generation of each export the view reflects. The view's status applies to the current generation only after
+//! the servers acknowledged it and the view reached that revision.
 
 use crate::catalog::Shard;
 use crate::shared_map::{self, Shared};
@@ -12,28 +12,28 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Edition {
     generation: Option<i64>,
-    /// One that was deleted and made again begins to count anew.
+    /// The creation time. A recreated export restarts its generation count.
     created: Millis,
 }
 
-/// The edition of each export.
+/// The version of each export.
 pub type Editions = OrdMap<ServiceKey, Edition>;
 
 impl Edition {
-    /// That of an export as it is.
+    /// The current version of an export.
     #[must_use]
     pub fn of(shard: &Shard) -> Self {
         Edition { generation: shard.generation, created: shard.export.created }
     }
 
-    /// Those of all exports.
+    /// The current versions of all exports.
     #[must_use]
     pub fn all(shards: &Shared<ServiceKey, Shard>) -> Editions {
         shards.iter().map(|(service, shard)| (service.clone(), Edition::of(shard))).collect()
     }
 }
 
-/// What the store acknowledged, whether it took or refused it, and at which revision.
+/// The export versions that the servers acknowledged (accepted or rejected), and at which revision.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Acknowledged {
     shards: Shared<ServiceKey, Shard>,
@@ -41,7 +41,7 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// The store has all of this, and is at this revision. Says whether there is another edition of anything.
+    /// Records that the servers have `shards` at `revision`. Returns whether any version changed.
     pub fn follow(&mut self, shards: &Shared<ServiceKey, Shard>, revision: Revision) -> bool {
         let mut news = false;
         for service in shared_map::changed(&self.shards, shards) {
@@ -59,17 +59,17 @@ impl Acknowledged {
     }
 }
 
-/// What the view is about, as acknowledgements and views come.
+/// The export versions that the view reflects, updated from acknowledgements and views.
 #[derive(Debug, Default)]
 pub struct Confirmed {
     acknowledged: OrdMap<ServiceKey, (Edition, Revision)>,
-    /// Acknowledged at a revision that the view has not reached.
+    /// Exports that the servers acknowledged at a revision that the view has not reached yet.
     waiting: BTreeMap<ServiceKey, (Edition, Revision)>,
     editions: Editions,
 }
 
 impl Confirmed {
-    /// What a view of this revision is about.
+    /// The export versions that a view of this revision reflects.
     pub fn follow(&mut self, acknowledged: &Acknowledged, view: Revision) -> Editions {
         for service in shared_map::changed(&self.acknowledged, &acknowledged.editions) {
             self.editions.remove(service);

@@ -10,21 +10,21 @@ use sealane_core::name::{ClusterName, PortName, ServiceKey};
 use sealane_core::view::{Import, Path};
 use std::collections::BTreeMap;
 
-/// The most endpoints in a slice, by the API.
+/// The API's limit.
 const CHUNK: usize = 1_000;
 
-/// What the endpoints of one slice have in common.
+/// The grouping key shared by all endpoints of one EndpointSlice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     cluster: ClusterName,
-    /// `IPv4`, `IPv6` or `FQDN`.
+    /// The slice's address type: `IPv4`, `IPv6` or `FQDN`.
     addresses: &'static str,
-    /// `direct` or `gateway`.
+    /// The path to the endpoints: `direct` or `gateway`.
     path: &'static str,
     ports: BTreeMap<PortName, u16>,
 }
 
-/// The slices of an import, as files.
+/// Builds the EndpointSlices of an import for file output.
 #[must_use]
 pub fn slices(import: &Import) -> Vec<EndpointSlice> {
     let mut groups: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
@@ -59,7 +59,7 @@ fn place(import: &Import, cluster: &ClusterName, path: &Path) -> (Group, Endpoin
                 GatewayHost::Ip(ip) => family_of(*ip).as_str(),
                 GatewayHost::Dns(_) => "FQDN",
             };
-            // Whatever the port, the gateway is dialled at its own; it goes by the name that is asked for.
+            // All ports map to the gateway's single port; the gateway routes by SNI.
             let names = import.ports.iter().map(|p| &p.name).filter(|name| weights.contains_key(*name));
             let ports = names.map(|name| (name.clone(), address.port)).collect();
             let group = Group { cluster: cluster.clone(), addresses, path: "gateway", ports };
@@ -68,7 +68,7 @@ fn place(import: &Import, cluster: &ClusterName, path: &Path) -> (Group, Endpoin
     }
 }
 
-/// As Kubernetes says it of its own endpoints, so that kube-proxy uses those of pods that end while nothing is ready.
+/// Follows Kubernetes' own conventions, so that kube-proxy uses terminating endpoints while none is ready.
 #[must_use]
 pub fn endpoint_conditions(draining: bool) -> EndpointConditions {
     if draining {
@@ -108,7 +108,7 @@ fn slice(import: &Import, group: &Group, number: usize, endpoints: Vec<Endpoint>
     }
 }
 
-/// The ports of a slice: those of the import that have a target.
+/// Builds the ports of an EndpointSlice from the import's ports that have a target port.
 #[must_use]
 pub fn slice_ports(ports: &[Port], targets: &BTreeMap<PortName, u16>) -> Vec<EndpointPort> {
     let made = ports.iter().filter_map(|p| {
@@ -129,7 +129,7 @@ fn name(import: &Import, group: &Group, number: usize) -> String {
     slice_name(&import.service, &group.cluster, &apart)
 }
 
-/// A name that says what it can and is unique by a hash of what sets the slice apart.
+/// A readable slice name, made unique by a hash of `discriminator`.
 #[must_use]
 pub fn slice_name(service: &ServiceKey, cluster: &ClusterName, apart: &str) -> String {
     let hash = sealane_trust::sha256(format!("{service}/{cluster}/{apart}").as_bytes());

@@ -1,4 +1,4 @@
-//! EndpointSlices.
+//! The indexed form of EndpointSlices.
 
 use super::{FieldError, Flaws, good_ones, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -9,88 +9,88 @@ use sealane_core::name::{
 };
 use std::net::IpAddr;
 
-/// Names the Service of a slice.
+/// The label that names the Service of an EndpointSlice.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Slices with this label are what agents write: they describe other clusters.
+/// Marks the slices that agents write for imports.
 const SOURCE_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
 
-/// Which slice.
+/// A slice's namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SliceKey {
-    /// Its namespace.
+    /// The EndpointSlice's namespace.
     pub namespace: Namespace,
-    /// Its name.
+    /// The EndpointSlice's name.
     pub name: String,
 }
 
 impl SliceKey {
-    /// The service that a slice of this key belongs to.
+    /// The key of the service that the slice belongs to.
     #[must_use]
     pub fn service(&self, slice: &Slice) -> ServiceKey {
         ServiceKey { namespace: self.namespace.clone(), name: slice.service.clone() }
     }
 }
 
-/// The parts of a slice that matter.
+/// The fields of an EndpointSlice that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
-    /// Its Service.
+    /// The name of the slice's Service.
     pub service: ServiceName,
-    /// The family of its addresses.
+    /// The IP family of the slice's addresses.
     pub family: IpFamily,
-    /// Its ports.
+    /// The slice's ports.
     pub ports: Vec<SlicePort>,
-    /// Its endpoints.
+    /// The slice's endpoints.
     pub endpoints: Vec<SliceEndpoint>,
 }
 
-/// One port of every endpoint of a slice.
+/// A port that all endpoints of an EndpointSlice serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlicePort {
-    /// The name of the Service port that it serves.
+    /// The name of the corresponding Service port.
     pub name: PortName,
-    /// The protocol.
+    /// The port's protocol.
     pub protocol: Protocol,
-    /// The number.
+    /// The port number on the endpoints.
     pub port: u16,
 }
 
 /// One endpoint of a slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SliceEndpoint {
-    /// Its address (the first good one: more than one are not meant to be used).
+    /// Its first valid address. The API says that further ones are not to be used.
     pub address: IpAddr,
-    /// Whether it takes connections; unknown counts as yes, as the API says.
+    /// Whether it is ready. Unset counts as ready, as the API specifies.
     pub ready: bool,
-    /// Whether its pod ends and still answers, while it is not ready.
+    /// Whether it is not ready, but terminating and still serving.
     pub draining: bool,
-    /// Whether its pod is terminating, even if it fails its readiness probe.
+    /// Whether the endpoint's pod is terminating, even if it fails its readiness probe.
     pub terminating: bool,
-    /// Its hostname.
+    /// The endpoint's hostname.
     pub hostname: Option<Hostname>,
-    /// Its node.
+    /// The name of the endpoint's node.
     pub node: Option<String>,
-    /// Its zone.
+    /// The endpoint's zone.
     pub zone: Option<TopologyName>,
-    /// The pod that it names.
+    /// The pod that the endpoint refers to.
     pub pod: Option<PodRef>,
 }
 
-/// A pod as an endpoint names it.
+/// An endpoint's reference to a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodRef {
-    /// Which pod.
+    /// The pod's namespace and name.
     pub key: PodKey,
-    /// Its UID, where that is said: a later pod of the same name is another one.
+    /// The pod's UID, if stated. It distinguishes a later pod of the same name.
     pub uid: Option<String>,
 }
 
 impl Slice {
-    /// Reduces a slice, without the endpoints and ports that break a rule; `None` for one that is no business of ours: of no
-    /// Service, or an agent's own.
+    /// Reduces a slice and drops invalid endpoints and ports. `None` for a slice without a Service, or one that an agent
+    /// wrote.
     ///
     /// # Errors
-    /// When a field breaks a rule of the API or of the federation's names.
+    /// Fails if a field violates the API's rules or the federation's naming rules.
     pub fn reduce(
         object: discovery_v1::EndpointSlice,
         flaws: &mut Flaws,
@@ -138,7 +138,7 @@ fn is_misspelt(label: &str) -> bool {
     letters(label) == letters(SERVICE_LABEL)
 }
 
-/// A port without a number means "every port": nothing that a proxy could dial.
+/// Skips a port without a number: it means "all ports", which a proxy cannot dial.
 fn port(at: usize, given: discovery_v1::EndpointPort) -> Result<Option<SlicePort>, FieldError> {
     let field = |f: &str| format!("ports[{at}].{f}");
     let Some(number) = given.port else { return Ok(None) };
@@ -163,7 +163,7 @@ fn endpoint(
     });
     let address = addresses?.into_iter().next();
     let address = address.ok_or_else(|| FieldError::new(field("addresses"), "is empty"))?;
-    // It is reached all the same.
+    // These errors do not make the endpoint unreachable, so keep it.
     let mut told = |name: &str, flaw: NameError| flaws.push(FieldError::new(field(name), flaw));
     let pod = given
         .target_ref
@@ -180,7 +180,7 @@ fn endpoint(
     Ok(SliceEndpoint { address, ready, draining, terminating, hostname, node, zone, pod })
 }
 
-/// The pod that an endpoint of this namespace names; `None` where it names something else.
+/// The pod that an endpoint references; `None` for another kind of target.
 fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, NameError> {
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let Some(name) = some(named.name).filter(|_| named.kind.as_deref() == Some("Pod")) else {
@@ -201,14 +201,14 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
     if address.is_ipv4() != (family == IpFamily::V4) {
         return Err(format!("{address} is not of the addressType"));
     }
-    // An API server takes it in a slice of neither family, and so no other endpoint of the slice.
+    // An API server rejects an IPv4-mapped address in either family, and the whole slice with it.
     if let IpAddr::V6(address) = address
         && let Some(v4) = address.to_ipv4_mapped()
     {
         return Err(format!("{address} is an IPv4 address: write {v4}"));
     }
-    // The store takes the first two kinds not, nor what comes with them; an API server takes none.
-    // An IPv4 address that is written as IPv6 leads to the same place.
+    // The servers reject unspecified and multicast addresses, and the whole export with them. An API server also rejects
+    // link-local ones. Canonicalize first, so that IPv4-mapped forms are caught.
     let meant = address.to_canonical();
     let is_of_link = match meant {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// The addresses and ports that are left of a slice, and what is said of the others.
+    /// The remaining addresses and ports of a slice, and the errors for the dropped ones.
     fn reduced(
         ports: &serde_json::Value,
         endpoints: &serde_json::Value,

@@ -1,4 +1,4 @@
-//! Endpoints objects, which an API server mirrors as EndpointSlices, and nobody where a cluster is described by files.
+//! Mirrors Endpoints objects to EndpointSlices for manifest clusters, which have no API server to do it.
 
 use super::{FieldError, Flaws, Index, Slice, SliceKey, Touched, good_ones, name_of, namespace_of};
 use k8s_openapi::api::core::v1 as core_v1;
@@ -7,22 +7,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ServiceKey, ServiceName};
 use std::collections::BTreeMap;
 
-/// The label by which one is not mirrored,
+/// The label that disables mirroring.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// and the annotation of those that are no endpoints but an election.
+/// The annotation of Endpoints objects that are leader election locks.
 const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
 
-/// An Endpoints object as slices.
+/// An Endpoints object, converted to EndpointSlices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointsPart {
     pub(super) slices: Vec<Slice>,
 }
 
 impl EndpointsPart {
-    /// Reduces an Endpoints object, without what breaks a rule; `None` for one that says that it is not to be mirrored.
+    /// Reduces an Endpoints object and drops invalid entries; `None` if it must not be mirrored.
     ///
     /// # Errors
-    /// When a field breaks a rule of the API or of the federation's names.
+    /// Fails if a field violates the API's rules or the federation's naming rules.
     pub fn reduce(
         object: core_v1::Endpoints,
         flaws: &mut Flaws,
@@ -45,7 +45,7 @@ impl EndpointsPart {
             };
             let mut inner = Flaws::new();
             let reduced = Slice::reduce(slice, &mut inner).map_err(within)?;
-            // Ports are told once, and not for each family.
+            // Report a port error once, not once per IP family.
             let news = inner.into_iter().map(within).filter(|flaw| !flaws.contains(flaw));
             let news: Flaws = news.collect();
             flaws.extend(news);
@@ -56,7 +56,7 @@ impl EndpointsPart {
     }
 }
 
-/// A field of a slice as the Endpoints object has it, by the places of its endpoints there.
+/// Maps a slice's field path back to the Endpoints object. `paths` holds the original path of each endpoint.
 fn own(field: &str, places: &[String]) -> String {
     let of = |(at, place): (usize, &String)| {
         let rest = field.strip_prefix(&format!("endpoints[{at}]"))?;
@@ -65,7 +65,7 @@ fn own(field: &str, places: &[String]) -> String {
     places.iter().enumerate().find_map(of).unwrap_or_else(|| field.to_owned())
 }
 
-/// The slices of a subset, one for each family of its addresses, each with the places that its endpoints have in the subset.
+/// The slices of a subset, one per IP family, each with the original paths of its endpoints.
 fn mirror(
     service: &ServiceKey,
     subset: core_v1::EndpointSubset,
@@ -115,7 +115,7 @@ fn mirror(
     by_family.into_iter().map(slice).collect()
 }
 
-/// What the name of a slice begins with that is made of an Endpoints object: no object can be called so.
+/// The name prefix of mirrored slices. No real object can have such a name.
 const OF_ENDPOINTS: &str = "Endpoints/";
 
 impl SliceKey {
@@ -124,14 +124,14 @@ impl SliceKey {
         SliceKey { namespace: service.namespace.clone(), name }
     }
 
-    /// Whether the slice is made of an Endpoints object.
+    /// Whether the slice is mirrored from an Endpoints object.
     pub(super) fn is_of_endpoints(&self) -> bool {
         self.name.starts_with(OF_ENDPOINTS)
     }
 }
 
 impl Index {
-    /// Puts the slices of an Endpoints object in the place of those that it had.
+    /// Replaces the mirrored slices of an Endpoints object.
     pub(super) fn put_endpoints(&mut self, service: &ServiceKey, slices: Vec<Slice>) -> Touched {
         let mut touched = Touched::default();
         let more = (slices.len()..).map(|at| SliceKey::of_endpoints(service, at));
@@ -158,7 +158,7 @@ mod tests {
         reduced.map(|(key, endpoints)| Part::Endpoints(key, endpoints))
     }
 
-    /// The addresses of a service, each with whether it is ready.
+    /// The endpoint addresses of a service, each with its readiness.
     fn addresses(index: &Index) -> Vec<(String, bool)> {
         let service = ServiceKey::parse("shop/db").unwrap();
         let endpoints = index.slices_of(&service).flat_map(|(_, slice)| &slice.endpoints);

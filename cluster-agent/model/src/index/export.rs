@@ -11,25 +11,25 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The annotation that names the clusters allowed to import, comma-separated; without it every cluster may.
 pub const IMPORTERS: &str = "sealane.dev/importers";
 
-/// The annotation by which callers keep no sessions with the service: each of their connections is one by itself.
+/// The annotation that disables proxy sessions for a service, so that each connection has its own TLS connection.
 const SESSIONS: &str = "sealane.dev/sessions";
 
-/// What our annotations begin with,
+/// The prefix of Sealane's annotations.
 const OURS: &str = "sealane.dev/";
-/// and what one begins with that was meant to be [`IMPORTERS`].
+/// An unknown annotation with this prefix is taken as a misspelling of [`IMPORTERS_ANNOTATION`].
 const MEANT: &str = "sealane.dev/import";
 
-/// The clusters that may import; `None` for every cluster.
+/// The clusters that may import a service; `None` allows every cluster.
 pub type Importers = Option<BTreeSet<ClusterName>>;
 
-/// A ServiceExport as it is written; its status is ours and is not read.
+/// A ServiceExport as its author writes it. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceExportObject {
-    /// Its metadata.
+    /// The ServiceExport's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// Its spec, which may be missing.
+    /// The ServiceExport's optional spec.
     #[serde(default)]
     pub spec: Option<ServiceExportSpec>,
 }
@@ -38,40 +38,40 @@ pub struct ServiceExportObject {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceExportSpec {
-    /// Labels that importers see.
+    /// The labels to export to importing clusters.
     #[serde(default)]
     pub exported_labels: Option<BTreeMap<String, String>>,
-    /// Annotations that importers see.
+    /// The annotations to export to importing clusters.
     #[serde(default)]
     pub exported_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// The parts of a ServiceExport that matter.
+/// The fields of a ServiceExport that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceExport {
-    /// Labels that importers see.
+    /// The labels to export to importing clusters.
     pub labels: BTreeMap<String, String>,
-    /// Annotations that importers see.
+    /// The annotations to export to importing clusters.
     pub annotations: BTreeMap<String, String>,
-    /// Who may import it.
+    /// The clusters that may import it.
     pub importers: Importers,
-    /// Where its callers go first, where its owner chose.
+    /// The traffic policy, if the owner set one.
     pub traffic: Option<Traffic>,
-    /// Whether callers keep no sessions with it.
+    /// Whether proxy sessions are disabled.
     pub without_sessions: bool,
-    /// What of it was not understood, as sentences for its author.
+    /// Messages for the author about invalid annotations.
     pub notes: Vec<String>,
-    /// Its creation time, 0 where it states none.
+    /// The ServiceExport's creation time; 0 if it has none.
     pub created: Millis,
-    /// Its generation, where it states one.
+    /// The ServiceExport's generation, if it has one.
     pub generation: Option<i64>,
 }
 
 impl ServiceExport {
-    /// Reduces a ServiceExport.
+    /// Reduces a ServiceExport object to the fields that the agent uses.
     ///
     /// # Errors
-    /// When a field breaks a rule of the API or of the federation's names.
+    /// Fails if a field violates the API's rules or the federation's naming rules.
     pub fn reduce(object: ServiceExportObject) -> Result<(ServiceKey, Self), FieldError> {
         let meta = object.metadata;
         let name = ServiceName::parse(name_of(&meta)?).map_err(|e| FieldError::new("metadata.name", e))?;
@@ -107,7 +107,7 @@ impl ServiceExport {
     }
 }
 
-/// Where callers go first, by the annotation; what is none of the choices is noted.
+/// Parses the traffic annotation. An invalid value adds a note.
 fn traffic(text: &str, notes: &mut Vec<String>) -> Option<Traffic> {
     let traffic = Traffic::parse(text.trim());
     if traffic.is_none() {
@@ -119,7 +119,7 @@ fn traffic(text: &str, notes: &mut Vec<String>) -> Option<Traffic> {
     traffic
 }
 
-/// Whether the annotation turns sessions off; what is neither `on` nor `off` is noted, and leaves them on.
+/// Whether the annotation disables sessions. A value other than `on` or `off` adds a note and leaves them on.
 fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
     let text = text.trim();
     if !matches!(text, "on" | "off") {
@@ -131,8 +131,7 @@ fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
     text == "off"
 }
 
-/// The clusters that the annotation names. Whoever wrote it meant to keep others out: what is no cluster's name admits
-/// nobody, and is noted.
+/// Parses the importers annotation. It fails closed: an invalid cluster name admits no cluster and adds a note.
 fn clusters(text: &str, notes: &mut Vec<String>) -> BTreeSet<ClusterName> {
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
     let (mut admitted, mut wrong) = (BTreeSet::new(), Vec::new());

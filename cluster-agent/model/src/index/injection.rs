@@ -9,19 +9,19 @@ use sealane_core::labels::{INJECTED_UID, LABEL, MIRROR, PROXY, PROXY_UID, RULES,
 /// Whether a pod has an injected sidecar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Injection {
-    /// It has none.
+    /// The pod has no sidecar.
     Absent {
-        /// Whether its own label asks for one; `None` leaves that to its namespace.
+        /// Whether the pod's own label requests a sidecar; `None` defers to its namespace.
         requested: Option<bool>,
-        /// Why the webhook refused; `None` if the webhook did not see the pod.
+        /// The reason why the webhook did not inject a sidecar; `None` if the webhook did not see the pod.
         reason: Option<String>,
     },
-    /// It has one.
+    /// The pod has an injected sidecar.
     Injected {
-        /// Why some connections bypass it.
+        /// The reason why some connections bypass the sidecar.
         bypass: Option<String>,
     },
-    /// It is terminating, is a mirror pod, or has a sidecar that its owner added.
+    /// The pod is terminating, is a mirror pod, or has a sidecar that its owner added.
     Exempt,
 }
 

@@ -1,7 +1,7 @@
-//! Which workload each address of a pod belongs to, for gateways that pods without a proxy call.
+//! Maps pod addresses to workloads, so that gateways can identify callers without a proxy.
 //!
-//! Law: an address has an owner only where that is certain. One that several live pods claim, because the end of the former ones
-//! is not known yet, belongs to the pod that started last, and to nobody while that one cannot be told.
+//! Invariant: an address has an owner only if that is certain. If several pods claim it, because the old ones are not yet
+//! known to have ended, it belongs to the newest pod. If the newest is ambiguous, it has no owner.
 
 use super::{Index, Pod};
 use imbl::OrdMap;
@@ -10,20 +10,20 @@ use sealane_core::time::Millis;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Whom addresses belong to. A clone is cheap.
+/// The workload of each pod address. Cheap to clone.
 pub type Owners = OrdMap<IpAddr, Workload>;
 
-/// Pods that have one identity.
+/// The identity that a group of pods shares.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Workload {
-    /// Their namespace.
+    /// The workload's namespace.
     pub namespace: Namespace,
-    /// Their ServiceAccount.
+    /// The workload's ServiceAccount.
     pub account: ServiceAccount,
 }
 
 impl Workload {
-    /// That of a pod; `None` where it can have no identity.
+    /// The workload of a pod; `None` if the pod can have no identity.
     #[must_use]
     pub fn of(key: &PodKey, pod: &Pod) -> Option<Self> {
         Some(Workload { namespace: key.namespace.clone(), account: pod.account.clone()? })
@@ -37,7 +37,7 @@ impl fmt::Display for Workload {
 }
 
 impl Index {
-    /// Whether a pod of this workload lives here that has an address of its own.
+    /// Whether the workload has a pod here that is not on the host network.
     #[must_use]
     pub fn has(&self, workload: &Workload) -> bool {
         let first = PodKey { namespace: workload.namespace.clone(), name: String::new() };
@@ -45,7 +45,7 @@ impl Index {
         pods.any(|(_, pod)| !pod.on_host && pod.account.as_ref() == Some(&workload.account))
     }
 
-    /// Finds out anew whom these addresses belong to.
+    /// Recomputes the owners of these addresses.
     pub(super) fn settle(&mut self, addresses: &[IpAddr]) {
         for address in addresses {
             match self.owner(address) {
@@ -59,7 +59,7 @@ impl Index {
         let pods =
             || self.pods_at.get(address).into_iter().flatten().filter_map(|k| self.pods.get_key_value(k));
         let last = pods().map(|(_, pod)| pod.started).max()?;
-        // One of which nobody knows when it started may be the last one, too.
+        // A pod with an unknown start time may also be the newest.
         let mut may_have = pods().filter(|(_, pod)| pod.started == last || pod.started == Millis(0));
         let (key, pod) = may_have.next()?;
         let owner = Workload::of(key, pod)?;

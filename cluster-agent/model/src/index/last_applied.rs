@@ -8,8 +8,8 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// An object's spec with the `null` values that its author wrote.
 ///
-/// `kubectl apply` drops them before the API server can refuse them, so only its annotation has them. The annotation counts
-/// for each field of the spec that nobody has changed since.
+/// `kubectl apply` drops them before the API server can reject them, so only its annotation has them. The annotation applies
+/// to each spec field that is unchanged since.
 #[must_use]
 pub fn spec_with_nulls(metadata: &ObjectMeta, mut stored: Value) -> Value {
     let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));

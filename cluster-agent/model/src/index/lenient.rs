@@ -1,5 +1,6 @@
-//! Objects some of whose items are not even of their type. An API server takes none; files may hold anything. Each item stands
-//! alone: a port whose number is a word takes no other port with it, and neither does a field that says nothing to others.
+//! Lenient parsing of objects with wrongly typed items. An API server rejects them, but manifest files may contain anything.
+//! Each item is dropped on its own: a port with a non-numeric number affects no other port, and neither does an irrelevant
+//! field.
 
 use super::policy::AccessPolicyObject;
 use super::{
@@ -14,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The fields of a Service that say what it is to others.
+/// The Service fields that affect its export, and so must not be dropped.
 const SERVICE: [&str; 8] = [
     "type",
     "clusterIP",
@@ -26,16 +27,16 @@ const SERVICE: [&str; 8] = [
     "trafficDistribution",
 ];
 
-/// What was left out of an object.
+/// The fields dropped from an object.
 #[derive(Debug, Default)]
 pub struct Sifted {
     flaws: Flaws,
-    /// Where the items of each list that lost some were before.
+    /// For each list that lost items, the original indices of the remaining ones.
     places: BTreeMap<String, Vec<usize>>,
 }
 
 impl Sifted {
-    /// What was left out, and what was found wrong with the rest: by the places that items had in the whole object.
+    /// Combines the drop errors with `found`, whose indices are mapped back to the original object.
     pub fn with(self, found: Flaws) -> Flaws {
         let placed: Flaws = found
             .into_iter()
@@ -61,16 +62,16 @@ impl Sifted {
     }
 }
 
-/// An object whose lists can be sifted.
+/// An object that can be parsed with its wrongly typed items dropped.
 pub trait Sift: DeserializeOwned {
-    /// Leaves out the items that are not of their type, and tells them.
+    /// Drops and records the wrongly typed items.
     fn sift(object: &mut Value, sifted: &mut Sifted);
 
-    /// What is left of an object, and what was left out; `None` where what is left is not enough.
+    /// Parses the rest of an object, and returns what was dropped. `None` if the rest does not parse.
     fn sifted(mut object: Value) -> Option<(Self, Sifted)> {
         let mut sifted = Sifted::default();
         Self::sift(&mut object, &mut sifted);
-        // By reference, as everywhere here: code is built for each type and each kind of deserializer.
+        // Deserialize by reference, as everywhere here, to avoid another monomorphization per type.
         Some((Self::deserialize(&object).ok()?, sifted))
     }
 }
@@ -154,7 +155,7 @@ impl Sift for ServiceExportObject {
 }
 
 impl Sift for AccessPolicyObject {
-    /// The spec is whatever it is: what is wrong there refuses callers.
+    /// Leaves the spec alone: an error there denies callers.
     fn sift(object: &mut Value, sifted: &mut Sifted) {
         metadata(object, sifted);
     }
@@ -171,7 +172,7 @@ fn count(object: &Value, list: &str) -> usize {
     object.pointer(list).and_then(Value::as_array).map_or(0, Vec::len)
 }
 
-/// Leaves out the items that are not of their type; a list that has no others stays, and its object is refused.
+/// Drops the wrongly typed items of a list. If all are wrong the list stays, so that the object is rejected.
 fn items<T: DeserializeOwned>(object: &mut Value, list: &str, sifted: &mut Sifted) {
     let Some(Value::Array(items)) = object.pointer_mut(list) else { return };
     let told: Vec<Option<FieldError>> = (0..)
@@ -191,8 +192,8 @@ fn items<T: DeserializeOwned>(object: &mut Value, list: &str, sifted: &mut Sifte
     }
 }
 
-/// Where in an object something is not of its type, as far inside as can be told: `.spec.ports[1].port`. None of these types
-/// misses a field, so each is tried alone; `around` puts a value back to where it is in the whole.
+/// The deepest path of a wrongly typed value, such as `.spec.ports[1].port`. These types have no required fields, so each
+/// field is tried alone. `around` wraps a value back into the whole object.
 pub fn misfit<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Value) -> String {
     let fits = |value: Value| T::deserialize(&around(value)).is_ok();
     match value {
@@ -212,19 +213,19 @@ pub fn misfit<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Valu
     }
 }
 
-/// An object with this field alone.
+/// Builds a JSON object with a single field.
 fn entry(key: &str, value: &Value) -> Value {
     Value::Object([(key.to_owned(), value.clone())].into_iter().collect())
 }
 
-/// Leaves out the fields that are not of their type, but for those without which the rest says something else.
+/// Drops wrongly typed fields, except the `needed` ones, whose absence would change the meaning.
 fn fields<T: DeserializeOwned>(object: &mut Value, of: &str, needed: &[&str], sifted: &mut Sifted) {
     let Some(Value::Object(entries)) = object.pointer_mut(of) else { return };
     entries.retain(|key, value| {
         if needed.contains(&key.as_str()) {
             return true;
         }
-        // None of these types misses another field.
+        // These types have no required fields, so each field can be parsed alone.
         let alone = |value: &Value| T::deserialize(&entry(key, value));
         let Err(error) = alone(value) else { return true };
         if let Some(text) = unquoted(value).filter(|text| alone(text).is_ok()) {
@@ -236,7 +237,7 @@ fn fields<T: DeserializeOwned>(object: &mut Value, of: &str, needed: &[&str], si
     });
 }
 
-/// The entries of a map whose values are texts. Files often lack the quotes around a number.
+/// Coerces the values of a string map, and drops those that cannot be. Manifests often omit the quotes around a number.
 fn texts(object: &mut Value, map: &str, sifted: &mut Sifted) {
     let Some(Value::Object(entries)) = object.pointer_mut(map) else { return };
     entries.retain(|key, value| {
@@ -252,7 +253,7 @@ fn texts(object: &mut Value, map: &str, sifted: &mut Sifted) {
     });
 }
 
-/// The fields that are on or off. Texts are read as they are written here, so that `no` stays a text where one is wanted.
+/// Converts YAML 1.1 booleans in boolean fields. Scalars are parsed as written, so that `no` stays a string elsewhere.
 fn switches(object: &mut Value, of: &str) {
     let Some(Value::Object(entries)) = object.pointer_mut(of) else { return };
     for (key, value) in entries {
@@ -267,13 +268,13 @@ fn switches(object: &mut Value, of: &str) {
     }
 }
 
-/// A text that lacks its quotes.
+/// An unquoted number or boolean as a string.
 fn unquoted(value: &Value) -> Option<Value> {
     let is_plain = value.is_boolean() || value.is_i64() || value.is_u64();
     is_plain.then(|| Value::String(value.to_string()))
 }
 
-/// A pointer as the path that messages have.
+/// Converts a JSON pointer to the field path used in messages.
 fn field(pointer: &str) -> String {
     let mut path = String::new();
     for part in pointer.split('/').skip(1) {

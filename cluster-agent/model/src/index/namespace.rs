@@ -1,27 +1,27 @@
-//! Namespaces: their existence is the cluster's interest.
+//! Namespaces. The set of existing ones is the cluster's interest.
 
 use super::{FieldError, NamespaceObject, name_of};
 use sealane_core::name::Namespace;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The label by which a namespace takes no imports: `sealane.dev/import: disabled`.
+/// The label that opts a namespace out of imports: `sealane.dev/import: disabled`.
 const IMPORT: &str = "sealane.dev/import";
 
-/// The parts of a namespace that matter.
+/// The fields of a Namespace that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NamespacePart {
-    /// Its labels, for the interest selector.
+    /// The namespace's labels, for the interest selector.
     pub labels: BTreeMap<String, String>,
-    /// Whether it is being deleted: nothing can be made there any more.
+    /// Whether it is being deleted, so that no object can be created in it.
     pub ending: bool,
 }
 
 impl NamespacePart {
-    /// Reduces a namespace.
+    /// Reduces a Namespace object to the fields that the agent uses.
     ///
     /// # Errors
-    /// When its name is no namespace name.
+    /// Fails if the name is invalid.
     pub fn reduce(object: NamespaceObject) -> Result<(Namespace, Self), FieldError> {
         let name =
             Namespace::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
@@ -29,19 +29,19 @@ impl NamespacePart {
         Ok((name, NamespacePart { labels: object.metadata.labels.unwrap_or_default(), ending }))
     }
 
-    /// Whether services are imported into it, as far as it says itself.
+    /// Whether the namespace accepts imports: it is not terminating and has not opted out.
     #[must_use]
     pub fn imports(&self) -> bool {
         !self.ending && self.labels.get(IMPORT).is_none_or(|said| said != "disabled")
     }
 }
 
-/// Which namespaces the cluster imports into, by their labels; the empty one selects all.
+/// A label selector for the namespaces that the cluster imports into. An empty selector matches all.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selector(Vec<(String, Option<String>)>);
 
 impl Selector {
-    /// Whether a namespace is selected.
+    /// Whether the namespace's labels match the selector.
     #[must_use]
     pub fn selects(&self, namespace: &NamespacePart) -> bool {
         self.0.iter().all(|(key, value)| match (namespace.labels.get(key), value) {
@@ -74,7 +74,7 @@ impl FromStr for Selector {
     }
 }
 
-/// Whether a label can have this key: a name, after a domain and `/` or without. Another one would select nothing, for ever.
+/// Whether `key` is a valid label key: a name with an optional domain prefix. An invalid key would never match.
 fn is_key(key: &str) -> bool {
     let domain = |d: &str| {
         !d.is_empty()
@@ -86,7 +86,7 @@ fn is_key(key: &str) -> bool {
     }
 }
 
-/// Whether it is the name in a label's key, or a value that says something.
+/// Whether `text` is a valid name in a label key, or a valid non-empty label value.
 fn is_name(text: &str) -> bool {
     let bytes = text.as_bytes();
     let ends = [bytes.first(), bytes.last()].into_iter().flatten().all(u8::is_ascii_alphanumeric);

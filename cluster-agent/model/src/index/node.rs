@@ -1,4 +1,4 @@
-//! Nodes, for where endpoints are and whether their nodes are heard of.
+//! Nodes: the locality of endpoints, and node reachability.
 
 use super::pod::network;
 use super::{FieldError, Flaws, NodeObject, millis, name_of};
@@ -8,28 +8,28 @@ use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
 use std::net::IpAddr;
 
-/// Where a node is, and whether it is heard of.
+/// A node's locality, addresses and reachability.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Node {
-    /// Its region.
+    /// The node's region.
     pub region: Option<TopologyName>,
-    /// Its zone.
+    /// The node's zone.
     pub zone: Option<TopologyName>,
-    /// The network of its pods, where it states one.
+    /// The network of the node's pods, if the node is annotated with one.
     pub network: Option<NetworkName>,
-    /// Since when the node controller has not heard of it, while that is so.
+    /// Since when the node controller has had no heartbeat from it; `None` while it is reachable.
     pub silent: Option<Millis>,
-    /// Where clusters elsewhere dial it: at its outside addresses if it says some, else at those within its network.
+    /// The addresses that other clusters dial: its external IPs if any, else its internal IPs.
     pub addresses: Vec<IpAddr>,
-    /// The ranges that its pods should get their addresses from.
+    /// Its pod CIDRs.
     pub pods: Vec<Cidr>,
 }
 
 impl Node {
-    /// Reduces a node. A region, zone, network or range that breaks a rule is none, and so is an empty one.
+    /// Reduces a node. An invalid or empty region, zone, network or CIDR counts as unset.
     ///
     /// # Errors
-    /// When it has no name.
+    /// Fails if the node has no name.
     pub fn reduce(object: NodeObject, flaws: &mut Flaws) -> Result<(String, Self), FieldError> {
         let name = name_of(&object.metadata)?.to_owned();
         let network = network(&object.metadata, flaws);
@@ -51,7 +51,7 @@ impl Node {
     }
 }
 
-/// Ranges of addresses as a node states them.
+/// Parses a node's pod CIDRs.
 fn ranges(said: &[String], flaws: &mut Flaws) -> Vec<Cidr> {
     let mut ranges = Vec::new();
     for (at, text) in said.iter().enumerate().filter(|(_, text)| !text.is_empty()) {
@@ -63,7 +63,7 @@ fn ranges(said: &[String], flaws: &mut Flaws) -> Vec<Cidr> {
     ranges
 }
 
-/// The addresses of a node as others dial it.
+/// A node's external IPs, or its internal IPs if it has none.
 fn outside(said: &[core_v1::NodeAddress]) -> Vec<IpAddr> {
     let of = |kind: &str| -> Vec<IpAddr> {
         said.iter().filter(|a| a.type_ == kind).filter_map(|a| a.address.parse().ok()).collect()

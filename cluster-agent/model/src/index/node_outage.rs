@@ -1,30 +1,30 @@
-//! Endpoints while the node controller's word is in doubt.
+//! Keeps endpoints ready while the node controller is distrusted.
 //!
-//! A node controller that has not heard of a node for a while marks all its pods as not ready. Where it was the API server that
-//! could not be reached, that is true of every node at once, and of none of the pods: kubelets take it back, but whoever
-//! believed it has withdrawn all that is healthy by then.
+//! The node controller marks all pods of an unreachable node as not ready. After an API server outage this hits every node
+//! at once, although the pods are healthy. Kubelets revert it, but an agent that trusted it would have withdrawn all healthy
+//! endpoints by then.
 
 use super::{Index, Pod, SliceEndpoint, Touched};
 use sealane_core::name::{PodKey, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::BTreeSet;
 
-/// Nodes that fell silent within so many milliseconds did so together.
+/// Nodes that became unreachable within this window belong to the same outage.
 const TOGETHER: u64 = 60_000;
 
-/// While there is an outage: the pods that were not ready before it.
+/// During an outage, the pods that were already not ready before it.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Outage(Option<BTreeSet<PodKey>>);
 
 impl Index {
-    /// Since when the node of a pod counts as silent.
+    /// Since when a pod's node has been marked unreachable.
     #[must_use]
     pub fn silent_since(&self, pod: &PodKey) -> Option<Millis> {
         self.nodes.get(self.pods.get(pod)?.node.as_ref()?)?.silent
     }
 
-    /// An outage began at a time. Until [`Index::outage_over`] an endpoint that was ready before is so, unless its own node says
-    /// otherwise or its pod is deleted.
+    /// Starts an outage at `since`. Until [`ClusterIndex::end_outage`], a ready endpoint stays ready unless its kubelet
+    /// reports otherwise or its pod is deleted.
     pub fn outage_begun(&mut self, since: Millis) -> Touched {
         let together = |pod: &PodKey| self.silent_since(pod).is_some_and(|at| at.plus(TOGETHER) >= since);
         let (now, before): (Vec<_>, Vec<_>) = self.marked().partition(|(pod, _)| together(pod));
@@ -34,7 +34,7 @@ impl Index {
         Touched { services, ..Touched::default() }
     }
 
-    /// Nodes had the time to be heard of again: endpoints are what their slices say.
+    /// Ends the outage: endpoints follow their slices again.
     pub fn outage_over(&mut self) -> Touched {
         let Outage(Some(before)) = std::mem::take(&mut self.outage) else { return Touched::default() };
         let kept = self.marked().filter(|(pod, _)| !before.contains(pod));
@@ -42,14 +42,14 @@ impl Index {
         Touched { services, ..Touched::default() }
     }
 
-    /// Whether an endpoint with this pod behind it takes requests.
+    /// Whether an endpoint with this pod is ready.
     #[must_use]
     pub fn is_ready(&self, endpoint: &SliceEndpoint, pod: Option<(&PodKey, &Pod)>) -> bool {
         let kept = |before: &BTreeSet<PodKey>| pod.is_some_and(|(key, p)| p.ready && !before.contains(key));
         endpoint.ready || self.outage.0.as_ref().is_some_and(kept)
     }
 
-    /// The pods that are ready by their nodes' word and not by a slice's, with the service of that.
+    /// The pods that their kubelet reports as ready but a slice does not, each with that slice's service.
     fn marked(&self) -> impl Iterator<Item = (&PodKey, ServiceKey)> {
         let endpoints =
             self.slices.iter().flat_map(|(key, slice)| slice.endpoints.iter().map(move |e| (key, slice, e)));
@@ -81,7 +81,7 @@ mod tests {
         Change::Put(Part::Node(node.to_owned(), Node { silent: Some(Millis(since)), ..Node::default() }))
     }
 
-    /// Services of one pod each, on a node of its own.
+    /// Builds an index of services that each have one pod on a separate node.
     fn index(names: &[&str]) -> Index {
         let mut index = Index::default();
         for name in names {
@@ -91,7 +91,7 @@ mod tests {
         index
     }
 
-    /// Which of the services' endpoints are ready.
+    /// Lists the services whose endpoint is ready.
     fn ready(index: &Index) -> Vec<&str> {
         let endpoints = index.slices.iter().map(|(key, slice)| (key, &slice.endpoints[0], &slice.service));
         let ready = endpoints.filter(|(key, e, _)| index.is_ready(e, index.pod_of(&key.namespace, e)));

@@ -1,8 +1,8 @@
-//! What a parser says of a value, for whoever wrote it: what must stand there, in the words of YAML and not of Rust.
+//! Rewrites parser errors for manifest authors, in YAML terms instead of Rust type names.
 
 use std::fmt::Display;
 
-/// What serde says of a value that is not of its type.
+/// Rewrites a serde error about a wrong type or a missing field.
 pub fn mistake(error: &impl Display) -> String {
     let text = error.to_string();
     let unexpected = text.strip_prefix("invalid type: ").or_else(|| text.strip_prefix("invalid value: "));
@@ -15,12 +15,12 @@ pub fn mistake(error: &impl Display) -> String {
     }
 }
 
-/// That a value must be another one.
+/// The message for a value of the wrong type.
 pub fn other_type(found: &str, expected: &str) -> String {
     format!("must be {}, and is {}", wanted(expected), given(found))
 }
 
-/// A type by the names that parsers give it.
+/// Translates a parser's name for the expected type.
 pub fn wanted(expected: &str) -> String {
     let bare = expected.strip_prefix("struct ").unwrap_or(expected);
     let bare = ["a ", "an "].iter().find_map(|article| bare.strip_prefix(article)).unwrap_or(bare);
@@ -35,7 +35,7 @@ pub fn wanted(expected: &str) -> String {
         "map" | "mapping" | "mapping start" => "an object with fields".to_owned(),
         "IntOrString" => "a whole number or text".to_owned(),
         "Time" | "MicroTime" => "a time such as 2026-12-20T18:00:00Z".to_owned(),
-        // The types of Kubernetes are called as its reference calls them.
+        // Kubernetes types keep the names from its API reference.
         name if name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(' ') => {
             format!("an object with fields ({name})")
         }
@@ -43,7 +43,7 @@ pub fn wanted(expected: &str) -> String {
     }
 }
 
-/// A value as serde calls it.
+/// Translates serde's description of the actual value.
 fn given(found: &str) -> String {
     let value = |kind: &str| found.strip_prefix(kind).map(|value| value.trim_matches([' ', '`']).to_owned());
     if let Some(text) = value("string ") {

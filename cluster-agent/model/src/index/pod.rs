@@ -1,4 +1,4 @@
-//! Pods.
+//! The indexed form of Pods.
 
 use super::policy::PodLabels;
 use super::{FieldError, Flaws, Injection, PodObject, PodStatus, good_ones, millis, name_of, namespace_of};
@@ -12,26 +12,26 @@ use std::net::IpAddr;
 
 /// The annotation that names the port of a pod's inbound proxy.
 pub const INBOUND_PORT: &str = "sealane.dev/inbound-port";
-/// The annotation with the ports of a pod's application that everybody reaches past its sidecar, whatever a policy says.
+/// The annotation that lists application ports that bypass the sidecar, regardless of policies.
 pub const OPEN_PORTS: &str = "sealane.dev/exclude-inbound-ports";
-/// The annotation that says of an added sidecar whether it stands before the application's own ports: `true` or `false`.
+/// The annotation that says whether an injected sidecar captures inbound traffic: `true` or `false`.
 pub const INBOUND_CAPTURE: &str = "sealane.dev/inbound-capture";
 
-/// The annotation of a pod or a node that names its network, where that is not its cluster's.
+/// The annotation on a pod or a node that overrides the cluster's default network.
 pub(super) const NETWORK: &str = "sealane.dev/network";
 
-/// How long a part of a ServiceAccount's name may be in an identity.
+/// The longest dot-separated segment of a ServiceAccount name in an identity.
 const LONGEST_PART: usize = 63;
 
-/// What callers reach of a pod's application without its sidecar.
+/// Which application ports callers can reach without passing the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PastSidecar {
-    /// Nothing is known of that. Only the sidecar may know.
+    /// None according to the annotations. The sidecar may report otherwise.
     #[default]
     Nothing,
-    /// The ports that the pod's owner excluded.
+    /// Only the ports that the pod's owner excluded bypass the sidecar.
     SomePorts,
-    /// All ports.
+    /// All ports bypass the sidecar.
     Everything,
 }
 
@@ -48,50 +48,50 @@ impl PastSidecar {
     }
 }
 
-/// The parts of a pod that its endpoints show.
+/// The fields of a pod that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
-    /// Its UID, where it has one (files written by people often do not).
+    /// Its UID. User-written manifests often have none.
     pub uid: Option<String>,
-    /// Its ServiceAccount; `None` where that has a name that no identity can have.
+    /// Its ServiceAccount; `None` if the name is too long for an identity.
     pub account: Option<ServiceAccount>,
-    /// Its addresses.
+    /// The pod's IP addresses.
     pub ips: Vec<IpAddr>,
-    /// Whether they are its node's, which other pods and the node itself have too.
+    /// Whether it uses the host network, so that it shares its addresses with the node and other pods.
     pub on_host: bool,
-    /// Whether it takes requests by the last word of its own node, whatever was written when that was not heard of.
+    /// Whether its kubelet last reported it as ready. Ignores what the node controller wrote.
     pub ready: bool,
-    /// Its node.
+    /// The name of the pod's node.
     pub node: Option<String>,
-    /// The port of its inbound proxy.
+    /// The port of the pod's inbound proxy.
     pub inbound_port: Option<u16>,
-    /// What everybody reaches past that, as far as its annotations say.
+    /// The ports that bypass the sidecar, according to its annotations.
     pub past_sidecar: PastSidecar,
-    /// Whether it has an injected sidecar.
+    /// Whether the pod has an injected sidecar.
     pub injection: Injection,
-    /// Its network, where it states one.
+    /// The pod's network, if the pod is annotated with one.
     pub network: Option<NetworkName>,
-    /// Its labels, by which policies select it.
+    /// The pod's labels, which policy selectors match.
     pub labels: PodLabels,
-    /// When it started, where that is known: of pods that had the same address, the last one has it.
+    /// Its start time, if known. A reused address belongs to the newest pod.
     pub started: Millis,
-    /// What of it was not understood, as sentences for the owners of its services.
+    /// Messages about invalid fields, for the owners of its services.
     pub notes: Vec<String>,
 }
 
 impl Pod {
-    /// Reduces a pod, without the addresses and annotations that break a rule; `None` for one that has ended, whose addresses
-    /// may be another pod's by now.
+    /// Reduces a pod and drops invalid addresses and annotations. Returns `None` for a terminated pod, whose addresses may
+    /// be reused.
     ///
     /// # Errors
-    /// When a field breaks a rule of the API or of the federation's names.
+    /// Fails if a field violates the API's rules or the federation's naming rules.
     pub fn reduce(object: PodObject, flaws: &mut Flaws) -> Result<Option<(PodKey, Self)>, FieldError> {
         let key = PodKey {
             namespace: namespace_of(&object.metadata)?,
             name: name_of(&object.metadata)?.to_owned(),
         };
         let status = object.status.unwrap_or_default();
-        // One that was evicted has failed.
+        // An evicted pod has the phase `Failed`.
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return Ok(None);
         }
@@ -104,7 +104,7 @@ impl Pod {
             Ok(account) => Some(account),
             Err(flaw) => {
                 let flaw = FieldError::new("spec.serviceAccountName", flaw);
-                // An API server takes longer parts than identities have. The pod serves all the same.
+                // The API server allows longer segments than identities do. The pod still serves, without an identity.
                 if name.split('.').all(|part| part.len() <= LONGEST_PART) {
                     return Err(flaw);
                 }
@@ -112,7 +112,7 @@ impl Pod {
                 None
             }
         };
-        // A proxy without an identity is nobody to others.
+        // Peers cannot authenticate a proxy without an identity.
         let inbound_port = inbound_port(&object.metadata, &mut found).filter(|_| account.is_some());
         let past_sidecar = PastSidecar::of(&object.metadata);
         let network = network(&object.metadata, &mut found);
@@ -145,8 +145,9 @@ impl Pod {
     }
 }
 
-/// A kubelet that says `Ready=False` gives a reason: of the containers, whose own condition is false too, or of a readiness
-/// gate. The node controller, which marks all pods of a node that fell silent, changes the status alone.
+/// Whether the kubelet last reported the pod as ready. A kubelet's `Ready=False` has a reason: unready containers, whose
+/// condition is false too, or a readiness gate. The node controller changes only the status when it marks the pods of an
+/// unreachable node.
 fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
     let condition = |name: &str| conditions.iter().find(|c| c.type_ == name);
     let unexplained = |c: &core_v1::PodCondition| c.reason.as_deref().is_none_or(str::is_empty);
@@ -154,7 +155,7 @@ fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
     condition("Ready").is_some_and(|c| c.status == "True" || (unexplained(c) && contained()))
 }
 
-/// The network that an object's annotation names.
+/// Parses the network annotation of a pod or a node.
 pub(super) fn network(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<NetworkName> {
     annotation(metadata, NETWORK, flaws, |text| NetworkName::parse(text).map_err(|e| e.to_string()))
 }
@@ -166,7 +167,7 @@ fn inbound_port(metadata: &ObjectMeta, flaws: &mut Flaws) -> Option<u16> {
     })
 }
 
-/// What an annotation says; nothing where it breaks a rule, which is told.
+/// Parses an annotation. An invalid value is recorded as an error and yields `None`.
 fn annotation<T>(
     metadata: &ObjectMeta,
     name: &str,
@@ -184,7 +185,7 @@ fn ips(status: PodStatus, flaws: &mut Flaws) -> Result<Vec<IpAddr>, FieldError> 
     let mut ips = good_ones(given, flaws, |_, text, _| {
         text.parse().map_err(|_| FieldError::new("status.podIP", format!("{text:?} is not an IP address")))
     })?;
-    // The first is said twice.
+    // The first address appears in both `podIP` and `podIPs`.
     let mut seen = BTreeSet::new();
     ips.retain(|ip| seen.insert(*ip));
     Ok(ips)

@@ -1,13 +1,13 @@
-//! Where the pods of a cluster have their addresses: as few ranges as possible, which other clusters' can be compared with.
+//! The cluster's pod CIDRs, merged into as few ranges as possible for comparison with other clusters.
 //!
-//! Nodes state ranges, but not every network plugin gives pods addresses from there. So only a range counts in which a pod is.
+//! Not every network plugin uses the CIDRs that nodes state, so a range counts only if it contains a pod.
 
 use super::{Index, Node};
 use sealane_core::name::NetworkName;
 use sealane_core::net::cidr::{self, Cidr};
 
 impl Index {
-    /// The ranges of the pods in the cluster's own network; none where the nodes state none, or pods have other addresses.
+    /// The pod CIDRs in the cluster's own network. Empty if nodes state none or pods use other addresses.
     #[must_use]
     pub fn pod_ranges(&self, own: &NetworkName) -> Vec<Cidr> {
         let is_own = |node: &&Node| node.network.as_ref().is_none_or(|network| network == own);
@@ -17,7 +17,7 @@ impl Index {
         ranges
     }
 
-    /// A merged range begins with its lowest address.
+    /// Whether any pod has an address in the range. A merged range starts at its lowest address.
     fn has_pod_in(&self, range: &Cidr) -> bool {
         self.pods_at.range(range.network()..).next().is_some_and(|(address, _)| range.contains(*address))
     }

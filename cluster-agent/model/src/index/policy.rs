@@ -1,6 +1,6 @@
 //! AccessPolicies (`sealane.dev/v1alpha1`): who may call which pods, and whether callers have to encrypt.
 //!
-//! Law: an invalid policy admits nobody, and rejects plaintext callers. `written` parses the spec, and `header` checks the rest.
+//! Invariant: an invalid policy admits no caller and rejects plaintext.
 
 mod header;
 mod raw;
@@ -15,23 +15,23 @@ use sealane_core::name::{Namespace, ServiceKey};
 use std::fmt;
 use std::sync::Arc;
 
-/// The namespace whose policies apply to the whole cluster: that of the agent.
+/// The agent's namespace, whose policies apply to the whole cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct System(pub(super) Namespace);
 
-/// For an agent outside Kubernetes.
+/// The default system namespace, for an agent outside Kubernetes.
 impl Default for System {
     fn default() -> Self {
         System(Namespace::parse("sealane-system").expect("it is a name as namespaces have it"))
     }
 }
 
-/// Which policy.
+/// A policy's namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyKey {
-    /// Its namespace.
+    /// The policy's namespace.
     pub namespace: Namespace,
-    /// Its name.
+    /// The policy's name.
     pub name: String,
 }
 
@@ -41,30 +41,30 @@ impl fmt::Display for PolicyKey {
     }
 }
 
-/// What becomes of a caller that no rule names.
+/// How a policy treats a caller that matches no rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// It is refused.
+    /// Deny the caller.
     Enforce,
-    /// It is let through and reported.
+    /// Allow and report the caller.
     Audit,
 }
 
-/// What becomes of a caller that does not encrypt; the stricter comes later.
+/// How plaintext callers are treated. Ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mtls {
-    /// It is let through.
+    /// Allow plaintext callers.
     Permissive,
-    /// It is let through and reported.
+    /// Allow and report plaintext callers.
     Audit,
-    /// It is refused.
+    /// Reject plaintext callers.
     Strict,
 }
 
-/// Callers that are admitted. Of each list one has to fit; an empty one fits all.
+/// A set of allowed callers. One entry of each list must match; an empty list matches all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Rule {
-    /// SPIFFE IDs, in which `*` stands for any run of characters.
+    /// The allowed callers' SPIFFE IDs, in which `*` matches any sequence of characters.
     pub identities: Vec<String>,
     /// The callers' clusters.
     pub clusters: Vec<String>,
@@ -74,41 +74,41 @@ pub struct Rule {
     pub ports: Vec<u16>,
 }
 
-/// What proxies are told of a policy.
+/// The part of a policy that is sent to proxies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Access {
-    /// The policy, as `namespace/name`.
+    /// The policy's name, as `namespace/name`.
     pub name: String,
-    /// What becomes of others.
+    /// How callers that match no rule are treated.
     pub mode: Mode,
-    /// Whom it admits; without any it keeps nobody out.
+    /// The allowed callers. Without rules, all are allowed.
     pub rules: Vec<Rule>,
 }
 
-/// The parts of a policy that matter.
+/// The fields of an AccessPolicy that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// The pods that it selects in its namespace, or in the cluster.
+    /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
     pub selector: PodSelector,
-    /// Who may call them.
+    /// The rules that allow callers of the selected pods.
     pub access: Arc<Access>,
-    /// Whether callers have to encrypt, where it says something of that.
+    /// The mTLS mode, if the policy sets one.
     pub mtls: Option<Mtls>,
-    /// What of it was not understood, as sentences for its author.
+    /// Validation errors, for the policy's author.
     pub flaws: Vec<String>,
-    /// Its generation, where it states one.
+    /// The policy's generation, if it has one.
     pub generation: Option<i64>,
 }
 
 impl Policy {
-    /// Whether it has neither rules nor `mtls`. That is valid, but a truncated policy looks the same.
+    /// Whether the policy has neither rules nor `mtls`. That is valid, but a truncated policy looks the same.
     #[must_use]
     pub fn is_noop(&self) -> bool {
         self.access.rules.is_empty() && self.mtls.is_none()
     }
 
-    /// The field that is empty here and was not in the previous version. Such a value is valid in a new policy. In an update it
-    /// is more likely an unset variable of a template, and can widen access.
+    /// The field that this update emptied. An empty value is valid in a new policy. In an update it is more likely an unset
+    /// template variable, and can widen access.
     #[must_use]
     pub fn emptied_field(&self, previous: &Policy) -> Option<FieldError> {
         if self.is_noop() && !previous.is_noop() {
@@ -121,7 +121,8 @@ impl Policy {
         self.selector.is_emptied(&previous.selector).then(|| FieldError::new("spec.podSelector", reason))
     }
 
-    /// Whether it selects a pod. An endpoint without a pod has no labels: only a policy for all of a namespace applies to it.
+    /// Whether the policy selects a pod. An endpoint without a pod has no labels, so only a namespace-wide policy applies to
+    /// it.
     fn selects(&self, labels: Option<&PodLabels>) -> bool {
         self.selector.is_empty() || labels.is_some_and(|labels| self.selector.selects(labels))
     }
@@ -134,14 +135,14 @@ impl Index {
         self.system.0.as_str() == namespace
     }
 
-    /// The policies that apply to a pod of a namespace, or to an endpoint without a pod whose service is there.
+    /// The policies that apply to a pod in `namespace`, or to an endpoint without a pod whose service is there.
     #[must_use]
     pub fn policies_of(&self, namespace: &Namespace, pod: Option<&Pod>) -> Vec<(&PolicyKey, &Policy)> {
         self.selecting(namespace, pod.map(|pod| &pod.labels))
     }
 
     fn selecting(&self, namespace: &Namespace, labels: Option<&PodLabels>) -> Vec<(&PolicyKey, &Policy)> {
-        // Most clusters have none, and this is asked for each endpoint.
+        // Fast path: most clusters have no policies, and this runs for every endpoint.
         if self.policies.is_empty() {
             return Vec::new();
         }
@@ -156,22 +157,21 @@ impl Index {
         self.policies.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
     }
 
-    /// Who may call a pod, by each policy that keeps somebody out.
+    /// The rules of each policy that restricts a pod's callers.
     #[must_use]
     pub fn access_to(&self, namespace: &Namespace, pod: Option<&Pod>) -> Vec<Arc<Access>> {
         let policies = self.policies_of(namespace, pod).into_iter();
         policies.filter(|(_, p)| !p.access.rules.is_empty()).map(|(_, p)| p.access.clone()).collect()
     }
 
-    /// Whether the callers of a pod have to encrypt, and which policy says so. The pod's own namespace goes before the cluster,
-    /// a policy that selects pods before one for all of them, and then the stricter one counts. An invalid policy goes first:
-    /// its mistake may hide its selector.
+    /// A pod's mTLS mode and the policy that sets it. Precedence: an invalid policy (its error may hide its selector), then
+    /// the pod's namespace over the cluster, then a policy with a selector over one without, then the stricter mode.
     #[must_use]
     pub fn mtls_of(&self, namespace: &Namespace, pod: &Pod) -> Option<(&PolicyKey, Mtls)> {
         self.mtls_by(namespace, &pod.labels)
     }
 
-    /// The same for a pod that is about to be made with these labels.
+    /// The mTLS mode of a pod that is about to be created with these labels.
     #[must_use]
     pub fn mtls_by(&self, namespace: &Namespace, labels: &PodLabels) -> Option<(&PolicyKey, Mtls)> {
         let policies = self.selecting(namespace, Some(labels)).into_iter();
@@ -203,7 +203,7 @@ impl Index {
         self.on_policy(key)
     }
 
-    /// The services with endpoints that a policy may apply to. It is a look at all of them: people write policies, and seldom.
+    /// The services whose endpoints a policy may affect. A full scan is fine, because policies rarely change.
     fn on_policy(&self, policy: &PolicyKey) -> Touched {
         let is_of_cluster = self.is_system(policy.namespace.as_str());
         let reaches = |namespace: &Namespace| is_of_cluster || policy.namespace == *namespace;

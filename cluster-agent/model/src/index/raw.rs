@@ -1,7 +1,7 @@
-//! Pods, Nodes and Namespaces as people and API servers write them.
+//! Minimal deserialization types for Pods, Nodes and Namespaces.
 //!
-//! Law: only what is read of them is here. The parser skips the rest, such as a Pod's containers and volumes: nobody checks it,
-//! and no code is built for its hundreds of types.
+//! Invariant: only the fields that the agent reads are declared. The parser skips the rest, such as containers and volumes,
+//! so they are not validated and no code is generated for their hundreds of types.
 
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -12,24 +12,24 @@ use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A Namespace.
+/// The deserialized fields of a Namespace.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 pub struct NamespaceObject {
-    /// Its metadata.
+    /// The Namespace's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
 }
 
-/// A Node.
+/// The deserialized fields of a Node.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 pub struct NodeObject {
-    /// Its metadata.
+    /// The Node's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// What was decided for it.
+    /// Its spec.
     #[serde(default, deserialize_with = "fields")]
     pub spec: Option<NodeSpec>,
-    /// What is known of it.
+    /// Its status.
     #[serde(default, deserialize_with = "fields")]
     pub status: Option<NodeStatus>,
 }
@@ -38,7 +38,7 @@ pub struct NodeObject {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeSpec {
-    /// The ranges that its pods get their addresses from, one for each family.
+    /// The node's pod CIDRs, one for each IP family.
     #[serde(rename = "podCIDRs")]
     pub pod_cidrs: Option<Vec<String>>,
 }
@@ -47,29 +47,29 @@ pub struct NodeSpec {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
-    /// Whether it is heard of, among others.
+    /// Its conditions, including `Ready`.
     pub conditions: Option<Vec<core_v1::NodeCondition>>,
-    /// Its addresses.
+    /// The node's addresses.
     pub addresses: Option<Vec<core_v1::NodeAddress>>,
 }
 
-/// A Pod.
+/// The deserialized fields of a Pod.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodObject {
-    /// The version that it is written in; empty where it says none, as in a list.
+    /// Its API version; empty if omitted, as in a list.
     #[serde(default)]
     pub api_version: String,
-    /// Its kind, which is another one where this is no Pod; empty where it says none.
+    /// Its kind, which may be something other than Pod; empty if omitted.
     #[serde(default)]
     pub kind: String,
-    /// Its metadata.
+    /// The Pod's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// What its owner wants.
+    /// Its spec.
     #[serde(default, deserialize_with = "fields")]
     pub spec: Option<PodSpec>,
-    /// What is known of it.
+    /// Its status.
     #[serde(default, deserialize_with = "fields")]
     pub status: Option<PodStatus>,
 }
@@ -78,15 +78,15 @@ pub struct PodObject {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodSpec {
-    /// Its node.
+    /// The name of the pod's node.
     pub node_name: Option<String>,
-    /// Its ServiceAccount,
+    /// Its ServiceAccount.
     pub service_account_name: Option<String>,
-    /// and the former name of that field.
+    /// The deprecated alias of `serviceAccountName`.
     pub service_account: Option<String>,
-    /// Whether it has the addresses of its node.
+    /// Whether it uses the host network.
     pub host_network: Option<bool>,
-    /// Its security context, unchecked. Only `runAsUser` is read.
+    /// The pod's security context, not validated. Only `runAsUser` is read.
     pub security_context: serde_json::Value,
 }
 
@@ -94,21 +94,21 @@ pub struct PodSpec {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodStatus {
-    /// How far it is: it has ended where this is `Succeeded` or `Failed`.
+    /// Its phase. `Succeeded` and `Failed` are terminal.
     pub phase: Option<String>,
-    /// When its node took it.
+    /// When the kubelet accepted it.
     pub start_time: Option<Time>,
-    /// Whether it is ready, among others.
+    /// Its conditions, including `Ready`.
     pub conditions: Option<Vec<core_v1::PodCondition>>,
-    /// Its first address.
+    /// The pod's primary IP address.
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
-    /// All its addresses.
+    /// All IP addresses of the pod.
     #[serde(rename = "podIPs")]
     pub pod_ips: Option<Vec<core_v1::PodIP>>,
-    /// Its init containers.
+    /// The statuses of the pod's init containers.
     pub init_container_statuses: Option<Vec<ContainerStatus>>,
-    /// Its other containers.
+    /// The statuses of the pod's regular containers.
     pub container_statuses: Option<Vec<ContainerStatus>>,
 }
 
@@ -116,13 +116,13 @@ pub struct PodStatus {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerStatus {
-    /// Its name.
+    /// The container's name.
     pub name: String,
-    /// The user that it runs as, unchecked; null if the container runtime does not report it.
+    /// The user that the container runs as, not validated; null if the container runtime does not report it.
     pub user: serde_json::Value,
 }
 
-/// Reads an object with fields, as the types of Kubernetes do. A derived type alone would take a list of their values as well.
+/// Deserializes a struct only from a map, as the Kubernetes types do. A derived implementation would also accept a list.
 fn fields<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

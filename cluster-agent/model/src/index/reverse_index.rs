@@ -1,4 +1,4 @@
-//! Which services' endpoints name a pod, an address or a node: so that a change of one of them costs no look at all slices.
+//! A reverse index from pods, addresses and nodes to services, so that a change to one of them needs no scan of all slices.
 
 use super::endpoint_slice::Slice;
 use sealane_core::name::PodKey;
@@ -6,21 +6,21 @@ use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// How many endpoints of which services.
+/// The number of endpoints per service.
 type Counts = BTreeMap<ServiceKey, u32>;
 
-/// Services by what their endpoints name.
+/// Services by the pods, addresses and nodes of their endpoints.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Backing {
     by_pod: BTreeMap<PodKey, Counts>,
-    /// Endpoints that name no pod.
+    /// The services of endpoints without a pod reference, by IP address.
     by_address: BTreeMap<IpAddr, Counts>,
-    /// Endpoints by the node that they name, or that they name none.
+    /// Endpoints by node; `None` for those without one.
     by_node: BTreeMap<Option<String>, Counts>,
 }
 
 impl Backing {
-    /// Adds a slice of a service.
+    /// Adds the endpoints of a service's slice to the reverse index.
     pub(super) fn add(&mut self, service: &ServiceKey, slice: &Slice) {
         for endpoint in &slice.endpoints {
             match &endpoint.pod {
@@ -31,7 +31,7 @@ impl Backing {
         }
     }
 
-    /// Takes it out again.
+    /// Removes a slice of a service.
     pub(super) fn remove(&mut self, service: &ServiceKey, slice: &Slice) {
         for endpoint in &slice.endpoints {
             match &endpoint.pod {
@@ -42,18 +42,18 @@ impl Backing {
         }
     }
 
-    /// The services that name a pod, or, naming none, one of its addresses.
+    /// The services whose endpoints reference the pod, or have no pod reference and one of its addresses.
     pub(super) fn of_pod(&self, pod: &PodKey, ips: &[IpAddr]) -> impl Iterator<Item = &ServiceKey> {
         let by_address = ips.iter().filter_map(|ip| self.by_address.get(ip));
         self.by_pod.get(pod).into_iter().chain(by_address.collect::<Vec<_>>()).flat_map(BTreeMap::keys)
     }
 
-    /// The services that name a node.
+    /// The services with endpoints on this node.
     pub(super) fn of_node(&self, node: &str) -> impl Iterator<Item = &ServiceKey> {
         self.by_node.get(&Some(node.to_owned())).into_iter().flat_map(BTreeMap::keys)
     }
 
-    /// The services with endpoints that name no node.
+    /// The services with endpoints that have no node name.
     pub(super) fn of_no_node(&self) -> impl Iterator<Item = &ServiceKey> {
         self.by_node.get(&None).into_iter().flat_map(BTreeMap::keys)
     }

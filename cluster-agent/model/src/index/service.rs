@@ -1,4 +1,4 @@
-//! Services.
+//! The indexed form of Services.
 
 use super::{FieldError, Flaws, filled, good_ones, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1 as core_v1;
@@ -8,16 +8,16 @@ use sealane_core::model::service::{
 use sealane_core::name::{PortName, ServiceKey, ServiceName};
 use std::ops::RangeInclusive;
 
-/// The longest application protocol or traffic distribution.
+/// The maximum length of an `appProtocol` or `trafficDistribution` value.
 const LONGEST: usize = 253;
 
-/// For how many seconds a client may keep its endpoint: an API server refuses a Service that says otherwise.
+/// The session affinity timeouts, in seconds, that an API server accepts.
 pub const AFFINITY_S: RangeInclusive<u32> = 1..=86_400;
 
-/// Reduces a Service to the facts that an export passes on; without the ports and families that break a rule.
+/// Reduces a Service to the fields that an export carries, and drops invalid ports and IP families.
 ///
 /// # Errors
-/// When a field breaks a rule of the API or of the federation's names.
+/// Fails if a field violates the API's rules or the federation's naming rules.
 pub fn reduce(object: core_v1::Service, flaws: &mut Flaws) -> Result<(ServiceKey, ServiceFacts), FieldError> {
     let name =
         ServiceName::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
@@ -44,7 +44,7 @@ pub fn reduce(object: core_v1::Service, flaws: &mut Flaws) -> Result<(ServiceKey
     });
     let kind = ServiceKind::of(filled(spec.type_.as_deref()), spec.cluster_ip.as_deref());
     let ports = ports(spec.ports.unwrap_or_default(), flaws)?;
-    // As an API server says it.
+    // An API server rejects this too.
     if kind == ServiceKind::ClusterIp && ports.is_empty() {
         return Err(FieldError::new("spec.ports", "is missing"));
     }
@@ -105,7 +105,7 @@ fn families(names: &[String], flaws: &mut Flaws) -> Result<Vec<IpFamily>, FieldE
     Ok(families)
 }
 
-/// A free text, unless it is longer than the store takes.
+/// Returns `text`, or drops it if it exceeds the servers' limit.
 fn short(field: &str, text: Option<String>, flaws: &mut Flaws) -> Option<String> {
     let length = text.as_ref().map_or(0, String::len);
     if length > LONGEST {

@@ -5,21 +5,21 @@ use crate::timestamp::rfc3339;
 use sealane_core::state::LaneVerdict;
 use serde::Serialize;
 
-/// One lane.
+/// The health of one lane, as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct LaneReport {
-    /// `up`, `down` or `unknown`.
+    /// The lane's verdict: `up`, `down` or `unknown`.
     pub verdict: &'static str,
-    /// Since when.
+    /// When the verdict last changed.
     pub since: String,
     /// The smoothed round-trip time in microseconds.
     pub rtt_us: Option<u32>,
-    /// Why the last failed probe failed.
+    /// The error of the last failed probe.
     pub error: Option<String>,
 }
 
 impl LaneReport {
-    /// Describes a lane.
+    /// Builds the status report of a lane.
     #[must_use]
     pub fn of(lane: &Lane) -> Self {
         LaneReport {

@@ -1,7 +1,7 @@
-//! Who may call, as proxies are told, and whom they refused.
+//! Converts access policies for proxies, and parses their reports of denied callers.
 //!
-//! Law: no proxy passes over a policy that is enforced. To one that knows no policies, a service with such a policy has no
-//! importers. A policy that is only tried keeps nobody out, whatever the proxy knows.
+//! Invariant: no proxy ignores an enforced policy. A proxy without policy support sees such a service as having no
+//! importers. An audit-mode policy never denies a call, whatever the proxy supports.
 
 use super::{Inbound, InboundTarget};
 use crate::index::policy::{Access, Mode, Mtls, Rule};
@@ -12,12 +12,12 @@ use sealane_proto::convert::field;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// How many callers a proxy may report: as many as the protocol says.
+/// The protocol's limit on callers in one report.
 const MOST: usize = 64;
-/// How long a reported name may be: an identity of the longest domain, namespace and ServiceAccount.
+/// Fits an identity with the longest trust domain, namespace and ServiceAccount.
 const LONGEST: usize = 640;
 
-/// The policies of a service, each once.
+/// The distinct policies of a service.
 pub(super) struct Policies<'a>(Vec<&'a Access>);
 
 impl<'a> Policies<'a> {
@@ -27,7 +27,7 @@ impl<'a> Policies<'a> {
         Policies(all.into_iter().collect())
     }
 
-    /// Those that apply to a target, by their places.
+    /// The indices of the policies that apply to `target`.
     pub(super) fn places(&self, target: &InboundTarget) -> Vec<u32> {
         let place = |access: &Access| self.0.binary_search(&access).ok();
         let places = target.access.iter().filter_map(|access| place(access));
@@ -57,7 +57,7 @@ fn policy(access: &Access) -> wire::AccessPolicy {
     }
 }
 
-/// The delta for a proxy that knows no policies: where one is enforced, nobody may come in.
+/// Downgrades a delta for a proxy without policy support: services with an enforced policy deny all callers.
 pub fn without_policies(delta: &mut wire::ProxyDelta) {
     for item in &mut delta.upserts {
         let Some(Kind::Inbound(inbound)) = &mut item.kind else { continue };
@@ -70,7 +70,7 @@ pub fn without_policies(delta: &mut wire::ProxyDelta) {
     }
 }
 
-/// What becomes of the callers of a sidecar's pod that do not encrypt.
+/// The wire form of a pod's mTLS mode, which governs plaintext callers.
 pub fn mtls(said: Option<Mtls>) -> wire::Mtls {
     match said {
         None => wire::Mtls::Unspecified,
@@ -80,27 +80,28 @@ pub fn mtls(said: Option<Mtls>) -> wire::Mtls {
     }
 }
 
-/// Calls of one caller that a policy refused, or would refuse, or that a gateway did not lead on, since the proxy started.
+/// One caller's calls since the proxy started that a policy denied or would deny, or that a gateway did not forward.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Judged {
-    /// The service that was called, where the caller named one.
+    /// The target service, if the caller named one.
     pub service: Option<String>,
-    /// Its identity, or the address of one that did not encrypt.
+    /// The caller's identity, or the address of a plaintext caller.
     pub caller: String,
-    /// The policy, as `namespace/name`; empty where there is a reason.
+    /// The policy, as `namespace/name`; empty if `reason` is set.
     pub policy: String,
-    /// Whether the calls were let through, because the policy is only tried.
+    /// Whether the calls were allowed because the policy is in audit mode.
     pub passed: bool,
-    /// How many calls.
+    /// The number of denied calls.
     pub calls: u64,
-    /// When the last one came.
+    /// The time of the last call.
     pub last_ms: u64,
-    /// Why a gateway did not lead on the call of a pod without a proxy.
+    /// Why a gateway did not forward the call of a pod without a proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// What a proxy reports, within bounds. `policy` says which policy a report is about, if the proxy may speak of it.
+/// Parses and bounds a proxy's report. `policy` resolves the policy name, and returns `None` if the proxy may not report on
+/// it.
 pub fn judged(calls: Vec<wire::JudgedCalls>, policy: impl Fn(&str) -> Option<String>) -> Vec<Judged> {
     let reduce = |calls: wire::JudgedCalls| {
         let service: Option<ServiceKey> = field::optional(calls.service, "judged.service").ok()?;

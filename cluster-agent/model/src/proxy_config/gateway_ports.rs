@@ -1,7 +1,7 @@
-//! The imports that pods without a proxy call through this cluster's gateways: by their doors.
+//! The imports that pods without a proxy call through this cluster's gateway ports.
 //!
-//! Law: such a call leaves the cluster through a gateway of another one. A gateway leads it to no pod itself, and to no gateway of
-//! its own cluster.
+//! Invariant: such a call is always forwarded to another cluster's gateway, never directly to a pod or to a gateway of this
+//! cluster.
 
 use super::Outbound;
 use crate::gateway_ports::{DoorKey, Doors};
@@ -12,28 +12,28 @@ use sealane_core::view::{Candidate, Import, Path};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// An import that has doors.
+/// An import that has gateway ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entrance {
-    /// The import, with the candidates alone that are reached through gateways of other clusters.
+    /// The import, with only the candidates behind other clusters' gateways.
     pub import: Arc<Import>,
-    /// Where callers go first.
+    /// The traffic policy.
     pub traffic: Traffic,
-    /// Its doors, with the port at which each gateway listens.
+    /// The import's gateway ports, each with its listen port.
     pub doors: Vec<(DoorKey, u16)>,
 }
 
-/// All of them. A clone is cheap.
+/// All imports that have gateway ports. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Entrances {
     all: Shared<ServiceKey, Entrance>,
-    /// What they were made from, to make the next ones by what changed.
+    /// The last inputs, kept for incremental updates.
     imports: Shared<ServiceKey, Outbound>,
     doors: Arc<Doors>,
 }
 
 impl Entrance {
-    /// That of an import in a cluster; `None` where it has no door.
+    /// Builds the entry for an import; `None` if it has no gateway port.
     fn of(outbound: &Outbound, own: &ClusterName, doors: &Doors) -> Option<Self> {
         let import = &outbound.import;
         let first = DoorKey { service: import.service.clone(), endpoint: None, port: 0 };
@@ -54,13 +54,13 @@ impl Entrance {
 }
 
 impl Entrances {
-    /// All of them, by their services.
+    /// All entries, by service.
     #[must_use]
     pub fn all(&self) -> &Shared<ServiceKey, Entrance> {
         &self.all
     }
 
-    /// Follows the imports and the doors. Says whether anything differs.
+    /// Applies the imports and the gateway ports. Returns whether anything changed.
     pub(super) fn follow(
         &mut self,
         own: &ClusterName,
@@ -82,7 +82,7 @@ impl Entrances {
     }
 }
 
-/// The services of the doors that are not the same among others.
+/// The services whose gateway ports are missing or different in `others`.
 fn moved<'a>(doors: &'a Doors, others: &'a Doors) -> impl Iterator<Item = ServiceKey> + 'a {
     let differs = move |(key, listen): &(&'a DoorKey, &'a u16)| others.get(*key) != Some(*listen);
     doors.iter().filter(differs).map(|(key, _)| key.service.clone())
@@ -130,7 +130,7 @@ mod tests {
         let (peers, _) = released.tell(&Role::Gateway, &now);
         assert_eq!(upserts[1..], peers[..], "all else is the same");
 
-        // A door that moved is told, and an import without doors is none for gateways.
+        // A changed port is sent, and an import without gateway ports is not sent to gateways.
         assert!(common.open(&own(), &doors(&[(&any, 20_009)])));
         let (upserts, deletes) = gateway.tell(&Role::Gateway, &Arc::new(common.clone()));
         let Item::Entrance(entrance) = &upserts[0] else { panic!("{upserts:?}") };

@@ -1,4 +1,4 @@
-//! One proxy's part of what all share, and how it changes. Pure.
+//! Computes one proxy's part of the shared configuration, and its deltas. Pure.
 
 use super::{Common, Entrance, Inbound, InboundPort, InboundTarget, Outbound, TrustedPeer, is_strict};
 use crate::catalog::{Backend, Shard};
@@ -7,57 +7,57 @@ use sealane_core::name::{ClusterName, PodKey, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Which item.
+/// The key of a configuration item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ItemKey {
-    /// An import.
+    /// The key of an import's outbound configuration.
     Outbound(ServiceKey),
-    /// A service that is served.
+    /// An inbound service.
     Inbound(ServiceKey),
-    /// A cluster.
+    /// The key of a trusted peer cluster.
     Peer(ClusterName),
 }
 
-/// An item.
+/// A configuration item.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Item {
-    /// An import.
+    /// The outbound configuration of an import.
     Outbound(Arc<Outbound>),
-    /// An import that a gateway carries calls to; its key is that of an import.
+    /// An import that a gateway forwards calls to. Its key is `Outbound`.
     Entrance(Arc<Entrance>),
-    /// A service that is served.
+    /// An inbound service.
     Inbound(Arc<Inbound>),
-    /// A cluster.
+    /// A trusted peer cluster.
     Peer(Arc<TrustedPeer>),
 }
 
-/// What a proxy is to its cluster.
+/// A proxy's role, which selects its part of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It serves every export, with every endpoint.
+    /// Serves every export, with every endpoint.
     Gateway,
-    /// It carries every import, and serves the exports that its pod backs, where it has one.
+    /// Dials every import, and serves the exports that its pod backs, if it has a pod.
     Sidecar(Option<PodKey>),
 }
 
-/// What one proxy was told: as a whole it is its role's part of [`Common`].
+/// The configuration sent to one proxy so far: its role's part of [`SharedProxyConfig`].
 #[derive(Debug, Clone, Default)]
 pub struct Told {
-    /// Whether it is a gateway that pods without a proxy may call.
+    /// Whether the proxy is a gateway that pods without a proxy may call.
     has_doors: bool,
     common: Arc<Common>,
-    /// What a sidecar serves: of each service its own pod alone.
+    /// A sidecar's inbound services, each restricted to its own pod.
     own: BTreeMap<ServiceKey, Inbound>,
 }
 
 impl Told {
-    /// What a gateway was told that pods without a proxy may call: nothing yet.
+    /// The empty state for a gateway that supports gateway ports.
     #[must_use]
     pub fn with_doors() -> Self {
         Told { has_doors: true, ..Told::default() }
     }
 
-    /// Tells a proxy the latest: what to put, and what to drop, in the order of keys.
+    /// Returns the upserts and deletes that bring the proxy up to date, in key order.
     pub fn tell(&mut self, role: &Role, now: &Arc<Common>) -> (Vec<Item>, Vec<ItemKey>) {
         let before = std::mem::replace(&mut self.common, now.clone());
         let mut delta = Delta::default();
@@ -103,8 +103,8 @@ impl Told {
     }
 }
 
-/// What a pod's own sidecar serves of a service; `None` when the pod does not back it, or lives in another namespace: who may call
-/// a pod is for the owner of its namespace to say.
+/// The part of a service that a pod's sidecar serves. `None` if the pod does not back it or is in another namespace: only
+/// the owner of a pod's namespace decides who may call it.
 fn backed(common: &Common, service: &ServiceKey, pod: &PodKey) -> Option<Inbound> {
     if pod.namespace != service.namespace {
         return None;
@@ -126,7 +126,7 @@ struct Delta {
 }
 
 impl Delta {
-    /// What differs between two maps that all proxies of a role share.
+    /// Adds the differences between two maps that all proxies of a role share.
     fn shared<K: Ord + Clone, V: Eq>(
         &mut self,
         before: &Shared<K, V>,
@@ -143,7 +143,7 @@ impl Delta {
     }
 }
 
-/// What is admitted for a shard; `None` for one that exports nothing.
+/// The inbound service for a shard; `None` if the export is invalid.
 pub(super) fn inbound(
     service: &ServiceKey,
     shard: &Shard,
@@ -160,12 +160,12 @@ pub(super) fn inbound(
         spiffe_id: backend.endpoint.spiffe_id.clone(),
         access: backend.access.clone(),
     };
-    // A proxy knows streams of TCP only.
+    // Proxies carry only TCP.
     let tcp = spec.ports.iter().filter(|p| p.protocol == sealane_core::model::service::Protocol::Tcp);
     let served = || shard.backends.values().filter(|backend| serves(backend));
     let ports = tcp.map(|port| {
         let has = |backend: &&Backend| backend.endpoint.ports.contains_key(&port.name);
-        // Who comes here has found nothing ready elsewhere, or comes to this pod.
+        // Use draining backends if none is ready: the caller found nothing ready elsewhere, or addressed this pod.
         let none_is_ready = !served().filter(has).any(|backend| backend.endpoint.ready);
         let target = |backend: &Backend| {
             let mut target = target(backend, *backend.endpoint.ports.get(&port.name)?);
@@ -175,7 +175,7 @@ pub(super) fn inbound(
         let targets = served().filter_map(target).collect();
         InboundPort { port: port.port, name: port.name.clone(), targets }
     });
-    // A pod that ends is called only while no other is ready: callers must choose anew for each connection.
+    // A terminating pod is used only while no other is ready, so callers must choose again for each connection.
     let without_sessions = shard.without_sessions || !served().any(|backend| backend.endpoint.ready);
     Some(Inbound { service: service.clone(), ports: ports.collect(), importers, without_sessions })
 }

@@ -1,4 +1,4 @@
-//! Which workload calls from which address, as gateways are told it.
+//! Maps source addresses to workloads, for gateways.
 
 use crate::index::{Owners, Workload};
 use crate::shared_map;
@@ -6,39 +6,39 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use std::net::IpAddr;
 
-/// How many bytes of names and addresses one delta carries at most. A proxy takes messages of 4 MiB, and its imports are in the
-/// first one, too. Clusters of more than 20 000 pods or so need several.
+/// Byte limit for the names and addresses of one delta. A proxy accepts messages up to 4 MiB, and the first one also holds
+/// its imports. Clusters above about 20,000 pods need several deltas.
 const ROOM: usize = 1 << 20;
-/// What an address takes beside its names.
+/// The encoded size of an entry without its names.
 const FRAME: usize = 32;
 
-/// Which workload calls from which address. A clone is cheap.
+/// Maps source addresses to workloads. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Origins {
-    /// Whether the agent sees which pods there are.
+    /// Whether the agent's pod watch is working.
     pub watched: bool,
-    /// Whom the addresses belong to.
+    /// The workload of each address.
     pub owners: Owners,
-    /// The agent's own pods, which call nobody: they only ask whether a gateway listens.
+    /// The agent's own workload. Its pods call no service; they only probe gateway ports.
     pub agent: Option<Workload>,
 }
 
-/// What one gateway was told of them.
+/// The origins that one gateway has received.
 #[derive(Debug, Clone, Default)]
 pub struct Traced {
-    /// `None` until it was told anything.
+    /// `None` until the first delta is sent.
     told: Option<Origins>,
     is_behind: bool,
 }
 
 impl Traced {
-    /// Whether there is more to tell than fitted into the last message.
+    /// Whether changes remain that did not fit into the last delta.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_behind
     }
 
-    /// Tells a gateway the latest; `None` when nothing differs.
+    /// The next delta for the gateway; `None` if nothing changed.
     pub fn tell(&mut self, now: &Origins) -> Option<wire::Origins> {
         let is_first = self.told.is_none();
         let told = self.told.get_or_insert_default();
@@ -66,7 +66,8 @@ impl Traced {
                 }
             }
         }
-        // By this word a gateway forgets whom it was told of by an earlier agent and not again: all have to be named by then.
+        // On this flag a gateway drops the entries from an earlier agent that were not resent, so set it only after all were
+        // sent.
         delta.watched = now.watched && !self.is_behind;
         let is_news = is_first || told.watched != delta.watched;
         let owners = if self.is_behind { reached } else { now.owners.clone() };

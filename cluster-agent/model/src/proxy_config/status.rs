@@ -6,54 +6,54 @@ use serde::Serialize;
 /// A connected proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProxyStatus {
-    /// `sidecar` or `gateway`.
+    /// The proxy's role: `sidecar` or `gateway`.
     pub role: &'static str,
-    /// Its identity.
+    /// The proxy's SPIFFE ID.
     pub spiffe_id: String,
-    /// Its pod, where it serves one.
+    /// The pod that the proxy serves, if any.
     pub pod: Option<String>,
-    /// Where it says that it is reached.
+    /// The inbound address that the proxy reports.
     pub inbound_address: String,
-    /// Whether it was told to stop.
+    /// Whether the proxy is draining.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// The version of its configuration that was sent last.
+    /// The configuration version last sent to the proxy.
     pub sent_version: u64,
-    /// The version that it runs.
+    /// The configuration version that the proxy has applied.
     pub applied_version: u64,
-    /// The view revision that this version was made from.
+    /// The view revision that the applied configuration was built from.
     pub applied_revision: String,
-    /// What went wrong when it applied it; empty when nothing did.
+    /// The error from applying the configuration; empty on success.
     pub error: String,
-    /// Why no connection reaches it, if its pod names another port than it listens on.
+    /// Set if the pod's annotation names a different port than the proxy listens on, so that no connection reaches it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreached: Option<String>,
-    /// Why callers that do not encrypt reach its pod past it, though a policy minds them.
+    /// Why plaintext callers bypass the sidecar although a policy restricts them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uncaptured: Option<String>,
-    /// Why what its pod sends does not come to it.
+    /// Why the pod's outbound traffic bypasses the sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bypassed: Option<String>,
-    /// The callers that policies refused, or would refuse.
+    /// The callers that policies denied, or would deny.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub judged: Vec<Judged>,
 }
 
 impl ProxyStatus {
-    /// How it is called beside others: by its pod, else by its identity, which several may have, and its address.
+    /// The display name: the pod, or else the identity (which may be shared) and the address.
     #[must_use]
     pub fn name(&self) -> String {
         self.pod.clone().unwrap_or_else(|| format!("{} at {}", self.spiffe_id, self.inbound_address))
     }
 
-    /// Whether it says nothing against itself.
+    /// Whether the proxy reports no problem.
     #[must_use]
     pub fn is_well(&self) -> bool {
         let troubles = [&self.unreached, &self.uncaptured, &self.bypassed];
         self.error.is_empty() && troubles.iter().all(|trouble| trouble.is_none())
     }
 
-    /// How far it is from being a usual caller of a service in this namespace: pods beside it are nearest.
+    /// Sort key for choosing the proxy of a test call: prefers sidecars, then pods in `namespace`, then healthy ones.
     #[must_use]
     pub fn distance(&self, namespace: &str) -> (bool, bool, bool) {
         let own = self.pod.as_deref().and_then(|pod| pod.split_once('/'));

@@ -191,7 +191,7 @@ impl World {
         World { held, catalog, verdicts: Verdicts::new(), _directory: directory, addresses }
     }
 
-    /// What is made next; the former one when nothing differs.
+    /// Builds the next configuration; returns the previous one if nothing changed.
     pub fn make(&mut self, before: &Common) -> Common {
         let own = own();
         let World { held, catalog, verdicts, addresses, .. } = self;

@@ -93,7 +93,7 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
     assert_eq!(keys(&gateway.tell(&Role::Gateway, &first).0), expected);
     assert_eq!(Told::default().tell(&nobody, &first).0.len(), 3, "a client alone");
 
-    // The same again at a later revision, and a change that is another pod's.
+    // A later revision with the same content, and a change to another pod.
     world.held = held(2, vec![web, exported("shop/cart", &["west"]), peer("west")]);
     world.catalog =
         catalog(&[("shop/cart", shard(&["cart-0", "cart-1"])), ("shop/x", shard(&["x-0", "x-1"]))]);
@@ -106,14 +106,14 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
         &second.outbound[&name::<ServiceKey>("shop/web")]
     ));
 
-    // Its own pod is replaced by another, and comes back.
+    // The sidecar's own pod is replaced by another pod, and then returns.
     world.catalog = catalog(&[("shop/cart", shard(&["cart-1"])), ("shop/x", shard(&["x-0"]))]);
     let third = Arc::new(world.make(&second));
     assert_eq!(sidecar.tell(&cart, &third), (vec![], vec![ItemKey::Inbound(name("shop/cart"))]));
     let (upserts, deletes) = sidecar.tell(&cart, &second);
     assert_eq!((keys(&upserts), deletes), (vec![ItemKey::Inbound(name("shop/cart"))], vec![]));
 
-    // Un-exporting bites at once, whatever the view still says.
+    // Removing an export takes effect immediately, whatever the view says.
     world.catalog = catalog(&[("shop/x", shard(&["x-0"]))]);
     let fourth = Arc::new(world.make(&second));
     assert_eq!(sidecar.tell(&cart, &fourth), (vec![], vec![ItemKey::Inbound(name("shop/cart"))]));
@@ -188,7 +188,7 @@ fn a_lane_that_turns_reaches_every_import_behind_it() {
     assert_eq!(tiers(&again.outbound[&name::<ServiceKey>("shop/web")].import), [("west", Tier::Remote)]);
 }
 
-/// What changes in a cluster's world.
+/// A change to the inputs of the proxy configuration.
 #[derive(Debug, Clone)]
 enum Step {
     Import(u8, Option<(bool, u8)>),
@@ -252,7 +252,7 @@ fn take(world: &mut World, step: Step) {
     world.held.revision.index += 1;
 }
 
-/// A proxy that keeps what it is told.
+/// A proxy that applies the deltas it receives.
 struct Kept {
     role: Role,
     told: Told,
@@ -278,8 +278,8 @@ impl Kept {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// `World::make` compares what follows with what is made anew; here what proxies keep is compared too, also of
-    /// those who are slow and miss some.
+    /// `ConfigTestState::build` compares incremental and full builds. This also compares the proxies' state, including slow
+    /// proxies that skip versions.
     #[test]
     fn whatever_changes_every_proxy_ends_up_with_its_whole_part(
         steps in proptest::collection::vec((step(), any::<bool>()), 1..24),

@@ -1,4 +1,4 @@
-//! A proxy's configuration as messages.
+//! Converts a proxy's configuration to protobuf messages.
 
 use super::authz::Policies;
 use super::{Entrance, Inbound, InboundTarget, Item, ItemKey, Outbound, TrustedPeer};
@@ -47,7 +47,7 @@ fn entrance(value: &Entrance) -> wire::Outbound {
     };
     wire::Outbound {
         import: Some(value.import.to_wire()),
-        // A gateway is called at its doors alone.
+        // A gateway is called only on its gateway ports.
         addresses: Vec::new(),
         traffic: value.traffic.to_number(),
         gateway_ports: value.doors.iter().map(port).collect(),

@@ -1,7 +1,7 @@
-//! What changed since the view was saved whole, in a file beside it: so one change costs what it changes, however large the view.
+//! The change log beside the view's snapshot, so that saving a change costs only its own size.
 //!
-//! The file begins with the checksum of the view that it continues, and is about no other one. Before each change stand its
-//! length and its SHA-256. A change that is cut short or damaged ends the file: what stands before it is a view that the store
+//! The file starts with the checksum of the snapshot that it continues, and applies to no other. Each record is preceded by
+//! its length and its SHA-256. A truncated or corrupt record ends the log; the records before it yield a view that a server
 //! sent.
 
 use super::snapshot::{ViewFileError, checksum_of};
@@ -20,24 +20,23 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The largest file that is read.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
-/// So many bytes of changes are few beside any view.
+/// A log below this size never triggers a new snapshot.
 const FEW: u64 = 64 * 1024;
 
-/// One change.
+/// One record of the log.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Change {
-    /// The revision that the view is of after it.
+    /// The view's revision after this change.
     #[prost(message, optional, tag = "1")]
     revision: Option<types::Revision>,
-    /// What the view covers after it.
+    /// The view's scope after this change.
     #[prost(bytes = "vec", tag = "2")]
     scope: Vec<u8>,
-    /// The items that came, or came in place of others.
+    /// The added or replaced items.
     #[prost(message, repeated, tag = "3")]
     put: Vec<types::ViewItem>,
-    /// The items that went.
+    /// The removed items.
     #[prost(message, repeated, tag = "4")]
     removed: Vec<types::ViewKey>,
     /// The membership checkpoint, if it changed.
@@ -67,7 +66,8 @@ impl Change {
         change
     }
 
-    /// Makes the change, unless the view is known to be beyond it: an agent of before this file may have said so.
+    /// Applies the change unless the view is already past it. An older agent that ignores this log may have advanced the
+    /// revision.
     fn make(self, held: &mut Held) -> Result<(), Invalid> {
         let revision: Revision = field::present(self.revision, "revision")?;
         let put: Vec<ViewItem> = field::list(self.put, "put")?;
@@ -95,7 +95,7 @@ impl Change {
         [&length[..], &sealane_trust::sha256(&body), &body].concat()
     }
 
-    /// The next change of a file, if it is whole.
+    /// Reads the next record, if it is intact.
     fn next(rest: &mut &[u8]) -> Option<Self> {
         let bytes = *rest;
         let (length, after) = bytes.split_first_chunk::<8>()?;
@@ -110,37 +110,38 @@ impl Change {
     }
 }
 
-/// The changes that this process added to the view that it saved last.
+/// The change log that this process appended to its last snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Changes {
-    /// The bytes of the file that count; 0 where there is no file.
+    /// The valid length of the file; 0 if there is none.
     written: u64,
 }
 
 impl Changes {
-    /// Of a view that a former process saved. `None` where that process left changes: then the view must be saved whole before
-    /// anything is added.
+    /// The log for a snapshot that a previous process saved. `None` if that process left a log, in which case a new snapshot
+    /// is needed before appending.
     #[must_use]
     pub fn after_start(view: &Path) -> Option<Self> {
         (!beside(view).exists()).then(Changes::default)
     }
 
-    /// Whether there are none.
+    /// Whether the log is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.written == 0
     }
 
-    /// Whether they are few beside the view. Else it is time to save it whole.
+    /// Whether the log is small compared with the snapshot. If not, a new snapshot is due.
     #[must_use]
     pub fn are_few(self, view: &Path) -> bool {
         self.written < view.metadata().map_or(0, |view| view.len()).max(FEW)
     }
 
-    /// Adds what leads from the view that is on disk to this one.
+    /// Appends the change from `before`, which is on disk, to `after`.
     ///
     /// # Errors
-    /// When it can not be written; what was on disk stands then, and the view must be saved whole before anything else is added.
+    /// Fails if the log cannot be written. The view on disk stays valid, but a new snapshot is needed before the next
+    /// append.
     pub fn add(self, view: &Path, before: &Held, after: &Held) -> Result<Self, ViewFileError> {
         let (path, change) = (beside(view), Change::between(before, after).to_bytes());
         if self.is_empty() {
@@ -159,9 +160,9 @@ fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Brings a view that was saved whole, under this checksum, to where its changes lead.
+/// Replays the log onto the snapshot with this checksum.
 pub(super) fn follow(view: &Path, checksum: &[u8], held: &mut Held) {
-    // Without them it is an older view, from which the store goes on.
+    // Without the log the view is merely older, and the servers resume from it.
     let Ok(bytes) = file::read(&beside(view), MAX_FILE) else { return };
     let Some(mut rest) = bytes.strip_prefix(checksum) else { return };
     while let Some(change) = Change::next(&mut rest) {
@@ -171,9 +172,9 @@ pub(super) fn follow(view: &Path, checksum: &[u8], held: &mut Held) {
     }
 }
 
-/// The view was saved whole: what led to it is not needed any more.
+/// Deletes the log after a new snapshot.
 pub(super) fn forget(view: &Path) {
-    // What can not be removed is about another view, which its checksum tells.
+    // A leftover log is harmless, because its checksum no longer matches.
     let _ = std::fs::remove_file(beside(view));
 }
 

@@ -1,6 +1,5 @@
-//! The last view on disk: a line that names the format, a line with the SHA-256 of the rest, and the rest. A view that does not
-//! change holds for longer all the same: how far is said in a file beside it, which names that checksum and is about no other
-//! view.
+//! The view's snapshot on disk: a format line, a line with the SHA-256 of the rest, and the body. An unchanged view stays
+//! valid at later revisions. A side file records the latest one, together with the checksum of the snapshot it applies to.
 
 use super::{Held, Origin, journal, key_of};
 use prost::Message;
@@ -18,29 +17,27 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FORMAT: &[u8] = b"sealane-view 1\n";
-/// The largest file that is read.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
-/// The largest file beside it that is read: a line of two words.
+/// The side file has one line with a checksum and a revision.
 const MAX_BESIDE: u64 = 256;
-/// The bytes of a checksum, in hexadecimal.
 const CHECKSUM: usize = 64;
 
-/// What the file holds.
+/// The body of the snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HeldFile {
-    /// The federation that it is of.
+    /// The federation ID.
     #[prost(bytes = "vec", tag = "1")]
     pub federation: Vec<u8>,
-    /// The revision.
+    /// The revision of the saved view.
     #[prost(message, optional, tag = "2")]
     pub revision: Option<types::Revision>,
-    /// What it covers.
+    /// The view's scope.
     #[prost(bytes = "vec", tag = "3")]
     pub scope: Vec<u8>,
-    /// The items.
+    /// The items of the saved view.
     #[prost(message, repeated, tag = "4")]
     pub items: Vec<types::ViewItem>,
-    /// The revision at which it last changed, where that is an earlier one.
+    /// The revision at which the view last changed, if it is earlier.
     #[prost(message, optional, tag = "5")]
     pub changed: Option<types::Revision>,
     /// The latest membership checkpoint.
@@ -48,29 +45,29 @@ pub struct HeldFile {
     pub checkpoint: Option<SignedCheckpoint>,
 }
 
-/// The view could not be kept or found again.
+/// The view could not be saved or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ViewFileError {
-    /// The file could not be read or written.
+    /// The view file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file is not what was written. It can be removed: the store will send the view again.
+    /// The file is corrupt. It can be deleted, since the servers resend the view.
     #[error("{path} is damaged ({reason})", path = .path.display())]
     Damaged {
-        /// The file.
+        /// The path of the damaged view file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// The view is of another federation.
+    /// The view belongs to another federation.
     #[error("{path} holds the view of another federation", path = .0.display())]
     Foreign(PathBuf),
 }
 
-/// Keeps a view.
+/// Saves a snapshot of the view.
 ///
 /// # Errors
-/// When the file can not be written; the former one stands then.
+/// Fails if the file cannot be written. The previous snapshot then stays.
 pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), ViewFileError> {
     let body = HeldFile {
         federation: federation.0.to_vec(),
@@ -88,10 +85,10 @@ pub fn save(path: &Path, federation: FederationId, held: &Held) -> Result<(), Vi
     Ok(())
 }
 
-/// The checksum of the view that was saved last.
+/// The checksum of the last snapshot.
 ///
 /// # Errors
-/// When there is none.
+/// Fails if there is no snapshot.
 pub(super) fn checksum_of(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut head = [0; FORMAT.len() + CHECKSUM];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut head));
@@ -99,16 +96,17 @@ pub(super) fn checksum_of(path: &Path) -> Result<Vec<u8>, FileError> {
     Ok(head[FORMAT.len()..].to_vec())
 }
 
-/// Says of the view that was saved last how far it holds, while it does not change. Nothing may have been added to it.
+/// Records that the last snapshot is still valid at revision `seen`. Its change log must be empty.
 ///
 /// # Errors
-/// When there is none, or the file beside it can not be written; the former one stands then.
+/// Fails if there is no snapshot or the side file cannot be written. The previous side file then stays.
 pub fn prolong(path: &Path, seen: Revision) -> Result<(), ViewFileError> {
     let line = [&checksum_of(path)?[..], format!(" {seen}\n").as_bytes()].concat();
     Ok(file::write(&beside(path), &line, Access::Private)?)
 }
 
-/// How far a view of this checksum holds beyond its own revision. What can not be read says nothing.
+/// The later revision at which the snapshot with this checksum is still valid; `None` if the side file is unreadable or for
+/// another snapshot.
 fn prolonged(path: &Path, checksum: &[u8]) -> Option<Revision> {
     let text = String::from_utf8(file::read(&beside(path), MAX_BESIDE).ok()?).ok()?;
     let (about, seen) = text.trim_end().split_once(' ')?;
@@ -119,10 +117,10 @@ fn beside(view: &Path) -> PathBuf {
     view.with_extension("seen")
 }
 
-/// The view that was kept; `None` when there is none.
+/// Loads the saved view; `None` if there is none.
 ///
 /// # Errors
-/// When the file can not be read, is damaged or is of another federation.
+/// Fails if the file is unreadable, corrupt, or belongs to another federation.
 pub fn load(path: &Path, federation: FederationId) -> Result<Option<Held>, ViewFileError> {
     let Some(bytes) = file::read_if_any(path, MAX_FILE)? else { return Ok(None) };
     let damaged = |reason: &str| ViewFileError::Damaged { path: path.to_owned(), reason: reason.to_owned() };

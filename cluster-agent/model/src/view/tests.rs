@@ -89,7 +89,7 @@ fn west(sequence: u64) -> ViewItem {
 
 #[test]
 fn a_trust_bundle_never_rolls_back() {
-    // The last one was made by a clock that was far ahead.
+    // The last case was made by a clock that was far ahead.
     for (before, sent, after) in [(7, 6, 7), (7, 8, 8), (u64::MAX, 6, 6)] {
         let mut stream = receiver(held(5, vec![west(before)]));
         stream.on(subscribed(FEDERATION, "east")).unwrap();
@@ -205,11 +205,11 @@ fn what_changes_is_added_to_the_view_on_disk_and_a_torn_change_never_was() {
     let bytes = std::fs::read(&beside).unwrap();
     std::fs::write(&beside, &bytes[..bytes.len() - 1]).unwrap();
     assert_eq!(on_disk(), Held { origin: Origin::Disk, ..Held::clone(&views[1]) });
-    // An agent that does not know of changes found that the view on disk holds again.
+    // An older agent that ignores the log has advanced the snapshot's revision.
     std::fs::write(&beside, &bytes).unwrap();
     prolong(&path, at(9)).unwrap();
     assert_eq!(on_disk(), Held { origin: Origin::Disk, revision: at(9), ..Held::clone(&views[0]) });
-    // Changes of another view.
+    // A log that belongs to another snapshot.
     save(&path, FEDERATION, &views[1]).unwrap();
     std::fs::write(&beside, &bytes).unwrap();
     assert_eq!(on_disk(), Held { origin: Origin::Disk, ..Held::clone(&views[1]) });

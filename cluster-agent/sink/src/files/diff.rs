@@ -1,18 +1,18 @@
-//! The difference between what is written and what should be. Pure.
+//! Diffs the written files against the desired ones. Pure.
 
 use super::Output;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One step.
+/// One file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// Write this text.
+    /// Write the text to the file at this path.
     Write(&'a str, &'a str),
-    /// Remove this file.
+    /// Remove the file at this path.
     Remove(&'a str),
 }
 
-/// The steps from one to the other, of these paths. Stale files go last: nothing is away for a moment that only moved.
+/// The operations that bring `paths` up to date. Removals come last, so that moved content is never missing.
 #[must_use]
 pub fn diff<'a>(
     paths: &'a BTreeSet<String>,

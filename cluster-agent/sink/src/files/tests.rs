@@ -10,7 +10,7 @@ use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::view::{Conflict, ConflictField, ExportStatus, ViewItem, ViewKey};
 use std::sync::Arc;
 
-/// 2026-01-02T03:04:05Z.
+/// The fixed test time, 2026-01-02T03:04:05Z.
 const NOW: Millis = Millis(1_767_323_045_000);
 
 fn sources(world: &mut World, refused: &BTreeMap<ServiceKey, Refusal>) -> Sources {

@@ -1,4 +1,4 @@
-//! Since when each written condition is what it is, by file.
+//! The written conditions of each file, for their transition times.
 
 use sealane_agent_model::desired::Condition;
 use serde::Deserialize;
@@ -16,12 +16,12 @@ struct WrittenStatus {
     conditions: Vec<Condition>,
 }
 
-/// The conditions of every file that has any.
+/// The status conditions last written to each output file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transitions(BTreeMap<String, Vec<Condition>>);
 
 impl Transitions {
-    /// Takes in what a file says. A file that can not be understood has no history.
+    /// Records a file's conditions. An unparsable file has none.
     pub fn learn(&mut self, path: &str, text: &str) {
         let written: Option<Written> = serde_saphyr::from_str(text).ok();
         let conditions = written.and_then(|w| w.status).map(|s| s.conditions).unwrap_or_default();
@@ -32,12 +32,12 @@ impl Transitions {
         }
     }
 
-    /// A file is gone.
+    /// Drops the conditions of a removed file.
     pub fn forget(&mut self, path: &str) {
         self.0.remove(path);
     }
 
-    /// The conditions of a file.
+    /// The status conditions last written to a file.
     #[must_use]
     pub fn of(&self, path: &str) -> &[Condition] {
         self.0.get(path).map(Vec::as_slice).unwrap_or_default()

@@ -1,6 +1,6 @@
-//! The output directory: ours are the files that begin with [`MARK`]; what others put there is not touched.
+//! Writes the output directory. Only files that begin with [`MANAGED_FILE_HEADER`] are managed; others are not touched.
 //!
-//! Everything here can be made again, so nothing is synced to disk; a reader sees a file as it was or as it is.
+//! All content can be regenerated, so nothing is fsynced. Files are replaced atomically.
 
 use super::diff::{Action, diff};
 use super::transitions::Transitions;
@@ -12,16 +12,16 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Unfinished files, left by a crash, begin so.
+/// The prefix of temporary files, which a crash may leave behind.
 const UNFINISHED: &str = ".sealane-";
 
-/// A step failed.
+/// A file operation failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what} {path}: {}", system(.reason), path = .path.display())]
 pub struct WriteError {
     what: &'static str,
     path: PathBuf,
-    /// Said in the message, so no source: it would be said twice.
+    /// Not a `source`, because the message already includes it.
     reason: io::Error,
 }
 
@@ -30,24 +30,24 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WriteErr
     move |reason| WriteError { what, path, reason }
 }
 
-/// What was written.
+/// Writes the output directory and tracks its content.
 #[derive(Debug)]
 pub struct Writer {
     out: PathBuf,
-    /// Held while this process writes there.
+    /// The directory lock.
     _lock: File,
     written: BTreeMap<String, String>,
     foreign: BTreeSet<String>,
-    /// What is not known to be as it should: at first everything that was found, later what failed or is in the way.
+    /// Paths to reconcile: at first all managed files found, later those that failed or conflict.
     pending: BTreeSet<String>,
     transitions: Transitions,
 }
 
 impl Writer {
-    /// Takes the directory for this process and takes stock of it; makes it where it is missing.
+    /// Creates the directory if needed, locks it and scans its files.
     ///
     /// # Errors
-    /// When it can not be made or read, or another agent writes there.
+    /// Fails if the directory cannot be created or read, or another agent has locked it.
     pub fn open(out: &Path) -> Result<Self, WriteError> {
         fs::create_dir_all(out).map_err(failed("make", out))?;
         let mut writer = Writer {
@@ -75,7 +75,8 @@ impl Writer {
             return fs::remove_file(path).map_err(failed("remove", path));
         }
         let relative = format!("{folder}/{name}");
-        // What is no text of ours, or can not even be read, is somebody else's. Whoever opens a pipe may wait for ever.
+        // A file that is unreadable or lacks the header is unmanaged. Read only regular files: opening a pipe could block
+        // forever.
         match path.is_file().then(|| fs::read_to_string(path)) {
             Some(Ok(text)) if text.starts_with(MARK) => {
                 self.transitions.learn(&relative, &text);
@@ -89,23 +90,22 @@ impl Writer {
         Ok(())
     }
 
-    /// Since when written conditions are what they are.
+    /// The written conditions, with their transition times.
     #[must_use]
     pub fn transitions(&self) -> &Transitions {
         &self.transitions
     }
 
-    /// How many files are ours.
+    /// The number of managed files.
     #[must_use]
     pub fn files(&self) -> usize {
         self.written.len()
     }
 
-    /// Brings the directory to what it should be, where these paths and those of former failures are concerned. Says
-    /// where files of others stand in the way.
+    /// Reconciles `touched` and all pending paths. Returns the paths that unmanaged files occupy.
     ///
     /// # Errors
-    /// When a step fails; the others are done all the same, and this one is tried again the next time.
+    /// Returns the first failure. The other operations still run, and the next call retries the failed ones.
     pub fn apply(
         &mut self,
         desired: &Output,
@@ -132,13 +132,13 @@ impl Writer {
         first_error.map_or(Ok(in_the_way), Err)
     }
 
-    /// Looks for files that somebody took away: the next [`Writer::apply`] makes them again.
+    /// Detects deleted files, so that the next [`OutputWriter::apply`] recreates them.
     pub fn look(&mut self) {
         let gone = self.written.extract_if(.., |path, _| !self.out.join(path).exists());
         self.pending.extend(gone.map(|(path, _)| path));
     }
 
-    /// A file that was not there when we took stock and is not ours may have come since.
+    /// Checks the disk again, since an unmanaged file may have appeared after the scan.
     fn is_foreign(&mut self, path: &str) -> bool {
         if self.written.contains_key(path) {
             return false;
@@ -154,7 +154,7 @@ impl Writer {
 
     fn write(&mut self, path: &str, text: &str) -> Result<(), WriteError> {
         let full = self.out.join(path);
-        // Somebody may have taken its folder away.
+        // The folder may have been deleted.
         if let Some(folder) = full.parent().filter(|folder| !folder.exists()) {
             fs::create_dir_all(folder).map_err(failed("make", folder))?;
         }
@@ -177,7 +177,7 @@ impl Writer {
     }
 }
 
-/// Two agents would remove each other's files.
+/// Locks the directory, because two agents would remove each other's files.
 fn lock(out: &Path) -> Result<File, WriteError> {
     let directory = File::open(out).map_err(failed("open", out))?;
     flock(&directory, FlockOperation::NonBlockingLockExclusive).map_err(|errno| {
@@ -192,10 +192,10 @@ fn lock(out: &Path) -> Result<File, WriteError> {
     Ok(directory)
 }
 
-/// Writes a file beside its place and moves it there.
+/// Replaces a file atomically, through a temporary file and a rename.
 ///
 /// # Errors
-/// When a step fails; the former file stands then.
+/// Fails if writing or renaming fails. The previous file then stays.
 pub fn replace(path: &Path, text: &str) -> Result<(), WriteError> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let unfinished = path.with_file_name(format!("{UNFINISHED}{name}"));

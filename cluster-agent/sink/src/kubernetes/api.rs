@@ -1,4 +1,4 @@
-//! The API server's resources, as the sink asks for them: every request with its end.
+//! The sink's access to API resources. Every request has a timeout.
 
 use super::cache::object::{Kind, ObjectKey};
 use k8s_openapi::api::core::v1::Service;
@@ -10,12 +10,12 @@ use sealane_agent_k8s::leader_election::WRITE;
 use sealane_agent_k8s::object::Object;
 use std::future::Future;
 
-/// The group of imports and exports.
+/// The API group of ServiceImports and ServiceExports.
 pub(super) const MCS: &str = "multicluster.x-k8s.io";
-/// Its versions, the best first. Their schemas are the same.
+/// The supported versions, in order of preference. Their schemas are the same.
 pub(super) const MCS_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
 
-/// The versions in which imports and exports are served: their CRDs may be of two ages.
+/// The served versions of imports and exports. Their CRDs may be of different releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Versions {
     pub(super) imports: &'static str,
@@ -23,7 +23,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The group and version of a kind, as its objects name them.
+    /// The `apiVersion` (group and version) of a kind.
     pub(super) fn of(self, kind: Kind) -> String {
         match kind {
             Kind::Import => format!("{MCS}/{}", self.imports),
@@ -34,12 +34,11 @@ impl Versions {
     }
 }
 
-/// The version of an object that is to be made. An apply with it makes the object where there is none, and is a conflict
-/// where there is one, whoever made it meanwhile: nothing has this version, because the namespace, or the CRD, that an
-/// object needs was written before it.
+/// A resource version that makes an apply create-only: it creates a missing object and conflicts with any existing one. No
+/// object has this version, because its namespace or CRD was written earlier.
 pub(super) const UNMADE: &str = "1";
 
-/// The reasons that an API server gives itself.
+/// The status reasons of the API server itself.
 const REASONS: [&str; 18] = [
     "AlreadyExists",
     "BadRequest",
@@ -61,22 +60,22 @@ const REASONS: [&str; 18] = [
     "UnsupportedMediaType",
 ];
 
-/// A request failed.
+/// A failed request to the API server.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
-    /// The API server refused it.
+    /// The API server rejected the request.
     #[error("{0}")]
     Refused(String, Box<Status>),
-    /// It could not be asked.
+    /// The API server could not be reached.
     #[error("cannot ask the API server: {}", sealane_agent_k8s::why(.0))]
     Failed(Error),
-    /// It did not answer in time.
+    /// The API server did not answer in time.
     #[error("the API server did not answer within {} s", WRITE.as_secs())]
     Late,
 }
 
 impl RequestError {
-    /// Why, in one word of a fixed list: a webhook may give any reason that it likes.
+    /// The reason as a metric label from a fixed list, since a webhook may return any reason.
     pub(super) fn reason(&self) -> &'static str {
         match self {
             RequestError::Refused(_, status) => {
@@ -87,12 +86,12 @@ impl RequestError {
         }
     }
 
-    /// Whether there is no such object, or no such kind of objects at all: that the API server says without a reason.
+    /// Whether the object or its whole kind does not exist. It checks the code, because a missing kind has no reason.
     pub(super) fn is_absence(&self) -> bool {
         self.status().is_some_and(|status| status.code == 404)
     }
 
-    /// What the API server answered.
+    /// The API server's status response.
     pub(super) fn status(&self) -> Option<&Status> {
         match self {
             RequestError::Refused(_, status) => Some(status),
@@ -101,7 +100,7 @@ impl RequestError {
     }
 }
 
-/// Waits for an answer for as long as one write may take.
+/// Runs a request with the leader's write timeout.
 pub(super) async fn ask<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, RequestError> {
     match tokio::time::timeout(WRITE, request).await {
         Ok(Ok(answer)) => Ok(answer),
@@ -122,7 +121,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    /// With the versions of imports and exports that are served.
+    /// Creates the resources for the served versions of imports and exports.
     pub(super) fn new(client: Client, versions: Versions) -> Self {
         let mcs = |kind: Kind, version, plural| {
             ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(MCS, version, kind.as_str()), plural)

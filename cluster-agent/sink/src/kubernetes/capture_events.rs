@@ -1,7 +1,7 @@
-//! Events at pods whose sidecars do not get the connections that they should, as the sidecars report it.
+//! Records Events on pods whose sidecars report that connections bypass them.
 //!
-//! Laws: each replica of the agent speaks of the sidecars that are connected to it, whoever holds the Lease; nobody is told the
-//! same again before the API server has forgotten it. The agent's `/status` always has all of them.
+//! Invariants: each agent replica reports on the sidecars connected to it, whether or not it is the leader; an Event is not
+//! repeated before the API server has expired it. The agent's `/status` always lists all such pods.
 
 use super::api::ask;
 use kube::Client;
@@ -16,28 +16,27 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How long after a round the next one begins.
 const REST: Duration = Duration::from_secs(30);
-/// How often the same is said of a pod. An API server keeps Events for an hour.
+/// How often the same Event is repeated for a pod. An API server keeps Events for an hour.
 const AGAIN: Duration = Duration::from_secs(3600);
-/// The most Events of a round: one policy may be about thousands of pods, and the first ones already say what to do.
+/// One policy may affect thousands of pods, and the first Events already say what to do.
 const ROUND: usize = 20;
 
-/// What the Events are made of.
+/// The inputs of the Events.
 #[derive(Debug)]
 pub struct Inputs {
-    /// The objects of the cluster.
+    /// The index of the cluster's objects.
     pub index: Arc<RwLock<Index>>,
-    /// What proxies report.
+    /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// This replica, as Events name it.
+    /// The name of this replica in Events.
     pub replica: String,
 }
 
-/// What was said of which pod, and when.
+/// When each message was last recorded for each pod.
 type Told = BTreeMap<(PodKey, String), Instant>;
 
-/// Writes the Events until stopped.
+/// Records Events on pods with uncaptured connections until stopped.
 pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
     let mut told = Told::new();
     loop {
@@ -58,7 +57,7 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
     }
 }
 
-/// What is to be said next.
+/// The next Events to record.
 fn due<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, told: &Told) -> Vec<(PodKey, String)> {
     let gaps = proxies.flat_map(|proxy| {
         let reasons = [&proxy.uncaptured, &proxy.bypassed].into_iter().flatten();
@@ -73,7 +72,7 @@ fn pod(proxy: &ProxyStatus) -> Option<PodKey> {
 }
 
 impl Inputs {
-    /// Writes one Event. One that can not be written is lost: the status says the same.
+    /// Records one Event. A failed one is dropped; `/status` has the same information.
     async fn tell(&self, client: &Client, pod: &PodKey, message: &str) {
         let uid = {
             let index = self.index.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,13 +1,13 @@
-//! The steps that the sink takes.
+//! The effects that the sink plans and executes.
 
 use super::cache::object::{Digest, Kind, ObjectKey, Part};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One part of an object.
+/// The target of a write: an object's key and its part (main or status).
 pub type Target = (ObjectKey, Part);
 
-/// A part of an object, as people are told of it.
+/// Names a part of an object in messages.
 pub(super) fn shown((key, part): &Target) -> String {
     match part {
         Part::Main => key.to_string(),
@@ -15,55 +15,55 @@ pub(super) fn shown((key, part): &Target) -> String {
     }
 }
 
-/// One step.
+/// One action against the API server.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Make an object, or one part of it, what it should be.
+    /// Apply an object or its status.
     Apply(Apply),
-    /// Remove an object, if it is still this one.
+    /// Delete an object, if it is unchanged.
     Delete {
-        /// Which.
+        /// The object to delete.
         key: ObjectKey,
-        /// Its UID.
+        /// The object's UID.
         uid: String,
-        /// The version that is not wanted: who took over meanwhile may have made it another one.
+        /// The resource version to delete. A new leader may have changed the object meanwhile.
         version: String,
-        /// What it holds is wanted still, in slices that come before this step: where one of them, or the Service that they
-        /// belong to, could not be written this stays.
+        /// Whether its endpoints move to slices that are written before this effect. If one of those, or their Service,
+        /// fails, the object stays.
         moves: bool,
     },
-    /// Look whether somebody else's object is still where ours should be: no watch tells of it.
+    /// Check whether a conflicting unmanaged object still exists. No watch covers it.
     Look(ObjectKey),
-    /// See how an object that somebody keeps changing is otherwise than this, which is not written yet.
+    /// Compare a contested object with this pending apply, without writing.
     Compare(Apply),
-    /// Tell people, by an Event.
+    /// Record an Event.
     Tell(Note),
 }
 
-/// A server-side apply.
+/// A server-side apply request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Apply {
-    /// Which object.
+    /// The object to apply.
     pub key: ObjectKey,
-    /// Which part of it.
+    /// The main part or the status.
     pub part: Part,
-    /// All that we want to own of that part.
+    /// All fields that the agent should own in that part.
     pub body: Value,
-    /// The digest of the body.
+    /// The digest of the request body.
     pub digest: Digest,
-    /// The digest of what it is to say, without what follows from others' changes of this very object: since when a
-    /// condition is so, and of which generation of an import.
+    /// The digest without the fields that other writers' changes affect: condition transition times and an import's observed
+    /// generation.
     pub content: Digest,
-    /// The version that is changed, else a conflict; `None` makes the object, which must not be there.
+    /// The expected resource version; `None` creates the object, which must not exist.
     pub over: Option<String>,
-    /// Whether to take fields from other managers: only in what we made.
+    /// Whether to take over fields from other managers. Only for objects that the agent created.
     pub force: bool,
-    /// Whether others own some of what is ours as a whole, which is claimed before.
+    /// Whether other managers own parts of fields that the agent must own entirely. Those are claimed first.
     pub claims: bool,
 }
 
 impl Apply {
-    /// What it writes.
+    /// The part that the apply writes.
     #[must_use]
     pub fn target(&self) -> Target {
         (self.key.clone(), self.part)
@@ -71,7 +71,7 @@ impl Apply {
 }
 
 impl Effect {
-    /// What the step writes; nothing for a look or an Event.
+    /// The part that the effect writes; `None` for a read or an Event.
     #[must_use]
     pub fn target(&self) -> Option<Target> {
         match self {
@@ -81,7 +81,7 @@ impl Effect {
         }
     }
 
-    /// What the step writes there, without what does not count; nothing where it removes an object.
+    /// The content digest of an apply; `None` for other effects.
     #[must_use]
     pub fn content(&self) -> Option<Digest> {
         match self {
@@ -90,8 +90,8 @@ impl Effect {
         }
     }
 
-    /// Whether the step makes no sense where these parts could not be written: an Event that says what the status of
-    /// its object does, and the removal of a slice whose endpoints move to others.
+    /// Whether the effect depends on one of the `unwritten` parts: an Event depends on its object's status, and deleting a
+    /// slice on the slices that take its endpoints.
     #[must_use]
     pub fn waits_for(&self, unwritten: &BTreeSet<Target>) -> bool {
         match self {
@@ -104,17 +104,17 @@ impl Effect {
     }
 }
 
-/// What an Event says.
+/// An Event to record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
-    /// The object that it is about.
+    /// The object that the Event is about.
     pub about: ObjectKey,
-    /// Its UID.
+    /// The UID of the object that the Event is about.
     pub uid: String,
-    /// Whether somebody should look after it.
+    /// Whether the type is `Warning` instead of `Normal`.
     pub warning: bool,
-    /// The reason, in one word.
+    /// The Event's reason, in one word.
     pub reason: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
 }

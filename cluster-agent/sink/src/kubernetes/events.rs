@@ -1,7 +1,7 @@
-//! Events (`events.k8s.io/v1`), as many as people can read.
+//! Records the sink's Events (`events.k8s.io/v1`), rate limited and deduplicated.
 //!
-//! Law: what is not the same is another Event, with the message of its own; the same, said again while it is still fresh, is
-//! counted on the one that said it first.
+//! Invariant: each distinct message gets its own Event. A repeat within the series TTL increments the count of the first
+//! Event.
 
 use super::api::{RequestError, Resources, ask};
 use super::cache::object::ObjectKey;
@@ -20,28 +20,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The same is said again after so long at the earliest.
+/// The minimum interval between repeats of the same Event.
 const AGAIN: Duration = Duration::from_secs(300);
-/// How long an Event is fresh: after it the same is told by another one.
+/// After this time a repeat creates a new Event instead of extending the series.
 const FRESH: Duration = Duration::from_secs(900);
-/// How many may be told at once.
+/// The token bucket's capacity.
 const BURST: f64 = 30.0;
-/// How many more each second.
+/// The token bucket's refill rate.
 const RATE: f64 = 1.0;
-/// Of how many notes it is known when they were told.
+/// Limit on the Events tracked for deduplication.
 const KNOWN: usize = 4_096;
 
-/// The limiter, shared by who plans notes and who tells them.
+/// The rate limiter, shared by the planner and the recorder.
 pub(super) type SharedLimiter = Arc<Mutex<Limiter>>;
 
-/// What makes two notes the same: the object (also one that was made anew), the reason and the message.
+/// Identifies duplicates: the object, its UID, the reason and the message.
 type Said = (ObjectKey, String, String, String);
 
 fn said(note: &Note) -> Said {
     (note.about.clone(), note.uid.clone(), note.reason.clone(), note.message.clone())
 }
 
-/// Lets notes pass at a bounded rate, each only once in a while.
+/// A token bucket that also suppresses recent duplicates.
 #[derive(Debug)]
 pub(super) struct Limiter {
     told: BTreeMap<Said, Instant>,
@@ -53,12 +53,12 @@ impl Limiter {
         Limiter { told: BTreeMap::new(), bucket: TokenBucket::new(BURST, RATE, now.into_std()) }
     }
 
-    /// Whether a note is news, and not what was told a while ago.
+    /// Whether the Event was not recorded recently.
     pub(super) fn is_news(&self, note: &Note, now: Instant) -> bool {
         self.told.get(&said(note)).is_none_or(|at| now - *at >= AGAIN)
     }
 
-    /// Whether a note may be told now, which is when it counts: what is only planned may never be told.
+    /// Takes a token and marks the Event as recorded. Call it at write time, since a planned Event may never be written.
     pub(super) fn passes(&mut self, note: &Note, now: Instant) -> bool {
         if !self.is_news(note, now) {
             return false;
@@ -70,13 +70,13 @@ impl Limiter {
         true
     }
 
-    /// A note could not be told after all: it is still news.
+    /// Unmarks an Event whose write failed, so that it can be retried.
     fn untold(&mut self, note: &Note) {
         self.told.remove(&said(note));
     }
 }
 
-/// Puts something there if there is room, where need be by forgetting what does not matter any more.
+/// Inserts an entry if there is space, after evicting expired ones if needed.
 fn remember<V>(known: &mut BTreeMap<Said, V>, key: Said, value: V, matters: impl Fn(&V) -> bool) {
     if known.len() >= KNOWN {
         known.retain(|_, value| matters(value));
@@ -90,12 +90,12 @@ fn remember<V>(known: &mut BTreeMap<Said, V>, key: Said, value: V, matters: impl
 #[derive(Debug, Clone, PartialEq)]
 struct Written {
     name: String,
-    /// How often it was said.
+    /// The series count.
     count: i32,
     at: Instant,
 }
 
-/// Writes Events.
+/// Records the sink's Kubernetes Events.
 #[derive(Clone)]
 pub(super) struct Teller {
     replica: String,
@@ -109,7 +109,7 @@ impl Teller {
         Teller { replica: replica.to_owned(), resources, limiter, written: Arc::default() }
     }
 
-    /// Tells a note, where there are not too many. One that can not be told is lost: the conditions say the same.
+    /// Records an Event unless it is rate limited. A failed one is dropped; the conditions carry the same information.
     pub(super) async fn tell(&self, note: &Note) {
         let passes = self.limiter.lock().unwrap_or_else(PoisonError::into_inner).passes(note, Instant::now());
         if !passes {
@@ -133,7 +133,7 @@ impl Teller {
                     self.remember(key, Written { count, at, ..first });
                     return Ok(());
                 }
-                // It was deleted, or was too old for the API server.
+                // The first Event was deleted or has expired.
                 Err(RequestError::Refused(_, status)) if status.is_not_found() => {}
                 Err(error) => return Err(error),
             }
@@ -192,7 +192,7 @@ mod tests {
         };
         assert!(limiter.passes(&note(0), start));
         assert!(!limiter.passes(&note(0), start));
-        // Another message is another note, and neither makes the first one new.
+        // A different message is a different Event, and does not reset the first one.
         assert!(limiter.passes(&Note { message: "other".to_owned(), ..note(0) }, start));
         assert!(!limiter.passes(&note(0), start));
         assert_eq!((1..100).filter(|n| limiter.passes(&note(*n), start)).count(), 28);

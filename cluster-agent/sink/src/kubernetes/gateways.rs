@@ -1,7 +1,7 @@
-//! Which of this cluster's gateways take calls at which doors, as far as this replica knows. Pure.
+//! Which of this cluster's gateways listen on which gateway ports, as far as this replica knows. Pure.
 //!
-//! Only the replica that writes connects to gateways. When it begins to, it knows nothing of them, and what the slices say goes
-//! on to hold for a while: no call is lost because the agent restarts.
+//! Only the leader probes gateways. A new leader has no results yet, so it trusts the slices for a while. That way an agent
+//! restart loses no calls.
 
 use super::cache::by_service::Scene;
 use super::cache::object::Kind;
@@ -12,21 +12,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a replica that has begun to write believes what slices say of gateways that are ready: long enough to connect to each
-/// of them at each of many thousand doors.
+/// How long a new leader trusts the slices about ready gateways: long enough to probe each gateway on many thousand ports.
 const TRUST: Duration = Duration::from_secs(10);
 
-/// What is known of the gateways.
+/// The known state of the gateways.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Gateways {
-    /// Those that are ready, with the doors at which each was seen to listen.
+    /// The ready gateways, each with the ports that were probed open.
     pub listening: Arc<Listening>,
-    /// Whether those that slices have still count.
+    /// Whether the gateways recorded in slices are still trusted.
     pub trusting: bool,
 }
 
 impl Gateways {
-    /// The gateways that listen at any of these doors, with those. `scene` has the slices of the same service.
+    /// The gateways that listen on any of these ports, each with its open ones. The observed objects supply the service's
+    /// slices.
     #[must_use]
     pub fn heard(&self, doors: &Doors, scene: &Scene) -> Listening {
         let doors: BTreeSet<u16> = doors.values().copied().collect();
@@ -37,7 +37,7 @@ impl Gateways {
         for (gateway, open) in self.listening.iter() {
             heard.insert(*gateway, doors.intersection(open).copied().collect());
         }
-        // Which gateways are ready may not be known yet, either.
+        // An empty list may mean that readiness is not known yet either.
         let is_ready = |gateway: &IpAddr| self.listening.is_empty() || self.listening.contains_key(gateway);
         for (_, seen) in scene.of(Kind::Slice).filter(|_| self.trusting) {
             let written: BTreeSet<u16> = seen.doors.values().copied().filter(|d| doors.contains(d)).collect();
@@ -50,7 +50,7 @@ impl Gateways {
     }
 }
 
-/// The doors at which another set of gateways listens than before.
+/// The gateway ports whose set of listening gateways changed.
 #[must_use]
 pub fn turned(before: &Listening, after: &Listening) -> BTreeSet<u16> {
     let none = BTreeSet::new();
@@ -59,16 +59,16 @@ pub fn turned(before: &Listening, after: &Listening) -> BTreeSet<u16> {
     gateways.into_iter().flat_map(|gateway| &open(before, gateway) ^ &open(after, gateway)).collect()
 }
 
-/// How long slices are believed.
+/// The period in which a new leader trusts the slices.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
-    /// The term in which this replica writes.
+    /// This replica's leadership term.
     term: Option<u32>,
     until: Option<Instant>,
 }
 
 impl Trust {
-    /// Whether they are now, in this term.
+    /// Whether the slices are trusted now. A new term restarts the period.
     pub(super) fn lasts(&mut self, term: Option<u32>, now: Instant) -> bool {
         if self.term != term {
             (self.term, self.until) = (term, term.map(|_| now + TRUST));

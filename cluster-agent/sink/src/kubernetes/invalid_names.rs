@@ -1,4 +1,4 @@
-//! ServiceExports whose name no Service can have: they are about no service that anything else knows, and are told so.
+//! ServiceExports whose name is not a valid Service name. They belong to no service, and get a status that says so.
 
 use super::cache::object::{Digest, Kind, ObjectKey, Part, Seen};
 use super::effect::{Apply, Effect, Note};
@@ -12,32 +12,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// When one that was not written, or not seen to be, is tried again.
+/// The delay before retrying a status write that failed or was not observed.
 const RETRY: Duration = Duration::from_secs(30);
-/// Of how many it is kept what they say: more of them are not told.
+/// Exports beyond this limit get no status.
 const MOST: usize = 4_096;
 
-/// One of them.
+/// A misnamed export and its observed state.
 pub(super) type Misnamed = (ObjectKey, Seen);
 
-/// Those that there are, and which of them are looked at next.
+/// The misnamed exports and their work queue.
 #[derive(Debug, Default)]
 pub(super) struct MisnamedExports {
     all: BTreeMap<ObjectKey, Seen>,
-    /// Those that are new, or changed.
+    /// The new or changed exports.
     new: BTreeSet<ObjectKey>,
-    /// Those that were to be written.
+    /// The retry timers of attempted writes.
     tried: Timers<ObjectKey>,
 }
 
 impl MisnamedExports {
-    /// These are all.
+    /// Replaces all entries after a list.
     pub(super) fn list(&mut self, all: Vec<Misnamed>) {
         self.all.clear();
         all.into_iter().for_each(|one| self.put(one));
     }
 
-    /// One is so now.
+    /// Adds or updates an export.
     pub(super) fn put(&mut self, (key, seen): Misnamed) {
         if self.all.len() < MOST || self.all.contains_key(&key) {
             self.all.insert(key.clone(), seen);
@@ -45,12 +45,12 @@ impl MisnamedExports {
         }
     }
 
-    /// One may be gone.
+    /// Removes an export, if it is tracked.
     pub(super) fn remove(&mut self, key: &ObjectKey) {
         self.all.remove(key);
     }
 
-    /// The steps for those that do not say yet what they should: for as many as there is room for.
+    /// The effects for up to `limit` exports whose status is out of date.
     pub(super) fn due(
         &mut self,
         setting: &Setting,
@@ -71,7 +71,7 @@ impl MisnamedExports {
     }
 }
 
-/// What one of them should say. There can be no Service of its name, so the reason is the standard one for that.
+/// The conditions of a misnamed export. No such Service can exist, so the reason is the standard `NoService`.
 fn drafts(key: &ObjectKey) -> [Draft; 2] {
     let rule = ServiceName::parse(&key.name).err().map(|error| error.rule).unwrap_or_default();
     let message = format!(
@@ -83,7 +83,7 @@ fn drafts(key: &ObjectKey) -> [Draft; 2] {
     ]
 }
 
-/// The status, and an Event where it is news; nothing where it says so already.
+/// The status apply, and an Event if the condition is new; empty if the status is current.
 fn steps(key: &ObjectKey, seen: &Seen, setting: &Setting) -> Vec<Effect> {
     let stamp = |draft: Draft| draft.stamp(&seen.conditions, seen.generation, setting.now);
     let drafts = drafts(key);

@@ -1,4 +1,4 @@
-//! What the sink counts. Labels are from fixed lists; no object is named.
+//! The Kubernetes sink's metrics. Label values come from fixed lists and never name an object.
 
 use super::cache::condition_counts::{Standing, Standings};
 use super::cache::object::Kind;
@@ -11,7 +11,7 @@ use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
-/// What the sink counts.
+/// The Kubernetes sink's metrics.
 #[derive(Debug, Default)]
 pub struct SinkMetrics {
     conditions: Family<Standing, Gauge>,
@@ -21,7 +21,7 @@ pub struct SinkMetrics {
     now: Mutex<Now>,
 }
 
-/// What is so now.
+/// The current values of the gauges.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Now {
     pub(super) conditions: Standings,
@@ -41,7 +41,7 @@ struct Refused {
 }
 
 impl SinkMetrics {
-    /// Takes part in what is shown.
+    /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         let conditions = "Conditions of our imports and of exports, by where they stand";
         registry.register("conditions", conditions, self.conditions.clone());
@@ -53,22 +53,22 @@ impl SinkMetrics {
         registry.register("writes_refused", refused, self.refused.clone());
     }
 
-    /// A write was not taken.
+    /// Counts a failed write.
     pub(super) fn refuse(&self, kind: Kind, reason: &'static str) {
         self.refused.get_or_create(&Refused { kind: kind.as_str(), reason }).inc();
     }
 
-    /// Something was put back.
+    /// Counts a write that reverted another writer's change.
     pub(super) fn repair(&self, (key, _): &Target) {
         self.repairs.get_or_create(&OfKind { kind: key.kind.as_str() }).inc();
     }
 
-    /// This is so now.
+    /// Stores the current gauge values.
     pub(super) fn tell(&self, now: Now) {
         *self.now.lock().unwrap_or_else(PoisonError::into_inner) = now;
     }
 
-    /// Brings the gauges up to date. Gives the kinds that can not be read.
+    /// Updates the gauges. Returns the kinds that cannot be read.
     pub fn follow(&self) -> BTreeSet<&'static str> {
         let now = self.now.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);

@@ -1,8 +1,8 @@
-//! What to do about one service: what should be, held against what was seen. Pure.
+//! Plans the effects for one service by comparing the desired state with the observed one. Pure.
 //!
-//! Steps come in the order in which they may be taken, and only those that can be taken now: a derived Service waits for
-//! the UID of its ServiceImport, its slices for its own. What follows from a step is planned when its answer was seen.
-//! Nothing that others made is touched, and nothing that was written at a higher revision.
+//! Effects come in execution order, and only those that can run now: a derived Service needs its ServiceImport's UID, and
+//! its slices need the Service's. Dependent effects are planned after the response is observed. Unmanaged objects, and
+//! objects written at a higher revision, are never touched.
 
 mod feedback;
 mod headless;
@@ -39,37 +39,38 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// What a new import says until the API server gave it an address.
+/// The status message of a new import until the API server assigns an address.
 const WAITING: &str = "waiting for an address of this cluster";
 
-/// What is the same for all services.
+/// The planning inputs common to all services.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting {
-    /// This cluster.
+    /// The name of this cluster.
     pub cluster: ClusterName,
-    /// The families of the cluster's Services, its first one first.
+    /// The cluster's Service IP families, the primary one first.
     pub families: Vec<IpFamily>,
-    /// The served versions of imports and exports.
+    /// The served API versions of ServiceImports and ServiceExports.
     pub versions: Versions,
-    /// What the API server does not declare.
+    /// The fields that the API server's schemas lack.
     pub missing: Missing,
-    /// The federation.
+    /// The federation's id.
     pub federation: FederationId,
     /// The revision of the view.
     pub revision: Revision,
-    /// The revision at which it last changed: what objects are marked with. Replicas that hold the same view write the same.
+    /// The revision at which the view last changed. Objects are annotated with it, so replicas with the same view write the
+    /// same content.
     pub changed: Revision,
-    /// The time of conditions that change now.
+    /// The `lastTransitionTime` for conditions that change now.
     pub now: Millis,
-    /// What derived Services bear beside what they need.
+    /// Extra labels and annotations for derived Services.
     pub marks: Marks,
     /// This cluster's gateways.
     pub gateways: Gateways,
-    /// How many endpoints of headless imports may have an address of this cluster.
+    /// The maximum number of headless import endpoints that may get a local address.
     pub addressed: usize,
 }
 
-/// One service to plan for.
+/// The planning state of one service.
 struct Planner<'a> {
     sources: &'a Sources,
     setting: &'a Setting,
@@ -77,19 +78,19 @@ struct Planner<'a> {
     scene: &'a Scene,
     learnt: &'a Learnt,
     effects: Vec<Effect>,
-    /// The objects that should be there.
+    /// The objects that should exist.
     kept: BTreeSet<ObjectKey>,
-    /// The endpoints that slices should hold.
+    /// The endpoint addresses that the service's slices should hold.
     wanted: BTreeSet<IpAddr>,
-    /// What the import should be.
+    /// The digest of the desired import.
     import: Option<Digest>,
-    /// What stands in the way of the import, where something does.
+    /// The message about an unmanaged object that blocks the import, if any.
     in_the_way: Option<String>,
-    /// The gateways that listen at doors of the import, with those.
+    /// The gateways that listen on the import's gateway ports, each with its open ones.
     heard: Listening,
 }
 
-/// The steps for one service.
+/// Plans the effects for one service.
 #[must_use]
 pub fn plan(
     sources: &Sources,
@@ -128,7 +129,8 @@ impl Planner<'_> {
         ObjectKey { kind, namespace: self.service.namespace.clone(), name: name.to_owned() }
     }
 
-    /// Keeps the import and what belongs to it. Gives why there is none, where somebody else's or the API server is in the way.
+    /// Plans the import and its dependents. Returns why it cannot be created, if an unmanaged object or the API server
+    /// prevents that.
     fn import(&mut self, outbound: &Outbound) -> Option<String> {
         let key = self.key(Kind::Import, self.service.name.as_str());
         let scene = self.scene;
@@ -144,13 +146,13 @@ impl Planner<'_> {
         let body = self.import_body(outbound, &standing, &derived.name);
         self.main(&key, seen, body);
         let Some(seen) = seen else {
-            // Whoever removed it may have left what belongs to it, and its address is to stay.
+            // Keep the dependents of a deleted import, so that its address stays.
             self.kept.extend(scene.objects.keys().cloned());
             return self.learnt.unmade(self.service);
         };
         let service = self.derived_service(outbound, seen, &derived, &standing);
-        // kube-proxy finds the endpoints of a port by the port's name: where that changes, slices that have the new name come
-        // first, then the Service, and those with the former name go last.
+        // kube-proxy matches endpoints by port name. On a rename, write the slices with the new name first, then the
+        // Service, and delete the old slices last.
         let over =
             |effect: &mut Effect| matches!(effect, Effect::Apply(a) if a.key == derived && a.over.is_some());
         let renamed = self.effects.pop_if(over);
@@ -164,8 +166,8 @@ impl Planner<'_> {
         None
     }
 
-    /// What to say of an object that is in the place of ours, if it is somebody else's: whatever it bears. One that no watch
-    /// tells of is to be looked at now and then.
+    /// The conflict message if an unmanaged object has this key, whatever its labels. Schedules a recheck for one that no
+    /// watch covers.
     fn stranger(&mut self, key: &ObjectKey) -> Option<String> {
         if let Some(Owner::Foreign(writers)) = self.scene.objects.get(key).map(|seen| &seen.owner) {
             return Some(foreign(key, writers));
@@ -175,13 +177,12 @@ impl Planner<'_> {
         Some(foreign(key, writers))
     }
 
-    /// The derived Service, if it is ours.
+    /// The derived Service, if it is managed.
     fn derived(&self, key: &ObjectKey) -> Option<&'_ Seen> {
         self.scene.objects.get(key).filter(|seen| !matches!(seen.owner, Owner::Foreign(_)))
     }
 
-    /// What the API server refuses or stores otherwise, or somebody keeps changing, is why an import is not ready, where nothing
-    /// else is.
+    /// Marks an otherwise ready import as failed if its writes are rejected, mutated or contested.
     fn unhindered(&self, ready: Draft) -> Draft {
         if ready.status != "True" && ready.message != WAITING {
             return ready;
@@ -211,7 +212,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Keeps the derived Service. Gives its UID once it is there.
+    /// Plans the derived Service. Returns its UID once it exists.
     fn derived_service(
         &mut self,
         outbound: &Outbound,
@@ -233,7 +234,7 @@ impl Planner<'_> {
             && !seen.addresses.is_empty()
             && derived::fitting(&seen.addresses, &standing.families).is_empty()
         {
-            // The first family of a Service can not change: it is made anew.
+            // A Service's primary IP family is immutable, so recreate it.
             let (uid, version) = (seen.uid.clone(), seen.resource_version.clone());
             self.effects.push(Effect::Delete { key: key.clone(), uid, version, moves: false });
             self.kept.insert(key.clone());
@@ -241,7 +242,7 @@ impl Planner<'_> {
         }
         let mut pinned = standing.addresses.clone();
         if seen.is_none() && self.learnt.taken.as_ref() == Some(&pinned) {
-            // It was said before a new one comes, where an import can say anything.
+            // Report the lost address in the status before taking a new one, if the CRD has conditions.
             let said = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
             if !said && !self.setting.missing.mute() {
                 return None;
@@ -258,7 +259,7 @@ impl Planner<'_> {
         json!({ "apiVersion": self.setting.versions.of(kind), "kind": kind.as_str(), "name": name, "uid": uid })
     }
 
-    /// Keeps the slices, once what owns them is there.
+    /// Plans the slices, once their owner exists.
     fn slices(&mut self, outbound: &Outbound, import: &Seen, service: Option<String>, standing: &Standing) {
         let derived = derived::name(self.service);
         let headless = outbound.import.service_type == ServiceType::Headless;
@@ -266,7 +267,7 @@ impl Planner<'_> {
             (true, _) => self.reference(Kind::Import, self.service.name.as_str(), &import.uid),
             (false, Some(uid)) => self.reference(Kind::Service, &derived, &uid),
             (false, None) => {
-                // Nothing is withdrawn while the Service is made anew.
+                // Keep all slices while the Service is recreated.
                 let slices = self.scene.of(Kind::Slice).map(|(key, _)| key.clone());
                 self.kept.extend(slices);
                 return;
@@ -290,7 +291,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Keeps a slice.
+    /// Plans one slice.
     fn slice(&mut self, slice: Slice, owner: &Value) {
         let (scene, key) = (self.scene, self.key(Kind::Slice, &slice.name));
         if let Some(message) = self.stranger(&key) {
@@ -298,7 +299,7 @@ impl Planner<'_> {
             return;
         }
         let seen = scene.objects.get(&key);
-        // Who has a newer view decides which slices there are, too.
+        // A replica with a newer view also decides which slices exist.
         if seen.is_none() && scene.of(Kind::Slice).any(|(_, seen)| self.ahead(seen)) {
             return;
         }
@@ -327,14 +328,14 @@ impl Planner<'_> {
         let mut body = json!({ "status": status });
         body["status"]["endpointSliceObjects"] = json!("Present");
         let said = self.status(key, seen, body);
-        // An import that can say nothing has only Events, which are told again now and then.
+        // Without conditions in the CRD, repeated Events are the only report.
         let unsaid = bad && self.setting.missing.mute();
         if unsaid || (said && news) {
             self.tell(key, seen, true, &reason, message);
         }
     }
 
-    /// Keeps the conditions of this cluster's own export. `unmade` is why it has no import here, where it should.
+    /// Plans the conditions of this cluster's export. `import_error` is why its local import could not be created.
     fn export(&mut self, unmade: Option<String>) {
         let (scene, sources) = (self.scene, self.sources);
         let key = self.key(Kind::Export, self.service.name.as_str());
@@ -372,7 +373,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Removes what should not be there. What we did not make, or is not labelled as ours, stays.
+    /// Deletes managed objects that are no longer desired. Unmanaged ones stay.
     fn removals(&mut self) {
         let scene = self.scene;
         let moves = |key: &ObjectKey, seen: &Seen| {
@@ -389,18 +390,18 @@ impl Planner<'_> {
         self.effects.extend(steps);
     }
 
-    /// Whether who wrote an object has a newer view.
+    /// Whether a replica with a newer view wrote the object.
     fn ahead(&self, seen: &Seen) -> bool {
         seen.is_ahead_of(self.setting.federation, self.setting.revision)
     }
 
-    /// Makes the main part of an object what it should be.
+    /// Plans an apply of an object's main part if it differs.
     fn main(&mut self, key: &ObjectKey, seen: Option<&Seen>, mut body: Value) {
         self.kept.insert(key.clone());
         if key.kind == Kind::Import {
             self.setting.missing.prune(&mut body);
         }
-        // Unlike the revision it counts: what a former agent wrote without it is written anew once.
+        // Unlike the revision, this annotation is part of the digest, so objects from older agents are rewritten once.
         body["metadata"]["annotations"][FEDERATION] = json!(self.setting.federation.to_string());
         let digest = Digest::of(key.kind, Part::Main, &body);
         if key.kind == Kind::Import {
@@ -413,7 +414,7 @@ impl Planner<'_> {
         self.apply(key, seen, (Part::Main, digest), body, digest);
     }
 
-    /// Makes the status of an object what it should be, once the rest of it is. Says whether that is a step.
+    /// Plans a status apply once the main part is current. Returns whether it added an effect.
     fn status(&mut self, key: &ObjectKey, seen: &Seen, mut body: Value) -> bool {
         if key.kind == Kind::Import {
             self.setting.missing.prune(&mut body);
@@ -432,8 +433,8 @@ impl Planner<'_> {
         true
     }
 
-    /// What a status says, whenever that became so. Whoever changes an import raises its generation, which is no news of
-    /// ours: what the import should be stands for it.
+    /// The digest of a status without transition times. Any writer can raise an import's generation, so the desired import's
+    /// digest replaces it.
     fn said(&self, key: &ObjectKey, mut body: Value) -> Digest {
         for condition in body["status"]["conditions"].as_array_mut().into_iter().flatten() {
             condition["lastTransitionTime"] = Value::Null;
@@ -479,7 +480,7 @@ impl Planner<'_> {
     }
 }
 
-/// Whether a condition says something that the object's does not.
+/// Whether a condition differs from the object's current ones.
 fn differs(seen: &Seen, condition: &Condition) -> bool {
     let same = |c: &Condition| {
         (&c.kind, &c.status, &c.reason) == (&condition.kind, &condition.status, &condition.reason)
@@ -497,8 +498,8 @@ fn taken_message(taken: &[IpAddr]) -> String {
     format!("another Service took the address {}; clients get a new one", taken.join(", "))
 }
 
-/// Whether an endpoint is behind an import. An address leads to endpoints of its own family alone, and where the import has
-/// no address of a family nobody is promised its endpoints; a headless import has no address.
+/// Whether an endpoint is included in an import. A virtual address routes only to endpoints of its own IP family, so other
+/// families are left out. A headless import has no address and includes all.
 fn serves(import: &Import, families: &[IpFamily], address: IpAddr) -> bool {
     let family = family_of(address);
     let headless = import.service_type == ServiceType::Headless;

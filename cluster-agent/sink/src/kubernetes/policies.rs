@@ -1,7 +1,7 @@
-//! What AccessPolicies say of themselves: conditions, and [`events`] where callers are refused.
+//! Writes the status conditions of AccessPolicies, and [`events`] about denied callers.
 //!
-//! What they should say is pure ([`say`]). Laws: only the holder of the Lease writes, at the version that it read; a policy is read
-//! only where it should say something else than what was written last.
+//! The desired conditions are computed by pure code ([`say`]). Invariants: only the leader writes, at the resource version
+//! it read; a policy is read only if its conditions differ from the last written ones.
 
 mod conditions;
 pub mod events;
@@ -28,23 +28,23 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// How long after a round the next one begins: proxies report all the time, and each round is a look at all pods.
+/// Throttles the rounds: proxies report constantly, and each round scans all pods.
 const REST: Duration = Duration::from_secs(5);
-/// When a round begins though nothing changed, for what could not be written.
+/// A round also runs after this time without a change, to retry failed writes.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// What the conditions are made of.
+/// The inputs of the policy conditions.
 #[derive(Debug)]
 pub struct Inputs {
-    /// The objects of the cluster.
+    /// The index of the cluster's objects.
     pub index: Arc<RwLock<Index>>,
-    /// Changes with the policies, and with the pods behind exports.
+    /// The catalog, which changes when policies or the pods behind exports change.
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    /// What proxies report.
+    /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// What those of other replicas report.
+    /// The reports of other replicas' proxies.
     pub others: watch::Receiver<Vec<ProxyStatus>>,
-    /// Whether this replica writes.
+    /// Whether this replica is the leader and may write.
     pub leadership: Leadership,
 }
 
@@ -66,7 +66,7 @@ fn resource() -> ApiResource {
     ApiResource::from_gvk_with_plural(&kind, "accesspolicies")
 }
 
-/// Keeps the conditions as they should be, until stopped.
+/// Reconciles the conditions until stopped.
 pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
     let writer = Writer { client, resource: resource() };
     let (mut written, mut last): (BTreeMap<PolicyKey, Wanted>, _) = (BTreeMap::new(), None);
@@ -77,7 +77,7 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
             term = inputs.leadership.begun() => term,
         };
         if last.replace(term) != Some(term) {
-            // Another replica wrote meanwhile.
+            // Another replica may have written between the terms.
             written.clear();
         }
         let wanted = inputs.wanted();
@@ -99,11 +99,11 @@ pub async fn keep(client: Client, mut inputs: Inputs, stop: CancellationToken) {
                 trouble = said;
             }
             if error.status().is_none() {
-                // It answers nothing else either.
+                // The API server is unreachable, so skip the remaining policies.
                 break;
             }
         }
-        // Whoever changes a policy in a quiet cluster sees at once what it says now.
+        // Start the throttle now, so that a change after an idle period is handled immediately.
         let rested = Instant::now() + REST;
         tokio::select! {
             () = stop.cancelled() => return,
@@ -125,7 +125,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes what a policy should say, if it is there and does not say so already.
+    /// Writes a policy's conditions, if it exists and they differ.
     async fn write(&self, key: &PolicyKey, wanted: &Wanted) -> Result<(), RequestError> {
         let client = self.client.clone();
         let api: Api<Object> = Api::namespaced_with(client, key.namespace.as_str(), &self.resource);

@@ -1,5 +1,5 @@
-//! What must be known and so before the sink writes: versions and families of the cluster, that no other controller
-//! federates it, and that its ClusterProperties say who it is.
+//! Preflight checks before the sink writes: the cluster's API versions and IP families, that no other controller federates
+//! it, and that its ClusterProperties match.
 
 use super::api::{MCS, MCS_VERSIONS, RequestError, UNMADE, Versions, ask};
 use super::cache::by_service::Observed;
@@ -21,30 +21,29 @@ use sealane_core::labels::{MANAGED_BY, MANAGER};
 use sealane_core::model::service::IpFamily;
 use serde_json::{Value, json};
 
-/// The group of ClusterProperties.
+/// The API group of ClusterProperties.
 const ABOUT: &str = "about.k8s.io";
-/// Its versions, the best first.
+/// The supported versions, in order of preference.
 const ABOUT_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
-/// How many Services are read at once.
 const PAGE: u32 = 500;
-/// The property that names this cluster.
+/// The ClusterProperty that holds this cluster's name.
 const CLUSTER: &str = "cluster.clusterset.k8s.io";
-/// The property that names the federation.
+/// The ClusterProperty that identifies the federation.
 const CLUSTERSET: &str = "clusterset.k8s.io";
 
-/// Why the sink does not write.
+/// A failed preflight check that prevents the sink from writing.
 #[derive(Debug, thiserror::Error)]
 pub enum GroundError {
-    /// A request failed.
+    /// A request to the API server failed.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// The CRDs are missing.
+    /// The Multi-Cluster Services CRDs are not installed.
     #[error("the API server does not serve {MCS}: install the chart sealane-crds")]
     NoCrds,
-    /// The API server does not describe what it serves: it may be about to.
+    /// The API server has no OpenAPI document for the group yet.
     #[error("the API server does not describe its {0} yet (/openapi/v3)")]
     Undescribed(String),
-    /// This agent is not the one that may write.
+    /// This replica is no longer the leader.
     #[error("this replica may not write any more: another one may")]
     Lost,
     /// Another controller federates the cluster.
@@ -53,28 +52,28 @@ pub enum GroundError {
          nothing: uninstall that controller and delete its ServiceImports, or uninstall Sealane"
     )]
     Controller(String),
-    /// A ClusterProperty says otherwise.
+    /// A ClusterProperty has a conflicting value.
     #[error("ClusterProperty {name} says {found:?}, and Sealane would say {wanted:?}: {ways}")]
     Property {
-        /// Which.
+        /// The property's name.
         name: &'static str,
-        /// What it says.
+        /// Its current value.
         found: String,
-        /// What it would say.
+        /// The value that Sealane needs.
         wanted: String,
-        /// The two ways out.
+        /// Advice with the two possible fixes.
         ways: &'static str,
     },
 }
 
 impl GroundError {
-    /// Whether it is that somebody else federates the cluster, and not that it could not be seen.
+    /// Whether another controller or ClusterSet owns the cluster, as opposed to a failed check.
     pub fn is_somebody_else(&self) -> bool {
         matches!(self, GroundError::Controller(_) | GroundError::Property { .. })
     }
 }
 
-/// The best served version of a group that has this resource.
+/// The most preferred version of an API group in which the API server serves this resource.
 async fn served(
     client: &Client,
     group: &str,
@@ -92,13 +91,13 @@ async fn served(
     Ok(None)
 }
 
-/// The best served versions of imports and exports.
+/// The most preferred served API versions of ServiceImports and ServiceExports.
 pub(super) async fn versions(client: &Client) -> Result<Versions, GroundError> {
     let best = async |plural| served(client, MCS, MCS_VERSIONS, plural).await?.ok_or(GroundError::NoCrds);
     Ok(Versions { imports: best("serviceimports").await?, exports: best("serviceexports").await? })
 }
 
-/// How the API server describes what it serves of a group's version.
+/// The OpenAPI document of a group version.
 async fn description(client: &Client, api: &str) -> Result<Value, GroundError> {
     let undescribed = || GroundError::Undescribed(api.to_owned());
     let request =
@@ -109,15 +108,15 @@ async fn description(client: &Client, api: &str) -> Result<Value, GroundError> {
     }
 }
 
-/// What the API server does not declare: of imports, whose group and version `api` is, and of slices.
+/// The fields that the API server's schemas lack, for imports (in the group version `api`) and for slices.
 pub(super) async fn missing(client: &Client, api: &str) -> Result<Missing, GroundError> {
     let document = description(client, api).await?;
     let missing = Missing::of(&document).ok_or_else(|| GroundError::Undescribed(api.to_owned()))?;
     Ok(missing.of_slices(&description(client, "discovery.k8s.io/v1").await?))
 }
 
-/// The families of the cluster's Services, asked for by a Service that is not made, in the agent's own namespace. It bears what
-/// derived Services do: a policy may demand that.
+/// Discovers the cluster's Service IP families with a dry-run Service in the agent's namespace. It has the same extra
+/// metadata as derived Services, which a policy may require.
 pub(super) async fn families(
     client: &Client,
     namespace: &str,
@@ -143,7 +142,7 @@ pub(super) async fn families(
     match ask(services.create(&params, &probe)).await {
         Ok(made) => Ok(families_of(&made).collect()),
         Err(error) if error.status().is_some_and(is_refusal) => {
-            // Imports are to say why they are refused, which they can not before they are written.
+            // Fall back instead of failing: imports must be written so that their status can explain the rejection.
             let known = known_families(client).await?;
             if known.is_empty() { Err(error) } else { Ok(known) }
         }
@@ -160,8 +159,8 @@ fn families_of(service: &Service) -> impl Iterator<Item = IpFamily> {
     })
 }
 
-/// The families that Services are known to have, by those that are there: the API server's own, which has the cluster's first
-/// family, and ours, whose addresses are to stay.
+/// The IP families of existing Services: the API server's own, which has the cluster's first family, and the managed ones,
+/// whose addresses must stay.
 async fn known_families(client: &Client) -> Result<Vec<IpFamily>, RequestError> {
     let own: Api<Service> = Api::namespaced(client.clone(), "default");
     let mut known: Vec<IpFamily> =
@@ -183,8 +182,8 @@ async fn known_families(client: &Client) -> Result<Vec<IpFamily>, RequestError> 
     Ok(known)
 }
 
-/// Another controller, seen by the ServiceImports that it made and keeps the status of. What ServiceExports tell is no
-/// reason: whoever may export may write into them what they like.
+/// Detects another controller by ServiceImports that it created and whose status it writes. ServiceExports are no evidence,
+/// because any exporter can write anything into them.
 pub(super) fn other_controller(observed: &Observed) -> Result<(), GroundError> {
     let theirs = |(key, seen): &(&ObjectKey, &Seen)| {
         key.kind == Kind::Import && matches!(seen.owner, Owner::Foreign(_))
@@ -197,7 +196,7 @@ pub(super) fn other_controller(observed: &Observed) -> Result<(), GroundError> {
     Ok(())
 }
 
-/// What the property says beside what it would say; `None` where it is to be made.
+/// Checks a property's value against the wanted one; `None` if the property must be created.
 fn judge(name: &'static str, wanted: &str, found: Option<&str>) -> Result<Option<()>, GroundError> {
     let ways = if name == CLUSTER {
         "delete the property if nothing needs it, or let this cluster join under that name (a member leaves first)"
@@ -213,7 +212,7 @@ fn judge(name: &'static str, wanted: &str, found: Option<&str>) -> Result<Option
     }
 }
 
-/// Of what the properties would say, that of those that are missing.
+/// The wanted properties that do not exist. Fails if one has a conflicting value.
 async fn unsaid<'a>(
     properties: &Api<DynamicObject>,
     wanted: &[(&'static str, &'a str)],
@@ -229,8 +228,7 @@ async fn unsaid<'a>(
     Ok(missing)
 }
 
-/// Refuses a cluster that another ClusterSet has by what its ClusterProperties say, or that has another name than it would
-/// join under, where that is known.
+/// Fails if the ClusterProperties name another ClusterSet, or a different cluster name than `cluster`, if that is known.
 ///
 /// # Errors
 /// When the cluster is claimed, or its ClusterProperties cannot be read.
@@ -241,8 +239,7 @@ pub async fn unclaimed(client: &Client, cluster: Option<&str>, federation: &str)
     unsaid(&properties, &wanted).await.map(drop)
 }
 
-/// Makes the ClusterProperties where they are missing, and refuses where they say otherwise. Without their CRD there is
-/// nothing to say.
+/// Creates missing ClusterProperties, and fails on conflicting ones. Does nothing without their CRD.
 pub(super) async fn properties(
     client: &Client,
     leadership: &Leadership,
@@ -254,7 +251,7 @@ pub(super) async fn properties(
         );
         return Ok(());
     };
-    // Both are looked at before one is made.
+    // Check both before creating either.
     for (name, value) in unsaid(&api, &[(CLUSTER, cluster), (CLUSTERSET, federation)]).await? {
         if !leadership.may_write() {
             return Err(GroundError::Lost);
@@ -270,7 +267,7 @@ pub(super) async fn properties(
     Ok(())
 }
 
-/// The ClusterProperties, in their served version.
+/// The ClusterProperty API and its served version.
 async fn properties_of(client: &Client) -> Result<Option<(Api<DynamicObject>, &'static str)>, RequestError> {
     let Some(version) = served(client, ABOUT, ABOUT_VERSIONS, "clusterproperties").await? else {
         return Ok(None);
@@ -280,7 +277,7 @@ async fn properties_of(client: &Client) -> Result<Option<(Api<DynamicObject>, &'
     Ok(Some((Api::all_with(client.clone(), &resource), version)))
 }
 
-/// Removes the ClusterProperties that we made: the cluster belongs to nobody any more.
+/// Deletes the managed ClusterProperties after the cluster left the federation.
 pub(super) async fn disown(client: &Client, leadership: &Leadership) -> Result<(), GroundError> {
     let Some((api, _)) = properties_of(client).await? else { return Ok(()) };
     for name in [CLUSTER, CLUSTERSET] {
@@ -308,7 +305,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_crd_there_is_nothing_to_say_or_the_way_out_is_named() {
-        // As an API server answers where a group is not served.
+        // The response of an API server that does not serve the group.
         let absent = tower::service_fn(|_: Request<Body>| async {
             let answer = Response::builder().status(404).body(Body::from(b"404 page not found\n".to_vec()));
             Ok::<_, Infallible>(answer.unwrap())

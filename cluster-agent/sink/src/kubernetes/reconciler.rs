@@ -1,5 +1,5 @@
-//! Which service is worked on when: everything that is not as it should be, each service by one worker at a time, many
-//! services at once, and what failed again after a while.
+//! The reconciler's work queue and state. Each out-of-date service is reconciled by one worker at a time, many services run
+//! concurrently, and failures are retried with backoff.
 
 pub(crate) mod retry;
 mod steps;
@@ -30,52 +30,53 @@ use std::time::Duration;
 use tokio::time::Instant;
 use work_queue::Queue;
 
-/// How many services are worked on at once: as many requests as one API server takes from one client without queueing.
+/// About as many requests as one API server accepts from one client without queueing.
 const AT_ONCE: usize = 16;
-/// The first wait after a failure, and the longest.
+/// The initial and maximum backoff after a failure.
 const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
-/// How long an object of others that no watch tells of is taken to be where it was.
+/// How often to recheck a conflicting unmanaged object that no watch covers.
 const FOREIGN: Duration = Duration::from_secs(30);
-/// How long an address may be denied before it is taken to be somebody else's: the API server tells of a Service that was
-/// removed before it frees its address.
+/// How long an address may be denied before it counts as taken by another Service. The API server reports a deleted Service
+/// before it frees the address.
 const FREED: Duration = Duration::from_secs(5);
-/// The kinds that must have been read before anything is written.
+/// The number of kinds that must be listed before anything is written.
 const KINDS: usize = 4;
 
-/// What is waited for before a service is worked on again.
+/// The backoff and last error of a failed service.
 #[derive(Debug)]
 struct Wait {
     backoff: Backoff,
     error: String,
 }
 
-/// The state of the sink.
+/// Reconciles the cluster's objects with the desired state.
 #[derive(Debug)]
 pub(super) struct Conductor {
     pub(super) observed: Observed,
     pub(super) misnamed: MisnamedExports,
     sources: Option<Sources>,
     listed: BTreeSet<Kind>,
-    /// The kinds that are being listed, with the objects that were answered for meanwhile: the list may be older.
+    /// The kinds being listed, each with the objects for which a write response arrived meanwhile. The list may be older
+    /// than those.
     listing: BTreeMap<Kind, BTreeSet<ObjectKey>>,
     unavailable: BTreeMap<Kind, String>,
     dirty: Queue,
     waits: BTreeMap<ServiceKey, Wait>,
     learnt: BTreeMap<ServiceKey, Learnt>,
-    /// Since when the API server denies a derived Service the address that it had.
+    /// Since when the API server has denied a derived Service its previous address.
     denied: BTreeMap<ServiceKey, Instant>,
-    /// Services of which an object was written by who had a newer view.
+    /// Services with an object that a replica with a newer view wrote.
     behind: BTreeSet<ServiceKey>,
-    /// When it is looked again at objects of others.
+    /// When to recheck conflicting unmanaged objects.
     looks: Timers<ServiceKey>,
     limiter: SharedLimiter,
     paces: Paces,
     metrics: Arc<SinkMetrics>,
     /// The clusterset addresses of imports, as they were last seen.
     assigned: ImportAddresses,
-    /// What is wrong with services here.
+    /// The error of each service.
     troubles: Arc<BTreeMap<ServiceKey, String>>,
-    /// Who has which door of this cluster's gateways.
+    /// The gateway port assignments.
     register: Register,
 }
 
@@ -103,22 +104,22 @@ impl Conductor {
         }
     }
 
-    /// What bounds the Events.
+    /// The rate limiter for Events.
     pub(super) fn limiter(&self) -> SharedLimiter {
         self.limiter.clone()
     }
 
-    /// Whether everything was read that must be known before a step is taken.
+    /// Whether the initial sync of all kinds and of the desired state is complete.
     pub(super) fn knows(&self) -> bool {
         self.listed.len() == KINDS && self.sources.is_some()
     }
 
-    /// Whether every kind can be read now.
+    /// Whether all watched object kinds are currently readable.
     pub(super) fn reads_all(&self) -> bool {
         self.unavailable.is_empty()
     }
 
-    /// Takes in what should be.
+    /// Applies a new desired state.
     pub(super) fn follow(&mut self, sources: Sources) {
         match &self.sources {
             Some(before) => {
@@ -138,12 +139,12 @@ impl Conductor {
         }
     }
 
-    /// The view may be as new now as another replica's was.
+    /// Requeues the services that waited for this replica's view to catch up.
     pub(super) fn catch_up(&mut self) {
         self.dirty.extend(std::mem::take(&mut self.behind));
     }
 
-    /// Finds out what is wrong with a service here.
+    /// Recomputes a service's error.
     fn judge(&mut self, service: &ServiceKey) {
         let wanted = self.sources.as_ref().is_some_and(|sources| sources.import(service).is_some());
         let trouble = service_problem::of(&self.observed, service, wanted, self.learnt.get(service));
@@ -156,12 +157,12 @@ impl Conductor {
         }
     }
 
-    /// What is wrong with services here.
+    /// The error of each service.
     pub(super) fn troubles(&self) -> &Arc<BTreeMap<ServiceKey, String>> {
         &self.troubles
     }
 
-    /// Looks at everything anew.
+    /// Requeues every service.
     pub(super) fn doubt(&mut self) {
         let Some(sources) = &self.sources else { return };
         self.dirty.extend(sources.common.outbound.keys().cloned());
@@ -169,7 +170,7 @@ impl Conductor {
         self.dirty.extend(self.observed.services().cloned());
     }
 
-    /// Takes in what is.
+    /// Applies a watch event.
     pub(super) fn observe(&mut self, event: WatchEvent) {
         match event {
             WatchEvent::Listing(kind) => drop(self.listing.insert(kind, BTreeSet::new())),
@@ -240,28 +241,28 @@ impl Conductor {
         }
     }
 
-    /// The addresses of imports, once they were read.
+    /// The addresses of imports, after the initial list.
     pub(super) fn assigned(&self) -> Option<&ImportAddresses> {
         self.listed.contains(&Kind::Import).then_some(&self.assigned)
     }
 
-    /// The doors that slices record, once these were read.
+    /// The gateway ports that slices record, after the initial list.
     pub(super) fn doors(&self) -> Option<&Arc<Doors>> {
         self.listed.contains(&Kind::Slice).then(|| self.register.doors())
     }
 
-    /// Looks anew at the services of these doors: other gateways listen there.
+    /// Requeues the services of these gateway ports, because the set of listening gateways changed.
     pub(super) fn reopen(&mut self, doors: &BTreeSet<u16>) {
         let owners = doors.iter().flat_map(|door| self.register.owners(*door));
         self.dirty.extend(owners.map(|key| key.service.clone()));
     }
 
-    /// Looks anew at every service that has doors.
+    /// Requeues every service that has gateway ports.
     pub(super) fn reopen_all(&mut self) {
         self.dirty.extend(self.register.doors().keys().map(|key| key.service.clone()));
     }
 
-    /// Takes in what came of a service's steps.
+    /// Applies the outcomes of a service's effects.
     pub(super) fn done(&mut self, done: Done, now: Instant) {
         let Done { service, outcomes } = done;
         self.dirty.end(&service);
@@ -343,8 +344,8 @@ impl Conductor {
         }
     }
 
-    /// The API server denies a derived Service its address: somebody else has it where that lasts. Gives why to try again,
-    /// where it has not lasted yet.
+    /// Handles a denied address of a derived Service. Returns the reason to retry during the grace period; after it, the
+    /// address counts as taken.
     fn deny(&mut self, service: &ServiceKey, addresses: Vec<IpAddr>, now: Instant) -> Option<String> {
         let since = *self.denied.entry(service.clone()).or_insert(now);
         if now.duration_since(since) < FREED {
@@ -356,7 +357,7 @@ impl Conductor {
         None
     }
 
-    /// An object is not somebody else's any more.
+    /// Records that an object no longer conflicts.
     fn forget(&mut self, service: &ServiceKey, key: &ObjectKey) {
         let known = self.learnt.get_mut(service).map(|learnt| &mut learnt.foreign);
         if known.is_some_and(|known| known.remove(key).is_some()) {
@@ -371,13 +372,12 @@ impl Conductor {
         self.dirty.rest(service, now + wait.backoff.pause().max(least));
     }
 
-    /// When something is to be looked at again, though nothing happens.
+    /// The next timer deadline.
     pub(super) fn wakes(&self) -> Option<Instant> {
         [self.dirty.wakes(), self.looks.first(), self.paces.wakes()].into_iter().flatten().min()
     }
 
-    /// Looks again at what was waited for: after failures, where others' objects were, and where steps were kept back. Doors that
-    /// have rested are free.
+    /// Requeues the services whose retry, recheck or write backoff is due, and frees quarantined gateway ports.
     pub(super) fn forgive(&mut self, now: Instant) {
         self.register.pass(now);
         self.dirty.wake(now);
@@ -386,7 +386,7 @@ impl Conductor {
         }
     }
 
-    /// What is so now, as metrics show it.
+    /// The current values of the sink's gauges.
     pub(super) fn counted(&self, now: Instant) -> Now {
         let objects: BTreeSet<&ObjectKey> = self.paces.fought_over(now).map(|(key, _)| key).collect();
         let mut contested = BTreeMap::new();
@@ -400,7 +400,7 @@ impl Conductor {
         }
     }
 
-    /// How many objects are kept, whose stand in the way, and the first thing that went wrong.
+    /// The number of managed objects, the conflicting unmanaged objects, and the first error.
     pub(super) fn told(&self) -> (usize, Vec<String>, Option<String>) {
         let learnt = self.learnt.values().flat_map(|learnt| &learnt.foreign);
         let foreign = learnt.map(|(key, writers)| foreign(key, writers));
@@ -412,7 +412,8 @@ impl Conductor {
     }
 }
 
-/// The addresses of an import. None will come where this cluster has no family of it, until it says otherwise.
+/// The addresses of an import. They are final and empty while its status says that this cluster supports none of its IP
+/// families.
 fn given_to(import: &Seen) -> Given {
     let unsupported = import.conditions.iter().any(|c| c.kind == "Ready" && c.reason == UNSUPPORTED);
     let given = Given::so_far(import.addresses.clone());

@@ -1,10 +1,10 @@
-//! Which fields the API server declares. An older one, or an older CRD of somebody else, has fewer, and an apply that names
-//! another is refused: what is not declared is left out.
+//! Detects which fields the API server's schemas declare. An older server or third-party CRD has fewer and rejects an apply
+//! with an unknown field, so those fields are omitted.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The fields of a ServiceImport that versions of the CRD do not all have.
+/// The ServiceImport spec fields that some versions of the CRD lack.
 const SPEC: [&str; 5] = [
     "ipFamilies",
     "internalTrafficPolicy",
@@ -14,19 +14,19 @@ const SPEC: [&str; 5] = [
 ];
 const STATUS: [&str; 2] = ["conditions", "endpointSliceObjects"];
 
-/// The fields that are missing.
+/// The fields that the API server's schemas lack.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Missing {
     pub(super) spec: BTreeSet<&'static str>,
     pub(super) status: BTreeSet<&'static str>,
-    /// Whether an import has one address at most: so it was in the first version of the CRD.
+    /// Whether an import may have only one address, as in the first version of the CRD.
     pub(super) one_address: bool,
-    /// Whether endpoints of EndpointSlices can not hint at nodes: that came with Kubernetes 1.33.
+    /// Whether EndpointSlices lack node hints, which came with Kubernetes 1.33.
     pub(super) node_hints: bool,
 }
 
 impl Missing {
-    /// Reads the OpenAPI v3 document of the group's version; `None` when it does not describe ServiceImports.
+    /// Finds the unsupported fields in the API group's OpenAPI v3 document; `None` if it does not describe ServiceImports.
     #[must_use]
     pub fn of(document: &Value) -> Option<Self> {
         let schemas = document.pointer("/components/schemas")?.as_object()?;
@@ -36,7 +36,7 @@ impl Missing {
         })?;
         let lacks = |part: &str, fields: &[&'static str]| {
             let part = &import["properties"][part];
-            // A part without a schema of its own takes every field.
+            // A part without its own schema accepts every field.
             let Some(declared) = part["properties"].as_object() else { return BTreeSet::new() };
             let open = part["x-kubernetes-preserve-unknown-fields"] == true;
             fields.iter().copied().filter(|f| !open && !declared.contains_key(*f)).collect()
@@ -46,7 +46,7 @@ impl Missing {
         Some(Missing { spec, status, one_address, node_hints: false })
     }
 
-    /// Adds what EndpointSlices lack, by the OpenAPI v3 document of `discovery.k8s.io/v1`.
+    /// Adds the unsupported EndpointSlice fields, based on the OpenAPI v3 document of `discovery.k8s.io/v1`.
     #[must_use]
     pub fn of_slices(self, document: &Value) -> Self {
         let schemas = document.pointer("/components/schemas").and_then(Value::as_object);
@@ -54,12 +54,12 @@ impl Missing {
         Missing { node_hints: hints.all(|(_, schema)| schema["properties"]["forNodes"].is_null()), ..self }
     }
 
-    /// Whether an import can say nothing of how it stands.
+    /// Whether the ServiceImport CRD has no `status.conditions`.
     pub(super) fn mute(&self) -> bool {
         self.status.contains("conditions")
     }
 
-    /// Takes the missing fields out of an import.
+    /// Removes the unsupported fields from a ServiceImport.
     pub fn prune(&self, object: &mut Value) {
         for (part, missing) in [("spec", &self.spec), ("status", &self.status)] {
             if let Some(Value::Object(part)) = object.get_mut(part) {
@@ -71,7 +71,7 @@ impl Missing {
         }
     }
 
-    /// The missing fields of an import, as a person would name them.
+    /// The paths of an import's missing fields, for messages.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let spec = self.spec.iter().map(|field| format!("spec.{field}"));

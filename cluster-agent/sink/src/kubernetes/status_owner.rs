@@ -1,24 +1,25 @@
-//! Whose the status of a ServiceExport is. Pure.
+//! Determines who owns the status of a ServiceExport. Pure.
 //!
-//! Law: what another controller says there stays. But whoever may edit an export can write any name into its
-//! `managedFields`, or take all of them out: that tells of this export alone, and of nothing else in the cluster.
+//! Invariant: another controller's status is never overwritten. But any editor of an export can forge or clear its
+//! `managedFields`, so the result applies only to this export and to nothing else in the cluster.
 
 use super::cache::object::{ObjectKey, Seen, UNNAMED};
 use sealane_agent_model::desired::Draft;
 
-/// Whose it is.
+/// The owner of a status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// Ours: it says what we say, and what somebody changed of that is taken back.
+    /// The agent: the status has the agent's messages, and changes to it are reverted.
     Ours,
-    /// Nobody's yet.
+    /// No owner yet.
     Free,
-    /// Another controller's: this is what to tell.
+    /// Another controller. Holds the message to report.
     Theirs(String),
 }
 
 impl Claim {
-    /// Finds out by who writes it, and by what it says where nobody is named any more. `said` is what we say there.
+    /// Decides by the field managers, or by the content if no manager is named. `drafts` are the conditions that the agent
+    /// would write.
     pub(super) fn of(key: &ObjectKey, seen: &Seen, said: &[Draft]) -> Self {
         let same = |draft: &Draft| {
             let condition = seen.conditions.iter().find(|condition| condition.kind == draft.kind);
@@ -49,7 +50,7 @@ mod tests {
     use sealane_agent_model::desired::validities;
     use serde_json::{Value, json};
 
-    /// Whose a status is that says this under `Valid`, and that these write.
+    /// The owner of a status with this `Valid` message and these field managers.
     fn whose(message: &str, writers: &[&str]) -> Claim {
         let fields = json!({ "f:status": { "f:conditions": {} } });
         let entry = |writer: &&str| json!({ "manager": writer, "operation": "Update", "subresource": "status", "fieldsV1": fields });

@@ -1,9 +1,9 @@
-//! Times by what they are about, the first in front: who waits for one of many does not look at all of them.
+//! Deadlines by key, ordered so that finding the next one needs no scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
-/// One time for each key.
+/// One deadline per key.
 #[derive(Debug)]
 pub(super) struct Timers<K> {
     times: BTreeMap<K, Instant>,
@@ -17,7 +17,7 @@ impl<K> Default for Timers<K> {
 }
 
 impl<K: Ord + Clone> Timers<K> {
-    /// Sets the time of a key, whatever it was before.
+    /// Sets or replaces a key's deadline.
     pub(super) fn set(&mut self, key: K, at: Instant) {
         if let Some(before) = self.times.insert(key.clone(), at) {
             self.order.remove(&(before, key.clone()));
@@ -25,17 +25,17 @@ impl<K: Ord + Clone> Timers<K> {
         self.order.insert((at, key));
     }
 
-    /// Whether a key has a time that did not come yet.
+    /// Whether a key has a pending deadline.
     pub(super) fn contains(&self, key: &K) -> bool {
         self.times.contains_key(key)
     }
 
-    /// The first time.
+    /// The earliest deadline.
     pub(super) fn first(&self) -> Option<Instant> {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// A key whose time has come; it has none any more.
+    /// Removes and returns a key whose deadline has passed.
     pub(super) fn due(&mut self, now: Instant) -> Option<K> {
         self.first().filter(|at| *at <= now)?;
         let (_, key) = self.order.pop_first()?;

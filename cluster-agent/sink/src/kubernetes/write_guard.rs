@@ -1,69 +1,70 @@
-//! Whether the sink may write. Pure.
+//! The write guard, which decides whether the sink may write. Pure.
 //!
-//! Law: nothing is written before it was seen that nobody else federates the cluster, by a look that began in the term that
-//! lasts, and for whom the cluster belongs to now. Looks are one after the other, and nothing but the first write waits for one.
+//! Invariant: nothing is written until a preflight check has found that no other controller federates the cluster. The check
+//! must have begun in the current term and membership state. Checks run one at a time, and only the first write waits for
+//! one.
 
 use super::preflight::GroundError;
 use sealane_runtime::backoff::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it is looked again: properties change, and CRDs come later.
+/// How often the check is repeated, since properties change and CRDs may be installed later.
 const LOOK: Duration = Duration::from_secs(15);
 
-/// What a look holds for.
+/// The scope for which a preflight result is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stand {
-    /// The term in which this replica writes.
+    /// This replica's leadership term.
     pub(super) term: u32,
-    /// Whether the federation said goodbye.
+    /// Whether the cluster was removed from the federation.
     pub(super) over: bool,
 }
 
-/// What a look changed.
+/// The effect of a preflight check.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// It may be written from now on.
+    /// Writing is allowed from now on.
     Cleared,
-    /// Nothing.
+    /// No change.
     Same,
-    /// Nothing may be written.
+    /// Writing is blocked.
     Refused(GroundError),
 }
 
-/// What is known of the ground.
+/// The state of the preflight checks.
 #[derive(Debug)]
 pub(super) struct Footing {
-    /// What has to be seen now; `None` while another replica may write.
+    /// The current scope; `None` while this replica is not the leader.
     stand: Option<Stand>,
-    /// For what the look under way is.
+    /// The scope of the check in flight.
     looking: Option<Stand>,
     cleared: bool,
-    /// When it is looked next; `None` at once.
+    /// When the next check is due; `None` for immediately.
     again: Option<Instant>,
     refused: Backoff,
 }
 
 impl Footing {
-    /// Nothing was seen yet; after a refusal it is looked again after these waits.
+    /// Creates a guard that blocks writes. A failed check is retried with this initial and maximum backoff.
     pub(super) fn new(waits: (Duration, Duration)) -> Self {
         let refused = Backoff::new(waits.0, waits.1);
         Footing { stand: None, looking: None, cleared: false, again: None, refused }
     }
 
-    /// This has to be seen now: what was seen for anything else does not hold.
+    /// Sets the scope. A changed scope invalidates the last result.
     pub(super) fn stand(&mut self, stand: Option<Stand>) {
         if self.stand != stand {
             (self.stand, self.cleared, self.again) = (stand, false, None);
         }
     }
 
-    /// Whether it may be written.
+    /// Whether writing is allowed.
     pub(super) fn is_clear(&self) -> bool {
         self.cleared
     }
 
-    /// Whether a look is due, which then is under way until [`Footing::looked`].
+    /// Returns whether a check is due, and marks it in flight until [`SinkWriteGuard::finish_check`].
     pub(super) fn look(&mut self, now: Instant) -> bool {
         let due = self.looking.is_none() && self.again.is_none_or(|at| at <= now);
         if due {
@@ -72,12 +73,12 @@ impl Footing {
         due && self.looking.is_some()
     }
 
-    /// When the next look is due, if that is known.
+    /// When the next check is due, if one is scheduled.
     pub(super) fn wakes(&self) -> Option<Instant> {
         self.again.filter(|_| self.looking.is_none())
     }
 
-    /// Takes in what the look found.
+    /// Applies the result of a check.
     pub(super) fn looked(&mut self, found: Result<(), GroundError>, now: Instant) -> Verdict {
         if self.looking.take() != self.stand {
             return Verdict::Same;

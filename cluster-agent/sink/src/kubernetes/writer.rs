@@ -1,4 +1,4 @@
-//! Takes the steps of one service, one after the other, and says what came of them.
+//! Executes one service's effects in order, and returns their outcomes.
 
 use super::api::{RequestError, Resources, UNMADE, ask};
 use super::cache::object::{Digest, Kind, ObjectKey, Owner, Part};
@@ -19,72 +19,72 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// What came of a step.
+/// An outcome of one effect.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// An object is so now.
+    /// The current state of an object.
     Seen(Box<Found>),
-    /// An object is gone.
+    /// An object no longer exists.
     Gone(ObjectKey),
-    /// An object of others is where ours should be.
+    /// An unmanaged object has the key of a desired one.
     Foreign(ObjectKey, Vec<String>),
-    /// The API server does not give these addresses again, for now at least.
+    /// The API server does not reassign these addresses, at least for now.
     Denied(Vec<IpAddr>),
-    /// The object changed meanwhile; it is as was seen before this.
+    /// The object changed meanwhile. The preceding outcome has its current state.
     Conflict,
-    /// Somebody else may write now.
+    /// This replica may no longer write.
     Lost,
-    /// This was done: it was written so, or the object removed.
+    /// The apply or delete succeeded.
     Took(Target, Option<Digest>),
-    /// This was written, and the API server holds something else.
+    /// The apply succeeded, but the API server stored something else.
     Altered(Target, Digest, Altered),
-    /// How an object is otherwise that somebody keeps changing; `None` where it is not any more.
+    /// How a contested object differs; `None` if it no longer does.
     Compared(Target, Option<Altered>),
-    /// The API server refuses this step, and will until something changes; the others were taken.
+    /// The API server rejects this effect until something changes. The other effects ran.
     Refused {
-        /// What was to be written.
+        /// The rejected target.
         target: Target,
-        /// Why.
+        /// The error message.
         error: String,
-        /// The same in one word of a fixed list.
+        /// The reason as a metric label.
         reason: &'static str,
-        /// How long the API server asks to wait.
+        /// The API server's retry-after delay.
         wait: Duration,
     },
-    /// It failed; the rest of the steps may not have been taken.
+    /// The request failed. The remaining effects may not have run.
     Failed {
-        /// At what.
+        /// The object of the request.
         key: ObjectKey,
-        /// Why.
+        /// The error message.
         error: String,
-        /// The same in one word of a fixed list.
+        /// The reason as a metric label.
         reason: &'static str,
-        /// How long the API server asks to wait.
+        /// The API server's retry-after delay.
         wait: Duration,
     },
 }
 
-/// What came of the steps for a service.
+/// The outcomes of one service's effects.
 #[derive(Debug)]
 pub(super) struct Done {
     pub(super) service: ServiceKey,
     pub(super) outcomes: Vec<Outcome>,
 }
 
-/// How the steps go on after one.
+/// How execution continues after an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Went {
-    /// It was taken.
+    /// The effect succeeded.
     Well,
-    /// It was taken, and did not come to what it should.
+    /// The effect ran, but the stored object differs.
     Otherwise,
-    /// It was not, which is no reason for others to wait.
+    /// The effect failed. Independent effects continue.
     Badly,
-    /// Nobody can write now.
+    /// No write can succeed now. Skip the remaining effects.
     Nowhere,
 }
 
-/// Takes steps.
+/// Executes effects against the API server.
 #[derive(Clone)]
 pub(super) struct Writer {
     pub(super) resources: Resources,
@@ -93,8 +93,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Takes the steps in their order, as far as they can be taken. One that is refused keeps only those back that depend
-    /// on it; where the API server does not answer, or asks for patience, no more of them are tried.
+    /// Executes the effects in order. A rejected one skips only its dependents. If the API server does not answer or
+    /// throttles, the rest is skipped.
     pub(super) async fn work(self, service: ServiceKey, effects: Vec<Effect>) -> Done {
         let mut outcomes = Vec::new();
         let mut unwritten = BTreeSet::new();
@@ -152,7 +152,7 @@ impl Writer {
         }
     }
 
-    /// Claims what is ours as a whole in an object, and others own as well. Gives the version that it has then.
+    /// Claims the exclusive fields that other managers share. Returns the new resource version.
     async fn claim(&self, apply: &Apply, outcomes: &mut Vec<Outcome>) -> Result<String, Went> {
         let (target, api) = (apply.target(), self.resources.beside(&apply.key));
         let object = match ask(api.get_opt(&apply.key.name)).await {
@@ -175,7 +175,7 @@ impl Writer {
         }
     }
 
-    /// Sees how an object is otherwise that somebody keeps changing.
+    /// Compares a contested object with its desired content.
     async fn compare(&self, apply: &Apply, outcomes: &mut Vec<Outcome>) -> Went {
         match ask(self.resources.beside(&apply.key).get_opt(&apply.key.name)).await {
             Ok(found) => outcomes.extend(compared(apply, found)),
@@ -188,17 +188,17 @@ impl Writer {
         let target = (apply.key.clone(), apply.part);
         let Some(status) = error.status() else { return fail(&target, error, outcomes) };
         if apply.over.is_none() && status.code == 409 {
-            // Whatever is there already is either ours, and changed as such, or stays as it is.
+            // The object exists. A managed one is updated next time; an unmanaged one stays.
             let went = self.find(&target, outcomes).await;
             if let Some(Outcome::Gone(_)) = outcomes.last() {
-                // Nothing is: it was refused for something else, a quota that others change perhaps.
+                // It does not exist, so the conflict has another cause, such as a concurrent quota update.
                 outcomes.push(Outcome::Conflict);
             }
             return went;
         }
         if apply.over.is_some() && !is_about_fields(status) && (status.is_conflict() || status.is_not_found())
         {
-            // The watch is behind: what is there now is looked at instead.
+            // The watch is behind, so read the object directly.
             return self.look(&target, outcomes).await;
         }
         let pinned = apply.body["spec"]["clusterIPs"].as_array();
@@ -214,7 +214,7 @@ impl Writer {
         }
     }
 
-    /// Finds out whose the object is that is where ours should be.
+    /// Finds out who owns the object that has a desired key.
     async fn find(&self, target: &Target, outcomes: &mut Vec<Outcome>) -> Went {
         let key = &target.0;
         outcomes.push(match ask(self.resources.beside(key).get_opt(&key.name)).await {
@@ -225,7 +225,7 @@ impl Writer {
         Went::Badly
     }
 
-    /// Looks at an object that is not as it was thought to be.
+    /// Rereads an object whose cached state is stale.
     async fn look(&self, target: &Target, outcomes: &mut Vec<Outcome>) -> Went {
         let key = &target.0;
         match ask(self.resources.beside(key).get_opt(&key.name)).await {
@@ -258,7 +258,7 @@ impl Writer {
     }
 }
 
-/// How an object, if it is there, is otherwise than it is to be.
+/// The outcomes of comparing an object, if it exists, with its desired content.
 pub(super) fn compared(apply: &Apply, object: Option<Object>) -> Vec<Outcome> {
     let target = apply.target();
     let Some(object) = object else {
@@ -274,13 +274,13 @@ pub(super) fn compared(apply: &Apply, object: Option<Object>) -> Vec<Outcome> {
     vec![Outcome::Seen(Box::new((key, service, seen))), Outcome::Compared(target, altered)]
 }
 
-/// Takes in what became of what was written.
+/// Processes the response to an apply.
 pub(super) fn answered(apply: &Apply, object: Object, outcomes: &mut Vec<Outcome>) -> Went {
     let difference = difference(apply.key.kind, apply.part, &apply.body, &object);
     let Some((key, service, mut seen)) = reduce(apply.key.kind, object) else { return Went::Well };
     let difference = difference.filter(|_| !seen.is(apply.part, apply.digest));
     if difference.is_none() {
-        // Whatever the API server made of it, it comes to the same.
+        // The stored form is equivalent, however the API server normalized it.
         seen.answered(apply.part, apply.digest);
     }
     outcomes.push(Outcome::Seen(Box::new((key, service, seen))));
@@ -290,12 +290,12 @@ pub(super) fn answered(apply: &Apply, object: Object, outcomes: &mut Vec<Outcome
     Went::Otherwise
 }
 
-/// An object where one was to be made: it is ours, or others' (then who wrote it).
+/// Classifies an object that exists where one was to be created: managed, or foreign with its field managers.
 fn found(key: &ObjectKey, object: Object) -> Outcome {
     let entries = object.metadata.managed_fields.iter().flatten();
     let writers: Vec<String> = entries.filter_map(|e| e.manager.clone()).collect();
     match reduce(key.kind, object) {
-        // The plan knows what to do about a ServiceImport of others.
+        // The planner handles a foreign ServiceImport itself.
         Some(found) if key.kind == Kind::Import || !matches!(found.2.owner, Owner::Foreign(_)) => {
             Outcome::Seen(Box::new(found))
         }
@@ -303,22 +303,22 @@ fn found(key: &ObjectKey, object: Object) -> Outcome {
     }
 }
 
-/// Whether an apply would have to take fields from other managers.
+/// Whether an apply failed with a field manager conflict.
 fn is_about_fields(status: &Status) -> bool {
     status.details.iter().flat_map(|d| &d.causes).any(|c| c.reason == "FieldManagerConflict")
 }
 
-/// Whether an invalid Service is invalid for its addresses.
+/// Whether a Service was rejected because of its cluster IPs.
 fn about_addresses(status: &Status) -> bool {
     status.details.iter().flat_map(|d| &d.causes).any(|c| c.field.starts_with("spec.clusterIP"))
 }
 
-/// Whether the API server can not tell yet which addresses are free: it has only begun. It says so of the addresses.
+/// Whether the API server's IP allocator is still starting. It reports this as an address error.
 fn is_unready(status: &Status) -> bool {
     status.message.contains("allocator not ready")
 }
 
-/// Takes in why a step was not taken.
+/// Records why an effect failed.
 fn fail(target: &Target, error: &RequestError, outcomes: &mut Vec<Outcome>) -> Went {
     let wait = error.status().and_then(|s| s.details.as_ref()).map_or(0, |d| d.retry_after_seconds);
     let (wait, said) = (Duration::from_secs(wait.into()), error.to_string());
@@ -331,7 +331,7 @@ fn fail(target: &Target, error: &RequestError, outcomes: &mut Vec<Outcome>) -> W
     went
 }
 
-/// What an answer means for the other steps.
+/// How an error response affects the remaining effects.
 fn went(answer: Option<&Status>) -> Went {
     match answer {
         Some(status) if is_refusal(status) || status.code == 409 => Went::Badly,
@@ -339,12 +339,12 @@ fn went(answer: Option<&Status>) -> Went {
     }
 }
 
-/// Whether this very step is refused, by a rule, a quota or a webhook, and not all of them for now.
+/// Whether a rule, a quota or a webhook rejects this specific request, as opposed to a temporary failure of all requests.
 pub(super) fn is_refusal(status: &Status) -> bool {
     match status.code {
         408 | 409 | 429 => false,
         400..500 => !is_unready(status),
-        // An older API server than the one that was asked what it declares.
+        // A failing webhook, or an API server that is older than the one whose schema was read.
         500 => status.message.contains("webhook") || status.message.contains("not declared in schema"),
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! What is known of the cluster, and what follows from what the streams say. No I/O.
+//! The state machine that turns watch events into source events. No I/O.
 
 use super::kind::{Kind, ObjectName};
 use super::list_watch::{Seen, Told};
@@ -7,10 +7,10 @@ use sealane_agent_model::index::{Change, FieldError, Flaws, Part};
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 
-/// The most problems that are told at once; there may be as many as there are objects.
+/// There may be as many problems as objects.
 const PROBLEMS: usize = 1_000;
 
-/// What is known.
+/// The state of all watched kinds.
 #[derive(Debug)]
 pub(super) struct Core {
     kinds: BTreeMap<Kind, Followed>,
@@ -19,24 +19,24 @@ pub(super) struct Core {
     out: Out,
 }
 
-/// What is known of one kind.
+/// The state of one watched kind.
 #[derive(Debug, Default)]
 struct Followed {
     objects: BTreeMap<ObjectName, Known>,
-    /// The list that is under way, or else the last one.
+    /// The number of the current or last list.
     list: u32,
     listed: bool,
     failure: Option<String>,
     problems: BTreeMap<ObjectName, Vec<Problem>>,
 }
 
-/// What is known of one object.
+/// The state of one object.
 #[derive(Debug)]
 struct Known {
     version: Box<str>,
-    /// The list that had it last.
+    /// The number of the last list that contained it.
     list: u32,
-    /// Whether it has a part that was sent.
+    /// Whether it was sent to the index.
     sent: bool,
 }
 
@@ -55,18 +55,18 @@ impl Default for Core {
 }
 
 impl Core {
-    /// Takes in what a stream said.
+    /// Applies a watch event.
     pub(super) fn on(&mut self, kind: Kind, told: Told) {
-        // Every kind is there.
+        // The entry always exists.
         let followed = self.kinds.entry(kind).or_default();
         followed.on(kind, told, &mut self.out);
     }
 
-    /// What follows from it all.
+    /// Takes the source events that have accumulated.
     pub(super) fn take(&mut self) -> Vec<SourceEvent> {
         let out = std::mem::take(&mut self.out);
         let mut events = Vec::new();
-        // Known before what changed meanwhile. Who may not read pods still sees what becomes of endpoints.
+        // Send this before the changes. Only the slice watch counts: endpoints are still tracked if pods cannot be read.
         let blind = self.kinds.get(&Kind::Slice).is_some_and(|k| k.failure.is_some());
         if std::mem::replace(&mut self.blind, blind) != blind {
             events.push(SourceEvent::Blind(blind));
@@ -98,7 +98,7 @@ impl Followed {
     fn on(&mut self, kind: Kind, told: Told, out: &mut Out) {
         match told {
             Told::Begun => {
-                // Not healed yet: a list may begin again and again and never get anywhere.
+                // Do not clear the failure yet: a list may restart repeatedly without finishing.
                 self.list = self.list.wrapping_add(1);
             }
             Told::Object(seen) => {
@@ -114,8 +114,8 @@ impl Followed {
                 self.listed = true;
                 self.heal(out);
             }
-            // No object of it can be there. Those that were known stay all the same: a server that has just begun may not know
-            // its own kinds yet, and the end of a CRD is told by the end of each object.
+            // The kind is not served. Keep the known objects: a starting server may not know its kinds yet, and deleting a
+            // CRD sends a delete for each object.
             Told::Absent => {
                 self.listed = true;
                 self.heal(out);
@@ -148,7 +148,7 @@ impl Followed {
                 return;
             }
         }
-        // One that is refused stays as it was last said well.
+        // A rejected object keeps its last valid version.
         let sent_before = self.objects.get(&name).is_some_and(|known| known.sent);
         if part.is_none() && !sent_before {
             problems.iter_mut().for_each(|problem| problem.outcome = Outcome::Unused);
@@ -181,7 +181,7 @@ impl Followed {
         }
     }
 
-    /// A list is complete: what it lacked is gone.
+    /// Removes the objects that a completed list did not contain.
     fn sweep(&mut self, kind: Kind, out: &mut Out) {
         let list = self.list;
         let gone: Vec<ObjectName> = self
@@ -197,7 +197,7 @@ impl Followed {
 }
 
 impl Seen {
-    /// An object of a service with its part and what was left out of that, or with what is wrong with it.
+    /// Creates the record of an object from its conversion result and its dropped fields.
     pub(super) fn new(
         kind: Kind,
         (name, service): (ObjectName, Option<ServiceKey>),

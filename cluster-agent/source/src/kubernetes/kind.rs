@@ -1,13 +1,13 @@
-//! The kinds that are followed, and where the API server has them.
+//! The kinds that the source watches, and their API paths.
 
 use sealane_agent_model::index::{PartKey, PolicyKey, SliceKey};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use std::fmt;
 
-/// What [`Kind::Pod`] is called where a failure is told.
+/// The resource name of pods in failure reports.
 pub const PODS: &str = "pods";
 
-/// A kind of object.
+/// A kind that the source watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Namespace,
@@ -23,7 +23,7 @@ impl Kind {
     pub(super) const ALL: [Kind; 7] =
         [Kind::Namespace, Kind::Node, Kind::Export, Kind::Service, Kind::Slice, Kind::Pod, Kind::Policy];
 
-    /// As RBAC and people call it.
+    /// The resource name, as used in RBAC and messages.
     pub(super) fn resource(self) -> &'static str {
         match self {
             Kind::Namespace => "namespaces",
@@ -36,13 +36,13 @@ impl Kind {
         }
     }
 
-    /// The group and version of a kind that the agent goes on without where the API server does not know them: an upgrade may
-    /// come before its CRD.
+    /// The group version of an optional kind. The agent runs without it if it is not served, since an upgrade may precede
+    /// its CRD.
     pub(super) fn optional(self) -> Option<&'static str> {
         (self == Kind::Policy).then_some("sealane.dev/v1alpha1")
     }
 
-    /// The collections that may have it, the preferred one first.
+    /// The kind's collection paths, in order of preference.
     pub(super) fn paths(self) -> &'static [&'static str] {
         match self {
             Kind::Namespace => &["/api/v1/namespaces"],
@@ -58,7 +58,7 @@ impl Kind {
         }
     }
 
-    /// What a missing collection means to people.
+    /// The message for a kind that is not served.
     pub(super) fn absent(self) -> &'static str {
         match self {
             Kind::Export => {
@@ -68,7 +68,7 @@ impl Kind {
         }
     }
 
-    /// The key of an object of this kind; `None` for a name that no part has.
+    /// The index key of an object of this kind; `None` for an invalid name.
     pub(super) fn key(self, name: &ObjectName) -> Option<PartKey> {
         let namespace = || Namespace::parse(&name.namespace).ok();
         let service =
@@ -86,7 +86,7 @@ impl Kind {
     }
 }
 
-/// An object's name within its kind; the namespace is empty for those that have none.
+/// An object's name within its kind. The namespace is empty for cluster-scoped objects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ObjectName {
     pub(super) namespace: Box<str>,

@@ -1,8 +1,8 @@
-//! One kind, listed and watched for ever.
+//! Lists and watches one kind, forever.
 //!
-//! A list is a watch that begins with what exists, where the server can do that, and pages elsewhere; both are of the
-//! latest state and never of a server's cache, so that what a list lacks is gone. What comes after a failure is decided by
-//! [`answer`]; every wait between tries is jittered.
+//! A list uses a streaming watch with initial events where the server supports it, and pagination elsewhere. Both read the
+//! latest state, never a server cache, so an object missing from a list is deleted. [`plan_recovery`] decides what follows a
+//! failure; every retry delay is jittered.
 
 use super::kind::{Kind, ObjectName};
 use super::partial_object::Thin;
@@ -22,89 +22,87 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// The waits between tries, where the API server says no.
+/// The backoff range after an error response.
 const FIRST: Duration = Duration::from_millis(200);
 const MOST: Duration = Duration::from_secs(10);
-/// The longest wait where nothing answers: asking costs nobody anything, and what changed meanwhile is waited for.
+/// The maximum backoff while the server is unreachable. It is short, because retries cost nothing and changes are waiting.
 const AWAY: Duration = Duration::from_secs(1);
-/// How many objects a page of a list has.
 const PAGE: u32 = 500;
-/// How long a page may take.
 const PAGING: Duration = Duration::from_secs(30);
-/// A watch that lasted as long was a good one.
+/// A watch that ends sooner is restarted with backoff.
 const LASTED: Duration = Duration::from_secs(5);
-/// Ends what a watch begins with.
+/// The bookmark annotation that ends a watch's initial events.
 const INITIAL_END: &str = "k8s.io/initial-events-end";
 
-/// What a stream says of its kind.
+/// An event from the stream of one kind.
 #[derive(Debug)]
 pub(super) enum Told {
-    /// A list begins.
+    /// A list request has started.
     Begun,
-    /// The object is so: listed, added or changed.
+    /// An object was listed, added or changed.
     Object(Box<Seen>),
-    /// It was deleted.
+    /// An object was deleted.
     Gone(ObjectName),
-    /// The list that began last is complete.
+    /// The most recent list is complete.
     Listed,
-    /// The API server does not know the kind, and the agent goes on without it.
+    /// The API server does not serve the kind, and the agent runs without it.
     Absent,
-    /// The watch goes on where it ended.
+    /// The watch resumed where it ended.
     Alive,
-    /// The kind can not be read now.
+    /// Listing or watching the kind failed.
     Failed(String),
 }
 
-/// One object.
+/// One object, converted for the index.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub(super) name: ObjectName,
     pub(super) version: Box<str>,
-    /// `None` where it is refused.
+    /// `None` if the object is rejected.
     pub(super) part: Option<Option<Part>>,
-    /// What is wrong with it.
+    /// The object's validation problems.
     pub(super) problems: Vec<Problem>,
 }
 
-/// What was being done when something failed.
+/// The phase in which a failure occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum At {
-    /// A list by a watch.
+    /// A streaming list.
     Streaming,
-    /// A list by pages.
+    /// A paginated list.
     Paging,
-    /// The begin of a watch.
+    /// Starting a watch.
     Beginning,
-    /// A watch.
+    /// The kind is being watched.
     Watching,
 }
 
-/// What failed.
+/// The cause of a list or watch failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Trouble {
-    /// The server does not have what was since then (410), or is behind it (restored from a backup).
+    /// The resource version has expired (410), or is ahead of the server after a restore from a backup.
     Expired,
-    /// There is no such collection.
+    /// The API server does not serve this resource.
     Absent,
-    /// The server refuses lists by watches.
+    /// The server does not support streaming lists.
     Unsupported,
-    /// This agent may not.
+    /// The agent lacks permission.
     Forbidden(String),
-    /// Nothing answers, or not to the end.
+    /// The server is unreachable, or the response broke off.
     Away(String),
-    /// Any other answer.
+    /// Any other error response.
     Other(String),
 }
 
-/// What to do next.
+/// Whether to relist or to resume the watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     List,
     Resume,
 }
 
-/// What comes after a failure: what to do, whether by the other way to list, whether at another path, and whether people
-/// are told.
+/// The recovery from a failure: the next action, whether to switch to pagination, whether to try the next API path, and
+/// whether to report it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Answer {
     next: Next,
@@ -118,15 +116,15 @@ fn answer(at: At, trouble: &Trouble) -> Answer {
     let next = if matches!(at, At::Streaming | At::Paging) { Next::List } else { Next::Resume };
     match trouble {
         Trouble::Expired => answer(Next::List, at == At::Paging),
-        // What follows is a list at the other path: it deletes nothing unless it is complete.
+        // List at the next path. An incomplete list deletes nothing.
         Trouble::Absent => Answer { moved: true, ..answer(Next::List, true) },
         Trouble::Unsupported if at == At::Streaming => Answer { pages: true, ..answer(Next::List, false) },
         Trouble::Unsupported | Trouble::Forbidden(_) => answer(next, true),
-        // A list by a watch that broke off may have been too long for one request.
+        // A streaming list that broke off may have been too long for one request.
         Trouble::Away(_) | Trouble::Other(_) if at == At::Streaming => {
             Answer { pages: true, ..answer(Next::List, true) }
         }
-        // A connection that ends is no news; one that can not be made again is.
+        // Report a failure to reconnect, but not a dropped connection.
         Trouble::Away(_) | Trouble::Other(_) => answer(next, at != At::Watching),
     }
 }
@@ -175,7 +173,7 @@ impl Trouble {
     }
 }
 
-/// Follows a kind; the stream never ends. It lists anew whenever `restored` changes, since no watch then goes on from where it was.
+/// The endless event stream of a kind. It relists whenever `restored` changes, since no watch can resume then.
 pub(super) fn follow<T: Thin>(
     client: Client,
     restored: watch::Receiver<u64>,
@@ -206,17 +204,17 @@ type Events<T> = BoxStream<'static, kube::Result<WatchEvent<T>>>;
 struct Follow<T> {
     client: Client,
     place: Place<T>,
-    /// Which of the kind's paths.
+    /// The index into the kind's API paths.
     path: usize,
-    /// Whether the next list is by a watch.
+    /// Whether the next list is a streaming one.
     streams: bool,
-    /// Whether the server refused lists by watches.
+    /// Whether the server rejected streaming lists.
     plain: bool,
     pause: Duration,
     waits: Waits,
 }
 
-/// How long to wait after failures, by what failed.
+/// Separate backoffs for error responses and for an unreachable server.
 struct Waits {
     refused: Backoff,
     away: Backoff,
@@ -238,15 +236,15 @@ impl Waits {
 }
 
 enum Place<T> {
-    /// A list begins.
+    /// Start a new list.
     Begin,
-    /// A list by a watch is under way.
+    /// A streaming list is in progress.
     Streaming(Events<T>),
-    /// A list by pages is under way: what is left of one, and the next one's token or the list's version.
+    /// A paginated list is in progress: the rest of the current page, and the continue token or the list's version.
     Page { items: std::vec::IntoIter<T>, then: Then },
-    /// A watch begins after this version.
+    /// A watch starts after this version.
     Resume(String),
-    /// A watch is under way; it has told everything up to this version.
+    /// A watch is running, and has delivered everything up to this version.
     Watching { version: String, events: Events<T>, began: Instant },
 }
 
@@ -282,7 +280,7 @@ impl<T: Thin> Follow<T> {
     }
 
     async fn advance(&mut self, place: Place<T>) -> (Option<Told>, Place<T>) {
-        // Asked before the objects are: who may not list them is not told whether there is such a kind.
+        // Use discovery first: without list permission, a list does not reveal whether the kind exists.
         let begins = matches!(place, Place::Begin);
         if let Some(group) = T::KIND.optional()
             && begins
@@ -379,7 +377,7 @@ impl<T: Thin> Follow<T> {
                 return self.failed(At::Watching, Trouble::of_status(&status), Some(version));
             }
             Ok(None) => {
-                // As it should after its time; one that ends at once must not be begun at once.
+                // A watch normally ends at its timeout. Back off if it ended right away.
                 if began.elapsed() < LASTED {
                     self.pause = self.waits.refused.pause();
                 }
@@ -396,19 +394,19 @@ impl<T: Thin> Follow<T> {
         paths[self.path % paths.len()]
     }
 
-    /// After a failure: says so where that is news, and goes on after a pause.
+    /// Handles a failure: reports it if relevant, and schedules the retry.
     fn failed(&mut self, at: At, trouble: Trouble, version: Option<String>) -> (Option<Told>, Place<T>) {
         let Answer { next, pages, moved, told } = answer(at, &trouble);
         tracing::debug!(resource = T::KIND.resource(), ?at, ?trouble, "listing or watching failed");
         if trouble == Trouble::Expired {
             tracing::info!(resource = T::KIND.resource(), "the watch expired, listing anew");
         }
-        // Pages for the next list; for ever where the server says that it knows nothing else.
+        // Paginate the next list, and all later ones if the server does not support streaming.
         self.streams = !pages && (self.streams || !self.plain);
         self.plain |= pages && trouble == Trouble::Unsupported;
         self.path += usize::from(moved);
         self.pause = self.waits.after(&trouble);
-        // With several paths the other one may do: only when none does, it is absent.
+        // Report the kind as missing only after all of its paths failed.
         let paths = T::KIND.paths().len();
         let hushed = moved && !self.path.is_multiple_of(paths);
         let told = (told && !hushed).then(|| Told::Failed(trouble.sentence(T::KIND, at)));
@@ -420,10 +418,10 @@ impl<T: Thin> Follow<T> {
     }
 }
 
-/// Whether the API server says that it has no such kind. Where it says nothing, the list will tell why.
+/// Whether the API server says that it does not serve the kind. On other errors the list reports the cause.
 ///
-/// A server that has just begun has the objects of a kind before it names the kind. So it is asked for them, too: an agent that
-/// goes on without access policies lets everybody in.
+/// A starting server has a kind's objects before discovery lists the kind, so a list is tried too. An agent that ran without
+/// access policies would allow every caller.
 async fn is_unknown<T: Thin>(client: &Client, group: &str, path: &str) -> bool {
     let plural = T::KIND.resource().split('.').next();
     let is_unnamed = match timeout(REQUEST, client.list_api_group_resources(group)).await {
@@ -467,7 +465,7 @@ async fn watch<T: Thin>(
     }
 }
 
-/// The next event, or that none came in a time in which the server should have ended the watch.
+/// The next event. Fails if none arrives by the time the server should have ended the watch.
 async fn next<T>(events: &mut Events<T>) -> Result<Option<WatchEvent<T>>, Trouble> {
     const SILENCE: Duration = WATCH.saturating_add(REQUEST);
     match timeout(SILENCE, events.next()).await {
@@ -532,10 +530,10 @@ mod tests {
         let other = Trouble::Other(String::new());
         let forbidden = Trouble::Forbidden(String::new());
         let cases = [
-            // A watch that is too old is listed anew, and nobody need know.
+            // An expired watch is relisted without a report.
             (At::Watching, &Trouble::Expired, plain(Next::List, false)),
             (At::Beginning, &Trouble::Expired, plain(Next::List, false)),
-            // A connection that broke is made again from where it was; only failing in that is told.
+            // A broken connection resumes at its version. Only a failure to resume is reported.
             (At::Watching, &other, plain(Next::Resume, false)),
             (At::Beginning, &other, plain(Next::Resume, true)),
             (At::Paging, &other, plain(Next::List, true)),
@@ -566,7 +564,7 @@ mod tests {
         assert_eq!(said, "this agent may not watch pods (its role needs list and watch): no");
     }
 
-    /// An API server without objects, whose lists are pages, and whose watches get this answer, or say nothing.
+    /// An empty API server that paginates lists, and gives watches this response or none.
     fn server(watched: Option<(u16, serde_json::Value)>) -> Client {
         let service = tower::service_fn(move |request: HttpRequest<Body>| {
             let query = request.uri().query().unwrap_or_default();
@@ -634,7 +632,7 @@ mod tests {
         }
     }
 
-    /// The server forgot what was since then, and says so at once or within the watch.
+    /// The server has compacted the version, and reports that immediately or within the watch.
     #[tokio::test]
     async fn a_kind_is_listed_anew_when_its_watch_expired() {
         let expired = serde_json::json!({

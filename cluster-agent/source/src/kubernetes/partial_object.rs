@@ -1,5 +1,5 @@
-//! Objects as they are read from the wire: only what their parts are made of. What is not named here is skipped by the
-//! parser and never held, managed fields and the containers of a thousand pods first of all.
+//! Minimal wire types with only the fields that the index needs. The parser skips everything else, above all managed fields
+//! and the containers of thousands of pods.
 
 use super::kind::{Kind, ObjectName};
 use k8s_openapi::api::core::v1 as core_v1;
@@ -17,24 +17,24 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// An object of one kind.
+/// The minimal wire form of one kind.
 pub(super) trait Thin: DeserializeOwned + Clone + Send + 'static {
-    /// Its kind.
+    /// The Kubernetes kind of the object.
     const KIND: Kind;
 
-    /// Its metadata.
+    /// The object's metadata.
     fn metadata(&self) -> &Metadata;
 
-    /// The service that it belongs to, where it is of one.
+    /// The service that it belongs to, if any.
     fn service(&self) -> Option<ServiceKey> {
         None
     }
 
-    /// Its part, without what is told of it; `None` for an object that is no business of the catalog.
+    /// Converts it for the index and records dropped fields; `None` for an irrelevant object.
     fn part(self, flaws: &mut Flaws) -> Result<Option<Part>, FieldError>;
 }
 
-/// The part of an object's metadata that is read.
+/// The metadata fields that the agent reads.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Metadata {
@@ -60,7 +60,7 @@ impl Metadata {
     }
 
     fn is_ours(&self, label: &str) -> bool {
-        // What the sink signs is what this agent imported: it is not exported again.
+        // Objects that the sink labelled are imports, and must not be exported again.
         self.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|by| by == MANAGER)
     }
 
@@ -79,13 +79,13 @@ impl Metadata {
     }
 }
 
-/// A Namespace.
+/// The Namespace fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Namespace {
     metadata: Metadata,
 }
 
-/// A Node.
+/// The Node fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Node {
     metadata: Metadata,
@@ -95,16 +95,16 @@ pub(super) struct Node {
     status: Option<NodeStatus>,
 }
 
-/// A ServiceExport, of either version.
+/// The ServiceExport fields that the agent reads, in either API version.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Export {
     metadata: Metadata,
-    /// Not typed yet: one that breaks the schema is a problem of its author, and not of the watch.
+    /// Untyped, so that a schema violation affects only this object and does not break the watch.
     #[serde(default)]
     spec: Option<serde_json::Value>,
 }
 
-/// A Service.
+/// The Service fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Service {
     metadata: Metadata,
@@ -112,7 +112,7 @@ pub(super) struct Service {
     spec: Option<core_v1::ServiceSpec>,
 }
 
-/// An EndpointSlice.
+/// The EndpointSlice fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Slice {
@@ -125,7 +125,7 @@ pub(super) struct Slice {
     ports: Option<Vec<discovery_v1::EndpointPort>>,
 }
 
-/// A Pod.
+/// The Pod fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Pod {
     metadata: Metadata,
@@ -135,7 +135,7 @@ pub(super) struct Pod {
     status: Option<PodStatus>,
 }
 
-/// An AccessPolicy.
+/// The AccessPolicy fields that the agent reads.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Policy {
     metadata: Metadata,

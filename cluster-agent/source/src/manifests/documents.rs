@@ -1,4 +1,4 @@
-//! A file's objects as parts of the index. Each stands alone: a bad one spoils no other.
+//! Parses a file's documents into index objects. Each is parsed on its own, so an invalid one affects no other.
 
 use super::MAX_DOCUMENTS;
 use super::encoding;
@@ -18,54 +18,54 @@ use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// What an object turned out to be.
+/// The result of parsing one document.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Document {
-    /// One that the agent uses, without what is told of it.
+    /// An object that the agent uses, and the errors of its dropped fields.
     Part(Part, Flaws),
-    /// One that it does not.
+    /// An object of a kind that the agent ignores.
     Ignored {
-        /// Its kind.
+        /// The document's `kind`.
         kind: String,
     },
-    /// Nothing that can be used.
+    /// An unusable document.
     Bad {
-        /// What it is about.
+        /// The object that it describes, as far as known.
         about: About,
-        /// The service that it belongs to, where that is known.
+        /// The service that the document belongs to, if known.
         service: Option<ServiceKey>,
-        /// The field at fault.
+        /// The invalid field.
         field: String,
-        /// Why.
+        /// Why it is invalid.
         reason: String,
     },
 }
 
-/// What a bad document is about.
+/// Which object an invalid document describes.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum About {
     /// An object that the agent uses.
     Object(PartKey),
-    /// One that it does not.
+    /// An object that the agent ignores.
     Other(String),
-    /// One of a kind that there is not: any object of this name may be meant, in its namespace or in none.
+    /// An object of an unknown kind. It may mean any object with this name, namespaced or not.
     Named([String; 2]),
-    /// It does not tell: any object may be meant.
+    /// Unknown: it may mean any object.
     Unknown,
 }
 
-/// The objects that bad documents may be about: what was known of them stays.
+/// The objects that invalid documents may describe. They keep their last valid version.
 #[derive(Debug, Default)]
 pub(super) struct Meant {
     objects: BTreeSet<PartKey>,
     names: BTreeSet<String>,
     all: bool,
-    /// Any mistake may hide an AccessPolicy, and a policy that disappears opens its pods.
+    /// Any error may hide an AccessPolicy, and a policy that disappears leaves its pods unprotected.
     policies: bool,
 }
 
 impl Meant {
-    /// Adds what a bad document is about.
+    /// Adds the subject of an invalid document.
     pub(super) fn add(&mut self, about: &About) {
         self.policies = true;
         match about {
@@ -76,7 +76,7 @@ impl Meant {
         }
     }
 
-    /// Whether an object may be one of them.
+    /// Whether an invalid document may describe this object.
     pub(super) fn has(&self, key: &PartKey) -> bool {
         let is_named = || {
             let object = key.to_string();
@@ -102,14 +102,14 @@ struct Header {
 struct HeaderMeta {
     name: String,
     namespace: Option<String>,
-    /// Whatever they are: a bad one is told by whoever needs it.
+    /// Untyped: invalid labels are reported by the code that needs them.
     labels: serde_json::Value,
 }
 
-/// A document and where it stands: its place in the file, from 1, and in its List.
+/// A document with its position in the file (from 1) and its path within a List.
 pub(super) type Placed = (usize, String, Document);
 
-/// The objects of a file of this name, at most so many.
+/// Parses up to `max_documents` objects of a file.
 pub(super) fn parse(name: &str, text: &str, most: usize) -> Result<Vec<Placed>, String> {
     let is_json = Path::new(name).extension().is_some_and(|known| known.eq_ignore_ascii_case("json"));
     let pieces = pieces(text, most).ok_or_else(|| format!("holds more than {most} documents"))?;
@@ -125,7 +125,7 @@ pub(super) fn parse(name: &str, text: &str, most: usize) -> Result<Vec<Placed>, 
     Ok(pieces.into_iter().map(placed).collect())
 }
 
-/// A reason that names a line of a document, which begins so many lines down in its file: people look for it there.
+/// Shifts the line number in an error from the document to the file, where the document starts `lines` further down.
 fn further_down(reason: &str, lines: usize) -> String {
     let (before, rest) = reason.split_once("line ").unwrap_or((reason, ""));
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
@@ -135,8 +135,8 @@ fn further_down(reason: &str, lines: usize) -> String {
     }
 }
 
-/// The objects in effect of a file with mistakes, as a file: each from `text` if that version is in effect, else from the copy
-/// made `before`. `None` where the file has too many documents.
+/// The effective objects of a file with errors, as text: each from `text` if that version is in effect, else from the backup
+/// `before`. `None` if the file has too many documents.
 pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>) -> Option<String> {
     let mut kept = String::new();
     let mut keep = |text: &str| {
@@ -166,7 +166,7 @@ pub(super) fn in_force(text: &str, before: &str, parts: &BTreeMap<PartKey, Part>
     Some(kept)
 }
 
-/// One object. Of a file that is to be JSON, damage is told as such.
+/// Parses one document. In a JSON file, syntax errors are reported as JSON errors.
 fn document(text: &str, is_json: bool) -> Document {
     if let Some(reason) = encoding::flaw(text) {
         return legible(text).unwrap_or_default().refused(FieldError::new("", reason));
@@ -196,10 +196,10 @@ fn document(text: &str, is_json: bool) -> Document {
     }
 }
 
-/// What changes most, EndpointSlices and Pods, is parsed once where a line of the document says its kind, unless that line
-/// stands inside a text. Anything else, and whatever is wrong with these, is looked at in detail.
+/// Fast path for the kinds that change most, EndpointSlices and Pods: parses once if a line states the kind, unless that
+/// line is inside a string. Everything else, and any error, takes the slow path.
 fn in_so_many_words(text: &str, flaws: &mut Flaws) -> Option<Part> {
-    // It may be a template.
+    // It may be an unrendered template.
     if text.contains("{{") {
         return None;
     }
@@ -216,7 +216,7 @@ fn in_so_many_words(text: &str, flaws: &mut Flaws) -> Option<Part> {
     None
 }
 
-/// An object reduced, without those of its items that are not even of their type.
+/// Parses and reduces an object, dropping wrongly typed items.
 fn reduced<T: Sift, R>(
     text: &str,
     flaws: &mut Flaws,
@@ -226,7 +226,7 @@ fn reduced<T: Sift, R>(
         Ok(object) => return unrendered(text).map_or_else(|| reduce(object, flaws), Err),
         Err(refused) => refused,
     };
-    // YAML takes a placeholder for an object whose key is an object, and no value has such keys.
+    // YAML parses a template placeholder as a map with a map as key, which no JSON value can hold.
     let Ok(whole) = untyped::<serde_json::Value>(text) else { return Err(template(text).unwrap_or(refused)) };
     let refused = exactly::<T>(refused, text, &whole);
     let Some((left, sifted)) = T::sifted(whole) else { return Err(refused) };
@@ -236,11 +236,11 @@ fn reduced<T: Sift, R>(
     Ok(reduced)
 }
 
-/// The same with the very field: where braces are, lines tell an outer one or none.
+/// Narrows an error to the exact field. In flow style, the line number gives only an outer field or none.
 fn exactly<T: Sift>(refused: FieldError, text: &str, whole: &serde_json::Value) -> FieldError {
     let field = misfit::<T>(whole, &|whole| whole);
     let has_braces = text.trim_start().starts_with('{') || refused.field.contains('{');
-    // The fields of the whole may have another order: of several mistakes another one may be the first there.
+    // The JSON value may order fields differently, so with several errors another one may come first.
     let (said, _place) = refused.reason.split_once(" (line ").unwrap_or((&refused.reason, ""));
     let is_same = T::deserialize(whole).is_err_and(|error| mistake(&error).starts_with(said));
     let is_inside = |field: &&str| is_same && (has_braces || field.starts_with(&refused.field));
@@ -250,7 +250,7 @@ fn exactly<T: Sift>(refused: FieldError, text: &str, whole: &serde_json::Value) 
     }
 }
 
-/// What is wrong with a template that nobody rendered.
+/// The error for a template placeholder in the text, if there is one.
 fn template(text: &str) -> Option<FieldError> {
     let line = text.lines().position(|line| line.contains("{{"))? + 1;
     let reason =
@@ -258,13 +258,13 @@ fn template(text: &str) -> Option<FieldError> {
     Some(FieldError::new("", reason))
 }
 
-/// The same where all that is read is good: also a placeholder in another field shows that nobody rendered the template. One
-/// inside a text is none.
+/// Detects an unrendered template even if all fields that the agent reads are valid. A placeholder inside a string does not
+/// count.
 fn unrendered(text: &str) -> Option<FieldError> {
     template(text).filter(|_| untyped::<serde_json::Value>(text).is_err())
 }
 
-/// What keeps a text from being JSON, as a parser of JSON says it.
+/// The JSON syntax error in a text, if any.
 fn damaged_json(text: &str) -> Option<FieldError> {
     let mut objects = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let error = objects.find_map(Result::err)?;
@@ -273,13 +273,13 @@ fn damaged_json(text: &str) -> Option<FieldError> {
     Some(FieldError::new("", format!("is not valid JSON: {said} (line {line}, column {column})")))
 }
 
-/// What a damaged document says of itself, where its damage is elsewhere. Two objects that ran together say it twice, and
-/// then it is not known which of them is meant.
+/// Recovers the header of a damaged document, if the damage is elsewhere. Two merged objects have it twice, and then it is
+/// ambiguous.
 fn legible(text: &str) -> Option<Header> {
     let entries = entries(text);
     let metadata = only(&entries, "metadata")?;
     let whole = metadata.split_once(':')?.1.trim_end();
-    // Damage further down may look as if it belonged to it.
+    // Damage further down may look like part of the metadata.
     let alone = whole.lines().next().filter(|line| line.trim_start().starts_with('{'));
     let whole = [Some(whole), alone].into_iter().flatten();
     let whole = whole.map(|text| yaml(text.strip_suffix(',').unwrap_or(text))).find_map(Result::ok);
@@ -290,12 +290,12 @@ fn legible(text: &str) -> Option<Header> {
     })
 }
 
-/// Of damaged metadata, where the damage is in neither.
+/// Recovers the name and namespace from damaged metadata, if both are intact.
 fn name_and_namespace(metadata: &str) -> Option<HeaderMeta> {
     let entries = entries(metadata.split_once('\n')?.1);
     let namespace = match entries.iter().any(|(key, _)| *key == "namespace") {
         true => Some(scalar(only(&entries, "namespace")?)?),
-        // One that can not be read is not the default one.
+        // An unreadable namespace must not be taken for the default one.
         false if entries.iter().all(|(_, lines)| lines.contains(':')) => None,
         false => return None,
     };
@@ -332,7 +332,7 @@ fn part(text: &str, header: &Header, flaws: &mut Flaws) -> Result<Option<Part>, 
     })
 }
 
-/// The kinds that the agent uses.
+/// The object kinds that the agent reads from manifests.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Service,
@@ -345,7 +345,7 @@ enum Kind {
     Policy,
 }
 
-/// The kinds of Kubernetes' core group that are not read. Any other is one that is, with a slip.
+/// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
 const CORE: [&str; 12] = [
     "Binding",
     "ComponentStatus",
@@ -362,8 +362,8 @@ const CORE: [&str; 12] = [
 ];
 
 impl Header {
-    /// Which of our kinds it is; `None` for another one. With a slip in what follows an object would be taken away without a
-    /// word.
+    /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
+    /// remove an object.
     fn kind(&self) -> Result<Option<Kind>, FieldError> {
         Ok(Some(match (self.api_version.as_str(), self.kind.as_str()) {
             ("", _) => return Err(FieldError::new("apiVersion", "is missing")),
@@ -419,14 +419,14 @@ impl Header {
         }))
     }
 
-    /// Whether it is an AccessPolicy, perhaps misspelled. The only other kind of our API group is Admission.
+    /// Whether it is an AccessPolicy, perhaps misspelled. The only other kind in Sealane's API group is Admission.
     fn resembles_policy(&self) -> bool {
         let is_ours = self.api_version.to_lowercase().starts_with("sealane.");
         (is_ours && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
             || ["accesspolicy", "accesspolicies"].iter().any(|kind| is_near(&self.kind.to_lowercase(), kind))
     }
 
-    /// The document, which can not be used.
+    /// Marks the document as invalid with this error.
     fn refused(&self, FieldError { field, reason }: FieldError) -> Document {
         let about = self.about();
         let service = match &about {
@@ -442,7 +442,7 @@ impl Header {
         Document::Bad { about, service, field, reason }
     }
 
-    /// Which object it is about.
+    /// Which object the document describes.
     fn about(&self) -> About {
         let (name, namespace) = (&self.metadata.name, filled(self.metadata.namespace.as_deref()));
         let is_read = |named: &str| !named.is_empty() && encoding::flaw(named).is_none();
@@ -452,7 +452,7 @@ impl Header {
         match (self.kind(), self.key()) {
             (Ok(None), _) => other(),
             (_, Some(key)) => About::Object(key),
-            // No object can be called so, and none is meant.
+            // The name is invalid, so no existing object is meant.
             (Ok(Some(_)), None) if is_named => other(),
             (Err(_), None) if is_named => {
                 let namespace = namespace.unwrap_or("default");
@@ -462,7 +462,7 @@ impl Header {
         }
     }
 
-    /// The key of the object, when its kind is one of ours and its name is one.
+    /// The object's key, if the agent uses its kind and its name is valid.
     fn key(&self) -> Option<PartKey> {
         let HeaderMeta { name, namespace, .. } = &self.metadata;
         let namespace = || Namespace::parse(filled(namespace.as_deref()).unwrap_or("default")).ok();

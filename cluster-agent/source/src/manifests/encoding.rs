@@ -1,28 +1,27 @@
-//! The text of a file, however it was saved: in UTF-8 or UTF-16, with byte-order marks and with any line ends.
+//! Decodes a manifest file: UTF-8 or UTF-16, with byte-order marks and any line endings.
 
 use sealane_core::text::encoding::{self, DOS_EOF};
 
-/// What some editors begin a file with. In a text that [`decode`] made one is left only where another file begins: people
-/// concatenate files.
+/// The byte-order mark. After [`decode`], it remains only at the boundaries of concatenated files.
 pub(super) const MARK: char = encoding::BOM;
 
-/// The text in UTF-8, with marks only between the files that it was made of. Invalid bytes spoil only their own document.
+/// Decodes to UTF-8, keeping byte-order marks only between concatenated files. Invalid bytes affect only their own document.
 pub(super) fn decode(bytes: Vec<u8>) -> String {
     let text = encoding::transcode(&bytes);
     drop(bytes);
-    // Line ends of old: a comment on the first line would be all that there is.
+    // Convert CR-only line endings. Otherwise a comment on the first line would swallow the whole file.
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     let text = if text.contains(DOS_EOF) { text.replace(DOS_EOF, &MARK.to_string()) } else { text };
     if text.contains(MARK) { between_files(&text) } else { text }
 }
 
-/// What is wrong with a document some of which is no text.
+/// The encoding error of a document, if any.
 pub(super) fn flaw(document: &str) -> Option<String> {
     encoding::validate(document).err().map(|error| error.to_string())
 }
 
-/// Leaves out the marks that begin no further file. One within a line comes from a file without a last line end, or was
-/// copied along with a word.
+/// Removes byte-order marks that do not start another file. One within a line comes from a file without a final newline, or
+/// was pasted with a word.
 fn between_files(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     for (at, part) in text.split(MARK).enumerate() {

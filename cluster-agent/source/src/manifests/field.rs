@@ -1,13 +1,13 @@
-//! The field at a line of a YAML document, for messages.
+//! Finds the field at a line of a YAML document, for error messages.
 
 /// The path of the field that the given line (from 1) of a block-style document belongs to; empty when it has none.
 ///
-/// This reads indentation only and may name an outer field in flow style: it serves messages, nothing else.
+/// It reads only indentation and may name an outer field in flow style, so use it only for messages.
 pub(super) fn field_at(text: &str, line: u64) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let at = usize::try_from(line).unwrap_or(usize::MAX).saturating_sub(1).min(lines.len().saturating_sub(1));
     let mut path: Vec<String> = Vec::new();
-    // Only what stands further left is further out; `items` are siblings of the item that we came from.
+    // Only less indented lines are ancestors. `items` is the indentation of the current list item's siblings.
     let (mut limit, mut items) = (usize::MAX, None);
     for at in (0..=at).rev() {
         let Some(entry) = lines.get(at).and_then(|l| Entry::of(l)) else { continue };
@@ -50,7 +50,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// How many items of the same list stand before.
+/// The index of a list item: the number of its siblings before it.
 fn place(before: &[&str], indent: usize) -> usize {
     let mut count = 0;
     for entry in before.iter().rev().filter_map(|l| Entry::of(l)) {

@@ -1,6 +1,6 @@
-//! The files of the directory: what each said last, and what changed since.
+//! The state of the manifest directory: each file's last content, and the changes since.
 //!
-//! One object belongs to one file: where several name it, the first by file name counts and the others are reported.
+//! Each object belongs to one file. If several describe it, the first by file name wins and the others are reported.
 
 mod deleted;
 
@@ -23,70 +23,70 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// What tells two states of a file apart without reading it.
+/// Inode, size and modification time, to detect a change without reading the file.
 type Stamp = (u64, u64, i64, i64);
 
 #[derive(Debug, Default)]
 struct File {
-    /// What it was like when it was read; of a link, what that leads to. `None` where there is nothing.
+    /// The stamp at the last read; for a symlink, that of its target. `None` if it does not exist.
     stamp: Option<Stamp>,
-    /// Whether it is a link: no notification tells when what it leads to changes.
+    /// Whether it is a symlink. No notification reports changes to its target.
     is_link: bool,
-    /// Since when there is no such file, or nothing in it. What it said counts until it is clear that nobody writes it anew.
+    /// Since when the file has been missing or empty. Its content applies until the grace period ends.
     missing: Option<Instant>,
     parts: BTreeMap<PartKey, Part>,
-    /// Which of its documents describes each of them, from 1.
+    /// The number of the document (from 1) that describes each object.
     documents: BTreeMap<PartKey, usize>,
     problems: Vec<Problem>,
-    /// Its last text without mistakes, if it has an AccessPolicy: to detect truncation.
+    /// Its last text without errors, if it has an AccessPolicy. Used to detect truncation.
     policy_text: Option<String>,
-    /// Whether the file as a whole could not be used.
+    /// Whether the whole file was rejected.
     is_refused: bool,
 }
 
-/// The directory as it was last read.
+/// The state of the manifest directory at its last read.
 #[derive(Debug)]
 pub struct Files {
     directory: PathBuf,
-    /// Whether folders in the directory are read too.
+    /// Whether subdirectories are also read.
     with_subfolders: bool,
-    /// Those that are read.
+    /// The subfolders that are read.
     folders: BTreeSet<PathBuf>,
-    /// What can not be read or named there, and why.
+    /// The paths that cannot be listed or named, with the reasons.
     unlisted: BTreeMap<String, String>,
     files: BTreeMap<String, File>,
-    /// Those of them that were deleted, and whose AccessPolicies may still count.
+    /// Deleted files whose AccessPolicies may still apply.
     deleted_with_policies: BTreeSet<String>,
-    /// Links that lead to something else than was read, as that was when it was last looked at.
+    /// Symlinks whose target changed since the last read, with the stamp at the last check.
     exchanged: BTreeMap<String, Option<Stamp>>,
-    /// For how long a file must be missing to count as deleted: not at all, unless somebody looks again later.
+    /// How long a file must be missing to count as deleted. Zero unless a loop checks again later.
     pub(super) patience: Duration,
-    /// The files that describe an object: of several the first counts.
+    /// The files that describe each object. The first one wins.
     owners: BTreeMap<PartKey, BTreeSet<String>>,
     sent: BTreeMap<PartKey, Part>,
     sent_problems: Option<Vec<Problem>>,
-    /// Whether the problems may be others than those that were sent.
+    /// Whether the problems may differ from those last sent.
     problems_changed: bool,
-    /// How many files are read.
+    /// The limit on the number of files.
     pub(super) most: usize,
-    /// The first that is not read, because the directory holds more.
+    /// The first file that was skipped because of the limit.
     unread: Option<String>,
     changed: BTreeSet<PartKey>,
     kept: Option<Kept>,
-    /// The files that a former process copied there and that this one has not read yet.
+    /// The files that a previous process backed up and this one has not read yet.
     former: BTreeSet<String>,
-    /// What is to be copied there.
+    /// The backups waiting to be written.
     due: Due,
-    /// What is being copied there, for as long as that takes.
+    /// The backups being written right now.
     writing: Weak<Due>,
 }
 
 impl Files {
-    /// A directory of which nothing was read yet.
+    /// Creates the state of a directory that was not read yet.
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Files {
-            // As notifications name it.
+            // Notifications use absolute paths.
             directory: std::path::absolute(&directory).unwrap_or(directory),
             with_subfolders: false,
             folders: BTreeSet::new(),
@@ -109,55 +109,54 @@ impl Files {
         }
     }
 
-    /// The same, and the folders in it as well.
+    /// Also reads subfolders.
     #[must_use]
     pub fn with_subfolders(self) -> Self {
         Files { with_subfolders: true, ..self }
     }
 
-    /// The same, with copies in another directory of what the files last said well: of this agent's former process, and
-    /// for the next one.
+    /// Keeps backups of the files' last valid content in `directory`, and uses those of the previous process.
     ///
     /// # Errors
-    /// When that directory can not be used.
+    /// Fails if that directory is unusable.
     pub fn with_copies(self, directory: PathBuf) -> io::Result<Self> {
         let (kept, names) = Kept::open(directory)?;
         Ok(Files { kept: Some(kept), former: names, ..self })
     }
 
-    /// Which directory it is.
+    /// The manifest directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The folders in it that are read; `None` where none are.
+    /// The subfolders that are read; `None` if recursion is off.
     pub(super) fn folders(&self) -> Option<&BTreeSet<PathBuf>> {
         self.with_subfolders.then_some(&self.folders)
     }
 
-    /// Reads every file that differs from what was read before, and forgets those that are gone.
+    /// Reads every changed file, and drops those that are gone.
     ///
     /// # Errors
-    /// When the directory can not be listed; nothing is changed then.
+    /// Fails without any change if the directory cannot be listed.
     pub fn scan(&mut self) -> Result<(), String> {
         let listing = list(&self.directory, self.with_subfolders.then_some(MAX_FOLDERS));
         let listing =
             listing.map_err(|e| format!("cannot list {}: {}", self.directory.display(), system(&e)))?;
         let Listing { mut names, folders, unlisted } = listing;
-        // What can not be listed takes nothing away.
+        // Keep the files of a folder that cannot be listed.
         let is_hidden = |name: &String| unlisted.keys().any(|folder| Path::new(name).starts_with(folder));
         names.extend(self.files.keys().chain(&self.former).filter(|name| is_hidden(name)).cloned());
         self.problems_changed |= self.unlisted != unlisted;
         (self.folders, self.unlisted) = (folders, unlisted);
         let gone: Vec<String> = self.files.keys().filter(|n| !names.contains(*n)).cloned().collect();
-        // Whatever came beside them, there is room first for those that are known, also by a former process.
+        // Known files, including those of a previous process, count first towards the limit.
         let is_known = |name: &String| self.files.contains_key(name) || self.former.contains(name);
         let (known, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
         let mut wanted = known.into_iter().chain(new);
         let read: Vec<String> = wanted.by_ref().take(self.most).collect();
         self.set_unread(wanted.next());
-        // Those that are gone make room for those that came.
+        // Process deleted files first, to free capacity for new ones.
         for name in gone.into_iter().chain(read) {
             let path = self.directory.join(&name);
             let stamp = std::fs::metadata(&path).ok().as_ref().map(stamp);
@@ -166,7 +165,7 @@ impl Files {
                 self.read(&path);
             }
         }
-        // What has a copy and was not read is gone.
+        // A file that has a backup but was not read has been deleted.
         for name in std::mem::take(&mut self.former) {
             let copy = self.copy_of(&name);
             self.delete(name, copy.unwrap_or_default());
@@ -174,8 +173,8 @@ impl Files {
         Ok(())
     }
 
-    /// The links that lead to something else than what was read of them. One that is just being written is left until it has
-    /// been the same twice; an empty one is left for longer, for who writes it may only have begun.
+    /// The symlinks whose target has changed. A target must have the same stamp in two checks, since it may be mid-write. An
+    /// empty one waits longer, since its writer may have just begun.
     pub(super) fn exchanged(&mut self) -> BTreeSet<PathBuf> {
         let before = std::mem::take(&mut self.exchanged);
         let mut settled = BTreeSet::new();
@@ -195,14 +194,14 @@ impl Files {
         settled
     }
 
-    /// Takes note that a file was deleted or renamed away. What is there by now is read once it is whole.
+    /// Records that a file was deleted or renamed away. A replacement is read once it is complete.
     pub(super) fn leave(&mut self, path: &Path) {
         if let Some(name) = self.name(path) {
             self.awaits(&name);
         }
     }
 
-    /// The files that have been missing for long enough to count as deleted, without those that are being written anew.
+    /// The files that have been missing for the grace period, except those being rewritten.
     pub(super) fn deleted(&self) -> BTreeSet<PathBuf> {
         let is_due = |file: &File| file.missing.is_some_and(|since| since.elapsed() >= self.patience);
         let due = self
@@ -215,18 +214,18 @@ impl Files {
         due.filter(|path| !is_begun(path)).collect()
     }
 
-    /// The directory can be read again. It may yet be filled, however long its files have been missing.
+    /// Restarts the grace period of missing files: a directory that just came back may still be filled.
     pub(super) fn directory_is_back(&mut self) {
         for file in self.files.values_mut() {
             file.missing = file.missing.map(|_| Instant::now());
         }
     }
 
-    /// Whether a file that is missing still counts, because somebody may be writing it anew.
+    /// Marks a file as missing. Returns whether it still applies, because it may be about to be rewritten.
     fn awaits(&mut self, name: &str) -> bool {
         let Some(file) = self.files.get_mut(name) else { return false };
         if file.missing.is_none() {
-            // Another file that describes the same takes its place at once.
+            // Another file that describes the same object takes over immediately.
             let is_shared = |key: &PartKey| self.owners.get(key).is_some_and(|owners| owners.len() > 1);
             self.problems_changed |= file.parts.keys().any(is_shared);
             self.changed.extend(file.parts.keys().cloned());
@@ -238,18 +237,18 @@ impl Files {
         self.files.get(name).is_some_and(|file| file.missing.is_some())
     }
 
-    /// Which of the files that describe an object counts: the first that is there, or else the first.
+    /// The file that wins for an object: the first that exists, or else the first.
     fn first<'a>(&self, owners: &'a BTreeSet<String>) -> Option<&'a String> {
         owners.iter().find(|&owner| !self.is_missing(owner)).or_else(|| owners.first())
     }
 
-    /// The name of a file that is read: its path in the directory.
+    /// A manifest's name, which is its path relative to the directory.
     fn name(&self, path: &Path) -> Option<String> {
         let path = path.strip_prefix(&self.directory).ok()?;
         manifest_name(path).filter(|_| self.with_subfolders || path.components().count() == 1)
     }
 
-    /// Reads one file again; what is no manifest by its name is passed over.
+    /// Rereads one file. Ignores files whose name is not that of a manifest.
     pub fn read(&mut self, path: &Path) {
         let Some(name) = self.name(path) else { return };
         let is_link = std::fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink());
@@ -259,7 +258,7 @@ impl Files {
         }
         let before = self.take(&name);
         match &looked {
-            // A link that leads nowhere is still there.
+            // A dangling symlink does not count as deleted.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_link => {
                 return self.delete(name, before.unwrap_or_default());
             }
@@ -272,7 +271,7 @@ impl Files {
         }
         let stamp = looked.as_ref().ok().map(stamp);
         let read = match looked {
-            // Whoever opens a pipe may wait for ever.
+            // Read only regular files: opening a pipe could block forever.
             Ok(found) if !found.is_file() => Err("is no regular file".to_owned()),
             Ok(found) if found.len() > MAX_FILE => {
                 Err(format!("is larger than {} MiB: split it into several files", MAX_FILE >> 20))
@@ -286,7 +285,8 @@ impl Files {
         let text = read.map(decode);
         let after = |before: File| File { stamp, ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS) };
         let mut file = after(before.unwrap_or_default());
-        // Whether an AccessPolicy counts depends on its previous version, and a truncated file may show none.
+        // Load the backup if needed: an AccessPolicy's validity depends on its previous version, and a truncated file may
+        // hide one.
         let may_be_truncated = |text: &String| !text.ends_with('\n') || file.parts.is_empty();
         let needs_copy =
             !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
@@ -301,10 +301,10 @@ impl Files {
         self.put(name, File { is_link, ..file });
     }
 
-    /// A file as its saved copy has it.
+    /// The state of a file according to its backup.
     fn copy_of(&self, name: &str) -> Option<File> {
         let copy = self.kept.as_ref()?.text(name)?;
-        // A copy has what is good and what was: together more than a file may have.
+        // A backup has both current and retained objects, so it may exceed the document limit.
         Some(updated(name, Ok(&copy), File::default(), usize::MAX))
     }
 
@@ -326,7 +326,7 @@ impl Files {
         }
     }
 
-    /// Copies what changed since, when it is called: not on the path of changes, for it writes files.
+    /// A job that writes the pending backups. Run it off the update path, since it does file I/O.
     pub fn copies(&mut self) -> Option<impl FnOnce() + Send + 'static> {
         let due = Arc::new(std::mem::take(&mut self.due));
         let kept = self.kept.clone().filter(|_| !due.is_empty())?;
@@ -338,7 +338,7 @@ impl Files {
         self.files.len() < self.most
     }
 
-    /// Whether there is room now for a file that was not read for want of it.
+    /// Whether a file that was skipped because of the limit can be read now.
     pub(super) fn has_room_again(&self) -> bool {
         self.unread.is_some() && self.has_room()
     }
@@ -348,7 +348,7 @@ impl Files {
         self.unread = unread;
     }
 
-    /// Takes a file away, and with it its part in what there is.
+    /// Removes a file and its ownership of objects.
     fn take(&mut self, name: &str) -> Option<File> {
         let file = self.files.remove(name)?;
         self.deleted_with_policies.remove(name);
@@ -377,7 +377,7 @@ impl Files {
         self.files.insert(name, file);
     }
 
-    /// What changed since the last call, as events; problems only when they changed.
+    /// The changes since the last call, as events. Includes the problems only if they changed.
     pub fn take_events(&mut self) -> Vec<SourceEvent> {
         self.release_deleted_policies();
         let mut changes = Vec::new();
@@ -434,7 +434,7 @@ impl Files {
         for (key, owners) in self.owners.iter().filter(|(_, owners)| owners.len() > 1) {
             let Some(first) = self.first(owners) else { continue };
             let others = owners.iter().filter(|&other| other != first && !self.is_missing(other));
-            // Many files bring their Namespace along.
+            // Identical duplicates are fine: many files include their Namespace.
             for other in others.filter(|&other| part(other, key) != part(first, key)) {
                 let reason = format!("{first} describes it too, and the agent takes that one");
                 let document = self.files.get(other).and_then(|file| file.documents.get(key));
@@ -461,7 +461,7 @@ impl Files {
     }
 }
 
-/// A file after it was read again. If it cannot be used as a whole, its objects stay as they were.
+/// A file's state after a reread. If the whole file is unusable, its objects stay as they were.
 fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -> File {
     let read = text.map_err(String::clone).and_then(|text| {
         check_truncation(text, before.policy_text.as_deref())?;
@@ -488,8 +488,8 @@ fn updated(name: &str, text: Result<&str, &String>, before: File, most: usize) -
     file
 }
 
-/// What a file says now. An object whose document is bad stays as it was. One that tells no kind may be about any object of its
-/// name, and one that tells no name either about any of the file's: then they all stay.
+/// Builds a file's state from its documents. An object with an invalid document keeps its last valid version. A document
+/// without a kind retains all objects of its name, and one without a name too retains all of the file's.
 fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part>) -> File {
     let mut file = File::default();
     let mut keep = Meant::default();
@@ -555,7 +555,7 @@ fn whole(file: &str, reason: String) -> Problem {
     Problem { file, document: 0, object: None, service: None, field, reason, outcome: Outcome::Refused }
 }
 
-/// Whether there is no file, or one in which nothing is yet.
+/// Whether the file is missing or empty.
 fn has_nothing(looked: &io::Result<Metadata>) -> bool {
     match looked {
         Ok(found) => found.is_file() && found.len() == 0,

@@ -1,5 +1,5 @@
-//! What is in force of each file, kept in the agent's own directory: an agent that starts while a file is broken goes on from
-//! what its former process had of it.
+//! Backups of each manifest's effective content, in the agent's state directory. An agent that starts while a file is
+//! invalid continues from its backup.
 
 use super::MAX_FILE;
 use super::scan::list;
@@ -12,34 +12,34 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-/// What is to be written: what is in force of a file, or none where the file is gone.
+/// The backups to write: a file's effective content, or `None` if it was deleted.
 pub(super) type Due = BTreeMap<String, Option<String>>;
 
-/// The largest copy: of a file, and of what its bad documents said before.
+/// A backup holds a file plus the previous versions of its invalid documents.
 const MAX_COPY: u64 = 2 * MAX_FILE;
 
-/// The copies, under the names of their files.
+/// The backup directory. Backups have the names of their files.
 #[derive(Debug, Clone)]
 pub(super) struct Kept(PathBuf);
 
 impl Kept {
-    /// Makes the directory where it is missing, and says of which files it has copies.
+    /// Creates the directory if needed, and returns the names of the existing backups.
     ///
     /// # Errors
-    /// When it can not be made or listed.
+    /// Fails if the directory cannot be created or listed.
     pub(super) fn open(directory: PathBuf) -> io::Result<(Self, BTreeSet<String>)> {
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        // All of them: while there are too many folders, those that were read before and those that came have copies.
+        // No folder limit: above it, both old and new folders have backups.
         let names = list(&directory, Some(usize::MAX))?.names;
         Ok((Kept(directory), names))
     }
 
-    /// What was in force of a file.
+    /// The backed-up content of a file.
     pub(super) fn text(&self, name: &str) -> Option<String> {
         String::from_utf8(file::read(&self.0.join(name), MAX_COPY).ok()?).ok()
     }
 
-    /// Brings the copies up to date.
+    /// Writes and deletes the pending backups.
     pub(super) fn write(&self, due: &Due) {
         for (name, text) in due {
             let written = match text {
@@ -53,20 +53,20 @@ impl Kept {
                     error = system(&error),
                     "cannot save a copy of a manifest, which a restarted agent needs if the manifest gets a mistake"
                 );
-                // None is better than an old one, which would bring back what is gone.
+                // No backup is better than a stale one, which would revive deleted objects.
                 let _ = self.forget(name);
             }
         }
     }
 
-    /// Written whole or not at all as long as the machine runs. It is not synced, for that would hold up the disk with every
-    /// change: a copy that a power failure spoils is as good as none.
+    /// Writes atomically, but without fsync, which would load the disk on every change. A backup corrupted by a power
+    /// failure counts as missing.
     fn put(&self, name: &str, text: &str) -> io::Result<()> {
         let path = self.0.join(name);
         if let Some(folder) = path.parent() {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         }
-        // Hidden, so that it is never taken for a copy.
+        // Hidden, so that it is never taken for a backup.
         let mut hidden = OsString::from(".");
         hidden.push(path.file_name().unwrap_or_default());
         let draft = path.with_file_name(hidden);
@@ -81,7 +81,7 @@ impl Kept {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // Folders that are left empty could be in the way of a file of that name.
+        // Remove empty folders, which could block a file of the same name.
         let folders = path.ancestors().skip(1).take_while(|folder| *folder != self.0);
         folders.take_while(|folder| std::fs::remove_dir(folder).is_ok()).for_each(drop);
         Ok(())

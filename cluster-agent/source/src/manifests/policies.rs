@@ -1,7 +1,7 @@
-//! Keeps a mistake in a manifest from removing or weakening an AccessPolicy. Pure.
+//! Keeps an error in a manifest from removing or weakening an AccessPolicy. Pure.
 //!
-//! A policy with an invalid spec admits nobody (`index/policy`). That is not enough if the mistake changes which object the
-//! document describes, or leaves a weaker valid policy. Then the document is refused, and the file's previous policies stay.
+//! A policy with an invalid spec denies all callers. That is not enough if the error changes which object the document
+//! describes, or leaves a weaker valid policy. Then the document is rejected, and the file's previous policies stay.
 
 use super::documents::{About, Document, Placed};
 use crate::SourceEvent;
@@ -20,8 +20,8 @@ pub(super) fn has_policy_change(event: &SourceEvent) -> bool {
     matches!(event, SourceEvent::Changed(changes) if changes.iter().any(is_policy))
 }
 
-/// Refuses a file that had a policy, and is now empty or its previous text cut within a line. A cut between two lines cannot be
-/// told from an edit.
+/// Rejects a file that had a policy and is now empty, or is its previous text cut within a line. A cut between two lines
+/// cannot be distinguished from an edit.
 pub(super) fn check_truncation(text: &str, previous: Option<&str>) -> Result<(), String> {
     let Some(previous) = previous else { return Ok(()) };
     if text.chars().all(|c| c.is_whitespace() || c == '-') {
@@ -36,7 +36,7 @@ pub(super) fn check_truncation(text: &str, previous: Option<&str>) -> Result<(),
     Ok(())
 }
 
-/// Marks the policy documents as bad that must not replace what the file said `before`.
+/// Marks as invalid the policy documents that must not replace the file's objects from `before`.
 pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<PartKey, Part>) {
     if !has_policy(before) {
         return;
@@ -65,7 +65,7 @@ pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<
                 Some(FieldError::new("", "the next document is invalid, and may be the rest of this one"))
             }
             Some(Part::Policy(_, previous)) => unsafe_update(policy, previous, flaws),
-            // It may be the lost policy, with a mistake in its name or namespace.
+            // It may be the lost policy, with an error in its name or namespace.
             _ if loses_policy => first_mistake(flaws, |_| true)
                 .or_else(|| policy.is_noop().then(|| FieldError::new("spec", "has neither rules nor mtls"))),
             _ => None,
@@ -76,13 +76,14 @@ pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<
     }
 }
 
-/// An invalid spec does replace the previous version: an empty list may be meant to revoke access.
+/// Returns the error that makes a policy update unsafe to apply. An invalid spec does replace the previous version: an empty
+/// list may be meant to revoke access.
 fn unsafe_update(policy: &Policy, previous: &Policy, flaws: &[FieldError]) -> Option<FieldError> {
     let is_outside_spec = |field: &str| field != "spec" && !field.starts_with("spec.");
     first_mistake(flaws, is_outside_spec).or_else(|| policy.emptied_field(previous))
 }
 
-/// The first of the mistakes that make a policy invalid, in a field that is `wanted`.
+/// The first error that invalidates a policy, in a field that `wanted` accepts.
 fn first_mistake(flaws: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
     flaws.iter().filter(|flaw| wanted(&flaw.field)).find_map(|flaw| {
         let reason = flaw.reason.strip_suffix(Policy::INVALID)?;

@@ -1,26 +1,26 @@
-//! What is in the directory by its names: manifests, and the folders that have more of them.
+//! Lists the manifest files and subfolders of a directory.
 
 use sealane_runtime::error_text::system;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-/// What is in the directory.
+/// The result of listing the directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Listing {
-    /// The manifests, by their paths in it.
+    /// The manifests, by relative path.
     pub(super) names: BTreeSet<String>,
     /// The folders that were listed.
     pub(super) folders: BTreeSet<PathBuf>,
-    /// What can not be listed or named, by its path in it, and why.
+    /// The relative paths that cannot be listed or named, with the reasons.
     pub(super) unlisted: BTreeMap<String, String>,
 }
 
-/// Lists a directory, and so many of the folders in it; `None` where they are not wanted. Hidden ones never are, nor what links
-/// lead to: a volume of Kubernetes has each file there once more.
+/// Lists a directory and up to `subfolders` folders in it; `None` disables recursion. Hidden folders and symlinked ones are
+/// skipped, because a Kubernetes volume has a second copy of each file there.
 ///
 /// # Errors
-/// When the directory itself can not be listed.
+/// Fails if the directory itself cannot be listed.
 pub(super) fn list(directory: &Path, subfolders: Option<usize>) -> io::Result<Listing> {
     let mut listing = Listing::default();
     let mut folders = listing.add(directory, Path::new(""))?;
@@ -44,7 +44,7 @@ pub(super) fn list(directory: &Path, subfolders: Option<usize>) -> io::Result<Li
 }
 
 impl Listing {
-    /// Adds the manifests of a folder, and gives the folders in it.
+    /// Adds a folder's manifests, and returns its subfolders.
     fn add(&mut self, directory: &Path, folder: &Path) -> io::Result<Vec<PathBuf>> {
         let mut folders = Vec::new();
         for entry in std::fs::read_dir(directory.join(folder))? {
@@ -66,7 +66,7 @@ fn is_hidden(name: &[u8]) -> bool {
     name.starts_with(b".")
 }
 
-/// The path of a file that is a manifest by its name: YAML or JSON, and neither it nor a folder on the way is hidden.
+/// The path as a manifest name, if it is YAML or JSON and has no hidden component.
 pub(super) fn manifest_name(path: &Path) -> Option<String> {
     let is_open = |part| matches!(part, Component::Normal(name) if !is_hidden(name.as_encoded_bytes()));
     let extension = path.extension()?;

@@ -1,5 +1,5 @@
-//! A file's text, cut into that of each object: at the lines between documents, where a further file was appended, between
-//! JSON objects, and between the items of a List. So each object stands alone, and a bad one spoils no other.
+//! Splits a file's text into objects: at document separators, at the boundaries of concatenated files, between JSON objects,
+//! and between the items of a List. Each object is then parsed on its own, so an invalid one affects no other.
 
 use super::encoding::MARK;
 use super::yaml::{untyped, yaml};
@@ -7,23 +7,23 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// How deep a List may be within another.
+/// How deeply Lists may be nested.
 const DEEPEST: usize = 4;
 
 /// The text of one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Piece<'a> {
-    /// The text.
+    /// The object's YAML or JSON text.
     pub(super) text: Cow<'a, str>,
-    /// The place of its document in the file, from 1.
+    /// The position of its document in the file, from 1.
     pub(super) document: usize,
-    /// How many lines of the file are before it.
+    /// The number of lines in the file before the object.
     pub(super) lines: usize,
-    /// Which item it is of its document, where that is a List, as a path: `items[0]`.
+    /// Its path within its document if that is a List, such as `items[0]`.
     pub(super) within: String,
 }
 
-/// Whether a text says nothing: it is empty, or has comments, directives and ends of documents alone.
+/// Whether a text has no content: only whitespace, comments, directives, document markers or null.
 fn is_blank(text: &str) -> bool {
     let says_nothing = |line: &str| {
         let line = line.trim();
@@ -32,7 +32,7 @@ fn is_blank(text: &str) -> bool {
     text.lines().all(says_nothing)
 }
 
-/// Every piece of a text that says something; `None` where they are more than so many.
+/// Splits a text into its non-blank objects; `None` if there are more than `limit`.
 pub(super) fn pieces(text: &str, most: usize) -> Option<Vec<Piece<'_>>> {
     let (mut pieces, mut lines) = (Vec::new(), Lines::of(text));
     for (at, document) in documents(text).into_iter().enumerate() {
@@ -56,7 +56,7 @@ pub(super) fn pieces(text: &str, most: usize) -> Option<Vec<Piece<'_>>> {
     Some(pieces)
 }
 
-/// The documents of all files that were put together to this one.
+/// The YAML documents of a text, which may consist of several concatenated files.
 fn documents(text: &str) -> Vec<&str> {
     let mut documents = Vec::new();
     for file in text.split(MARK) {
@@ -80,7 +80,7 @@ fn is_separator(line: &str) -> bool {
     after.is_some_and(|rest| rest.trim().is_empty() || rest.starts_with([' ', '\t', '#']))
 }
 
-/// A document of JSON may have several objects, one after the other. With each, how many lines are before it.
+/// Splits a JSON document into its consecutive objects, each with the number of lines before it.
 fn objects(document: &str) -> Vec<(&str, usize)> {
     let whole = || vec![(document, 0)];
     if is_blank(document) {
@@ -95,7 +95,7 @@ fn objects(document: &str) -> Vec<(&str, usize)> {
     found.into_iter().map(|object| (object.get(), lines.before(object.get()))).collect()
 }
 
-/// Counts the lines of a text before parts of it that come one after the other.
+/// Incrementally counts the lines before successive substrings of a text.
 struct Lines<'a> {
     text: &'a str,
     seen: usize,
@@ -115,15 +115,15 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// Adds the items of a List, and anything else as it is.
+/// Adds the items of a List, or else the piece itself.
 fn unfold<'a>(piece: Piece<'a>, depth: usize, most: usize, pieces: &mut Vec<Piece<'a>>) {
-    // Most documents are none, and are not looked at twice.
+    // Fast path: most documents are not Lists.
     let items = if piece.text.contains("List") && depth < DEEPEST { items(&piece.text) } else { None };
     // An object with a spec and no items is not an empty List: its kind, or the key `items`, is misspelled.
     let items = items.filter(|items| !items.is_empty() || !piece.text.contains("spec"));
     let Some(items) = items else { return pieces.push(piece) };
     for (at, Item { text, lines }) in items.into_iter().enumerate() {
-        // Those that are too many are not needed to see that they are.
+        // Above the limit, further items need not be collected.
         if is_blank(&text) || pieces.len() > most {
             continue;
         }
@@ -138,11 +138,11 @@ fn unfold<'a>(piece: Piece<'a>, depth: usize, most: usize, pieces: &mut Vec<Piec
 /// One item of a List, as a document of its own.
 struct Item {
     text: String,
-    /// How many lines of the List are before it.
+    /// The number of lines in the List before the item.
     lines: usize,
 }
 
-/// A List in a style that is not cut by its lines.
+/// A List in a style that cannot be split by lines.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", bound = "T: Deserialize<'de>")]
 struct List<T> {
@@ -154,7 +154,7 @@ struct List<T> {
     items: Option<Vec<T>>,
 }
 
-/// The items of a List; `None` for anything else, and where it can not be read.
+/// The items of a List; `None` for another kind, or if it cannot be parsed.
 fn items(text: &str) -> Option<Vec<Item>> {
     if text.trim_start().starts_with('{')
         && let Ok(List::<&RawValue> { api_version, kind, items }) = serde_json::from_str(text)
@@ -164,7 +164,7 @@ fn items(text: &str) -> Option<Vec<Item>> {
         let item = |item: &RawValue| Item { text: implied.json(item.get()), lines: lines.before(item.get()) };
         return Some(items.unwrap_or_default().into_iter().map(item).collect());
     }
-    // It stays whole, and is refused so.
+    // Leave JSON with comments unsplit, so that it is rejected as a whole.
     if comment(text).is_some() {
         return None;
     }
@@ -176,7 +176,7 @@ fn items(text: &str) -> Option<Vec<Item>> {
     })
 }
 
-/// What the items of a List are that do not say it themselves: a ServiceList holds Services.
+/// The type that a List implies for items without a kind: a ServiceList holds Services.
 struct Implied<'a> {
     api_version: &'a str,
     kind: &'a str,
@@ -187,7 +187,7 @@ impl<'a> Implied<'a> {
         Some(Implied { api_version, kind: kind.strip_suffix("List")? })
     }
 
-    /// An item in JSON that says its kind.
+    /// Adds the implied type to a JSON item that has no kind.
     fn json(&self, item: &str) -> String {
         #[derive(Deserialize)]
         struct Own {
@@ -204,7 +204,7 @@ impl<'a> Implied<'a> {
         }
     }
 
-    /// An item in block style that says its kind.
+    /// Adds the implied type to a block-style item that has no kind.
     fn block(&self, item: Item) -> Item {
         let entries = entries(&item.text);
         let Some((_, first)) = entries.first().filter(|_| !self.kind.is_empty()) else { return item };
@@ -214,12 +214,12 @@ impl<'a> Implied<'a> {
         let indent = &first[..first.len() - first.trim_start().len()];
         let Implied { api_version, kind } = self;
         let text = format!("{indent}apiVersion: {api_version}\n{indent}kind: {kind}\n{}", item.text);
-        // There are more lines than these two before any item.
+        // At least two lines precede any item, so this never saturates.
         Item { text, lines: item.lines.saturating_sub(2) }
     }
 }
 
-/// The items of a List in block style, as their lines are; `None` for another style, and for damage outside of them.
+/// Splits a block-style List by lines; `None` for another style, or for damage outside the items.
 fn in_lines(text: &str) -> Option<Vec<Item>> {
     let entries = entries(text);
     let value = |wanted: &str| only(&entries, wanted).and_then(scalar);
@@ -227,7 +227,7 @@ fn in_lines(text: &str) -> Option<Vec<Item>> {
     let implied = Implied::of(&api_version, &kind)?;
     let block = only(&entries, "items")?;
     let (head, body) = block.split_at(block.find('\n').map_or(block.len(), |at| at + 1));
-    // What one item names by an anchor may stand in another one.
+    // Do not split if there are anchors: one item may refer to another's.
     if !is_blank(head.split_once(':')?.1) || has_anchor(block) {
         return None;
     }
@@ -250,7 +250,7 @@ fn in_lines(text: &str) -> Option<Vec<Item>> {
     Some(items.into_iter().map(|item| implied.block(item)).collect())
 }
 
-/// Whether something is named by an anchor: `key: &name` or `- &name`, and no `&&` of a command.
+/// Whether the text defines a YAML anchor: `key: &name` or `- &name`, but not a shell `&&`.
 fn has_anchor(text: &str) -> bool {
     let is_one = |at: usize| {
         let name = text.as_bytes().get(at + 2);
@@ -260,8 +260,8 @@ fn has_anchor(text: &str) -> bool {
     text.match_indices(" &").any(|(at, _)| is_one(at))
 }
 
-/// The line of a comment in JSON, which has none. Whoever reads the text as YAML takes the comment for a part of the next key, and
-/// so an object without its namespace for one of another namespace.
+/// The line of a comment in a JSON document. A YAML parser would take the comment as part of the next key, so an object
+/// could lose its namespace and land in another one.
 pub(super) fn comment(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     if !text.trim_start().starts_with('{') {
@@ -273,7 +273,7 @@ pub(super) fn comment(text: &str) -> Option<usize> {
             (Some(b'"'), b'\\') => at += 1,
             (Some(open), close) if open == *close => quote = None,
             (None, b'"' | b'\'') => quote = Some(*byte),
-            // An address has two as well, and no space before.
+            // A URL also has two slashes, but no separator before them.
             (None, b'/') if matches!(bytes.get(at + 1), Some(b'/' | b'*')) => {
                 let is_apart = |before: &u8| before.is_ascii_whitespace() || b"{}[],".contains(before);
                 if at == 0 || bytes.get(at - 1).is_some_and(is_apart) {
@@ -287,8 +287,8 @@ pub(super) fn comment(text: &str) -> Option<usize> {
     None
 }
 
-/// The outermost entries of a mapping in block style, or of JSON in lines: each key with all its lines. Reads indentation only,
-/// and so also what is damaged.
+/// The top-level entries of a block-style mapping or multi-line JSON: each key with all its lines. It reads only
+/// indentation, so it works on damaged text too.
 pub(super) fn entries(text: &str) -> Vec<(&str, &str)> {
     let text = text.trim_start_matches(['\r', '\n']);
     let text = text.trim_start().strip_prefix('{').unwrap_or(text);
@@ -307,13 +307,13 @@ pub(super) fn entries(text: &str) -> Vec<(&str, &str)> {
     begun.into_iter().zip(ends).map(|((key, start), end)| (key, &text[start..end])).collect()
 }
 
-/// The lines of a key that is there once.
+/// The lines of a key that occurs exactly once.
 pub(super) fn only<'a>(entries: &[(&str, &'a str)], wanted: &str) -> Option<&'a str> {
     let mut found = entries.iter().filter(|(key, _)| *key == wanted);
     found.next().filter(|_| found.next().is_none()).map(|(_, lines)| *lines)
 }
 
-/// The text that is the value of an entry.
+/// The string value of an entry.
 pub(super) fn scalar(entry: &str) -> Option<String> {
     let value = entry.split_once(':')?.1.trim();
     yaml(value.strip_suffix(',').unwrap_or(value)).ok()

@@ -75,7 +75,7 @@ fn write(directory: &Path, name: &str, documents: &[&str]) -> std::path::PathBuf
     path
 }
 
-/// A directory whose one file, `a.yaml`, was read, with what it said taken.
+/// A directory whose only file, `a.yaml`, was read, with its events drained.
 fn known(documents: &[&str]) -> (tempfile::TempDir, Files, std::path::PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     let mut files = Files::new(directory.path().to_owned());
@@ -123,7 +123,7 @@ fn a_bad_field_is_named_and_its_object_stays_as_it_was() {
     }
 }
 
-/// As a template leaves it where no namespace is set.
+/// A template produces this when no namespace is set.
 #[test]
 fn an_empty_namespace_is_the_default_one_also_where_something_else_is_wrong() {
     let unset = SERVICE.replace("namespace: shop", "namespace: \"\"");
@@ -257,7 +257,7 @@ async fn a_file_that_is_deleted_or_renamed_away_and_written_anew_withdraws_nothi
         }
     };
     assert_eq!(next().await, ["+Service shop/web"]);
-    // Long enough for the agent to hear of it.
+    // Long enough for the notification to arrive.
     let pause = Duration::from_millis(100);
     fs::remove_file(&path).unwrap();
     tokio::time::sleep(pause).await;
@@ -331,7 +331,7 @@ async fn a_directory_that_goes_is_an_error_and_not_an_empty_cluster() {
     }
     assert!(seen.iter().any(|e| matches!(e, SourceEvent::Changed(c) if c.len() == 1)), "{seen:?}");
 
-    // A file that is moved into place, as editors and controllers do.
+    // Write a temporary file and rename it into place, as editors and controllers do.
     let unfinished = write(&directory, "b.yaml.tmp", &[POD]);
     fs::rename(unfinished, directory.join("b.yaml")).unwrap();
     assert_eq!(told(vec![next().await]).0, ["+Pod shop/web-0"]);
@@ -346,7 +346,7 @@ async fn a_directory_that_goes_is_an_error_and_not_an_empty_cluster() {
     );
 }
 
-/// A directory as the README gives it, relative to where the agent was started.
+/// A path relative to the working directory, as in the README.
 fn relative(path: &Path) -> std::path::PathBuf {
     let here = std::env::current_dir().unwrap();
     let up: std::path::PathBuf = here.components().skip(1).map(|_| "..").collect();
@@ -371,14 +371,14 @@ async fn a_directory_that_is_exchanged_is_noticed_though_its_name_is_relative() 
         }
     };
     put("+Service shop/web").await;
-    // Moved away, and another one is there at once.
+    // The directory is moved away and replaced immediately.
     let next = parent.join("next");
     fs::create_dir(&next).unwrap();
     write(&next, "a.yaml", &[SERVICE, POD]);
     fs::rename(&directory, parent.join("old")).unwrap();
     fs::rename(&next, &directory).unwrap();
     put("+Pod shop/web-0").await;
-    // The new one is watched.
+    // The new directory is watched.
     write(&directory, "b.yaml", &[EXPORT]);
     put("+ServiceExport shop/web").await;
     fs::remove_dir_all(&parent).unwrap();
@@ -407,7 +407,7 @@ fn however_a_document_says_its_kind_it_is_the_same_object_or_refused() {
     assert_eq!((problem.field.as_str(), problem.reason.as_str()), ("apiVersion", "is missing"));
     let problem = refused(read(&POD.replace("podIP: 10.1.0.1,", "podIP: 7000,").replace("10.1.0.1", "x")));
     assert!(problem.field.starts_with("status.podIP"), "{problem:?}");
-    // A line inside a text is no kind.
+    // A `kind:` line inside a string is not the document's kind.
     let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata:\n  a: |\n    kind: Pod\n";
     assert_eq!(read(text).0, ["-Pod shop/web-0"]);
 }
@@ -425,7 +425,7 @@ fn a_file_that_is_broken_at_a_restart_goes_on_as_it_last_said_well() {
     let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT]);
     let gone = write(directory.path(), "gone.yaml", &[POD]);
     let mut files = start();
-    // Broken before it was copied, and for longer: the copy is of what was good.
+    // Even if the file broke before the backup and stays broken, the backup has its last valid content.
     let broken = SERVICE.replace("port: 80", "port: lots");
     write(directory.path(), "shop.yaml", &[&broken, EXPORT]);
     files.read(&path);
@@ -440,7 +440,7 @@ fn a_file_that_is_broken_at_a_restart_goes_on_as_it_last_said_well() {
         assert_eq!(places(&problems.unwrap()), [problem(1, Some("Service shop/web"), "spec.ports[0].port")]);
         copy(&mut files);
     }
-    // Of a file that is gone there is no copy either, and one that can not be read at all has its own.
+    // A deleted file has no backup, and a wholly unreadable one keeps its own.
     write(directory.path(), "gone.yaml", &["{"]);
     fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();
@@ -510,7 +510,7 @@ fn too_many_files_take_nothing_away_also_over_a_restart() {
     let mut files = start();
     assert_eq!(told(files.take_events()).0, known);
     files.copies().unwrap()();
-    // Its name sorts before theirs.
+    // The new file's name sorts first.
     files.read(&write(directory.path(), "a.yaml", &[POD]));
     let told_of = |problems: Option<Vec<Problem>>| {
         let problems = problems.unwrap();
@@ -526,7 +526,7 @@ fn too_many_files_take_nothing_away_also_over_a_restart() {
         assert_eq!((changes, told_of(problems)), (known.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
         files.copies().unwrap()();
     }
-    // What is known is followed all the same, and what goes makes room.
+    // Known files are still tracked, and a deleted one frees capacity.
     write(directory.path(), "n.yaml", &["# nothing\n"]);
     files.scan().unwrap();
     assert_eq!(told(files.take_events()).0, ["-ServiceExport shop/web"]);
@@ -550,7 +550,7 @@ fn a_mistake_is_told_by_its_line_of_the_file() {
     assert!(reason.contains("line 7"), "{reason}");
 }
 
-/// What a file of these bytes is about, and what is wrong with it.
+/// The changes and problems from a file with these bytes.
 fn read_as(name: &str, bytes: &[u8]) -> (Vec<Change>, Vec<Problem>) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(name), bytes).unwrap();
@@ -567,7 +567,7 @@ fn read_as(name: &str, bytes: &[u8]) -> (Vec<Change>, Vec<Problem>) {
     (changes, problems)
 }
 
-/// As `kubectl get -o yaml` prints several objects.
+/// Formats objects as a List, as `kubectl get -o yaml` prints them.
 fn yaml_list(head: &str, items: &[&str]) -> String {
     let item = |item: &&str| format!("- {}\n", item.trim_end().replace('\n', "\n  "));
     format!(
@@ -650,7 +650,7 @@ fn whatever_kubectl_reads_is_the_same_here() {
     }
 }
 
-/// Read as YAML, the comment would be a part of the next key, and the Service one of the namespace `default`.
+/// A YAML parser would merge the comment into the next key, and put the Service in the namespace `default`.
 #[test]
 fn json_with_comments_is_refused_and_not_misread() {
     let text = "{\n\"apiVersion\": \"v1\", \"kind\": \"Service\",\n\"metadata\": {\"name\": \"web\", // a shop\n\
@@ -686,13 +686,13 @@ fn a_template_that_nobody_rendered_is_told_however_its_document_is_written() {
         let expected = format!("line {line} has a placeholder of a template");
         assert!(problem.reason.starts_with(&expected), "{problem:?}");
     }
-    // Nothing else is read of a Pod's containers.
+    // The agent reads nothing else of a Pod's containers.
     let pod = POD.replace("containers: []", "containers:\n  - image: {{ .Values.image }}");
     let (changes, problems) = read_as("a.yaml", pod.as_bytes());
     assert!(changes.is_empty() && problems[0].reason.contains("a placeholder of a template"), "{problems:?}");
     let quoted = POD.replace("containers: []", "containers:\n  - image: \"{{ .Values.image }}\"");
     assert_eq!(read_as("a.yaml", quoted.as_bytes()).0.len(), 1);
-    // In quotes it is a text like any other.
+    // A quoted placeholder is an ordinary string.
     let text = format!("{head}spec: {{type: \"{{{{ x }}}}\", ports: [{{port: lots}}]}}\n");
     let (_, problems) = read_as("a.yaml", text.as_bytes());
     assert!(
@@ -720,7 +720,7 @@ fn damage_in_a_json_file_is_told_as_a_parser_of_json_does() {
     }
 }
 
-/// Whoever concatenates files of several people gets several encodings.
+/// Concatenated files from several authors may mix encodings.
 #[test]
 fn a_document_that_is_no_text_takes_no_other_with_it() {
     let service = |name: &str| SERVICE.replace("name: web", &format!("name: {name}"));
@@ -784,7 +784,7 @@ fn a_large_file_is_read() {
 fn there_is_room_for_all_that_a_cluster_may_export_in_many_files_or_few() {
     let limits = sealane_core::state::Limits::default();
     let (services, namespaces) = (limits.services as usize, limits.namespaces as usize);
-    // Each has its Service, its EndpointSlice, its Pod and its ServiceExport.
+    // Each service needs four files: its Service, EndpointSlice, Pod and ServiceExport.
     assert!(MAX_FILES >= 4 * services + namespaces);
     assert!(MAX_FOLDERS >= services + namespaces);
     assert!(MAX_DOCUMENTS >= 4 * services + namespaces);
@@ -809,7 +809,7 @@ fn a_pipe_holds_nobody_up() {
 #[test]
 fn a_mistake_in_a_list_is_told_by_its_place_and_spoils_no_other_item() {
     let broken = SERVICE.replace("port: 80", "port: lots");
-    // A command is no anchor, for which the whole List would be one text.
+    // A shell `&&` is not an anchor, which would keep the List from being split.
     let pod = POD.replace("containers: []", "containers: [{command: [sh, -c, a && b]}]");
     let text = yaml_list("apiVersion: v1\nkind: List\n", &[EXPORT, &broken, &pod]);
     let (changes, problems) = read_as("a.yaml", text.as_bytes());
@@ -827,7 +827,7 @@ fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
         serde_json::to_string_pretty(&value).unwrap() + "\n"
     };
     let other = "apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  name: x\nspec: [unclosed\n";
-    // What was in the file and is not any more stays only where it may be meant.
+    // An object that left the file is retained only if the damaged document may describe it.
     let table = [
         (SERVICE.replace("  ports:", "\tports:"), vec!["-Pod shop/web-0"]),
         (SERVICE.replace("    port: 80", "   port: 80"), vec!["-Pod shop/web-0"]),
@@ -838,11 +838,11 @@ fn a_damaged_document_keeps_its_own_object_alone_where_it_says_which_that_is() {
         ),
         (json(SERVICE).replace("\"port\": 80,", "\"port\": 80"), vec!["-Pod shop/web-0"]),
         (other.to_owned(), vec!["-Pod shop/web-0", "-Service shop/web"]),
-        // No Service can be called so.
+        // No Service can have this name.
         (SERVICE.replace("name: web", "name: web.v2"), vec!["-Pod shop/web-0", "-Service shop/web"]),
-        // It may be any object of its name.
+        // It may be any object with this name.
         (SERVICE.replace("kind: Service", "kind: Servcie"), vec!["-Pod shop/web-0"]),
-        // Which one it is can not be told.
+        // The object cannot be identified.
         (SERVICE.replace("{name: web, namespace: shop}", "\n  name: web\n  namespace shop"), vec![]),
         (SERVICE.replace("name: web", "name: [web"), vec![]),
         (SERVICE.replace("kind: Service", "kind Service"), vec![]),
@@ -950,7 +950,7 @@ async fn folders_and_links_that_come_are_followed() {
     next("-ServiceExport shop/web").await;
 }
 
-/// The policy is there all the same: without it everybody could call.
+/// The policy must still exist: without it every caller would be allowed.
 #[test]
 fn a_policy_with_a_slip_is_read_and_admits_nobody() {
     let text = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: all, namespace: shop}\nspec:\n  \

@@ -1,4 +1,4 @@
-//! Notifications of the operating system, reduced to the paths worth reading.
+//! File system notifications (inotify), reduced to the paths that need reading.
 
 use super::scan::manifest_name;
 use notify::event::{AccessKind, AccessMode, CreateKind, ModifyKind, RemoveKind, RenameMode};
@@ -12,42 +12,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
-/// How many notifications may wait; when they are more, everything is read again instead.
+/// On overflow, everything is rescanned instead.
 const NOTICES: usize = 1_024;
 
-/// Why a watch ended.
 pub(super) const LOST: &str = "the directory was removed, renamed or replaced";
 
-/// What happened in the directory.
+/// A change in the watched directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Noticed {
-    /// Something happened to these files.
+    /// These files changed.
     Paths {
-        /// They were finished, or renamed to here.
+        /// Closed after writing, or renamed into place.
         whole: BTreeSet<PathBuf>,
-        /// They were deleted or renamed away. Whoever did may be writing them anew.
+        /// Deleted or renamed away, perhaps to be rewritten.
         left: BTreeSet<PathBuf>,
     },
-    /// Anything may have changed.
+    /// Any file may have changed, so the whole directory must be read.
     Everything,
-    /// The directory itself is gone.
+    /// The watched directory itself is gone.
     Lost(String),
 }
 
-/// A watch on one directory, until it is dropped.
+/// A file system watch on one directory. Dropping it ends the watch.
 pub(super) struct Watch {
-    /// Absolute, as the notifications name it.
+    /// Absolute, like the paths in notifications.
     directory: PathBuf,
-    /// Which directory it was when the watch began.
+    /// The directory's identity when the watch began.
     place: Place,
-    /// The folders in it that are watched too, and which they were; `None` where none are to be.
+    /// The watched subfolders and their identities; `None` if recursion is off.
     folders: Option<BTreeMap<PathBuf, Place>>,
     notices: mpsc::Receiver<Event>,
     overflow: Arc<AtomicBool>,
     watcher: RecommendedWatcher,
 }
 
-/// What tells a directory from another one of its name.
+/// A directory's device and inode numbers.
 type Place = (u64, u64);
 
 fn place(directory: &Path) -> io::Result<Place> {
@@ -58,7 +57,7 @@ fn place(directory: &Path) -> io::Result<Place> {
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// Why a directory can not be watched. The kernel bounds watches, and says of each bound that it is another one.
+/// Describes a watch error. The kernel reports its inotify limits under misleading error codes.
 pub(super) fn why(error: &notify::Error) -> String {
     let is_full = |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error());
     match &error.kind {
@@ -77,7 +76,7 @@ pub(super) fn why(error: &notify::Error) -> String {
 }
 
 impl Watch {
-    /// Watches a directory; the folders in it only as they are given to [`Watch::cover`].
+    /// Watches a directory. Subfolders are added with [`DirectoryWatcher::watch_folders`].
     pub(super) fn begin(directory: &Path, with_subfolders: bool) -> notify::Result<Self> {
         let directory = std::path::absolute(directory)?;
         let place = place(&directory)?;
@@ -92,14 +91,14 @@ impl Watch {
             };
             if !delivered {
                 lost.store(true, Ordering::SeqCst);
-                // A full channel wakes the reader as well; then this one is not needed.
+                // A full channel wakes the reader anyway.
                 let _ = sender.try_send(Event::new(EventKind::Other));
             }
         })?;
         watcher.watch(&directory, RecursiveMode::NonRecursive)?;
         let folders = with_subfolders.then(BTreeMap::new);
         let watch = Watch { directory, place, folders, notices, overflow, watcher };
-        // Else it was exchanged just now, and nobody knows which one is watched.
+        // The directory may have been replaced while the watch was set up.
         if watch.holds() {
             Ok(watch)
         } else {
@@ -107,19 +106,19 @@ impl Watch {
         }
     }
 
-    /// Whether the watched directory is still the one of that name.
+    /// Whether the path still leads to the watched directory.
     pub(super) fn holds(&self) -> bool {
         place(&self.directory).is_ok_and(|place| place == self.place)
     }
 
-    /// Watches these folders in the directory, and no others. Says whether there is one that was not watched before.
+    /// Watches exactly these subfolders. Returns whether any is new.
     pub(super) fn cover(&mut self, wanted: &BTreeSet<PathBuf>) -> bool {
         let Some(folders) = &mut self.folders else { return false };
         let wanted: BTreeMap<PathBuf, Place> =
             wanted.iter().filter_map(|folder| Some((folder.clone(), place(folder).ok()?))).collect();
-        // First, for a folder that was renamed is one watch.
+        // Unwatch first, because a renamed folder keeps the same watch.
         for folder in folders.iter().filter(|(folder, place)| wanted.get(*folder) != Some(place)) {
-            // It ended with its folder, if that is gone.
+            // The watch may have ended with its folder.
             let _ = self.watcher.unwatch(folder.0);
         }
         let (mut news, mut unwatched) = (false, None);
@@ -130,7 +129,7 @@ impl Watch {
                 unwatched.get_or_insert_with(first).2 += 1;
             }
         }
-        // Once for all: most likely there are more than the kernel allows.
+        // Log once for all folders: the cause is most likely the kernel's limit.
         if let Some((first, error, folders)) = unwatched {
             tracing::warn!(
                 folder = %first.display(), folders, error = why(&error),
@@ -141,8 +140,7 @@ impl Watch {
         news
     }
 
-    /// What happened since; waits until something did. Takes all that is there, so that one write of many files is
-    /// one change.
+    /// Waits for the next change. Drains all queued events, so that writing many files is one change.
     pub(super) async fn next(&mut self) -> Noticed {
         let Some(mut event) = self.notices.recv().await else {
             return Noticed::Lost("the watch on the directory ended".to_owned());
@@ -153,7 +151,7 @@ impl Watch {
             if self.is_end(&event) {
                 return Noticed::Lost(LOST.to_owned());
             }
-            // A volume of Kubernetes swaps the link `..data`: every file behind it changes at once.
+            // A Kubernetes volume swaps the link `..data`, which changes all files at once.
             everything |= event.paths.iter().any(|p| name(p).starts_with(".."));
             // Only a listing reports a name that is not UTF-8.
             everything |=
@@ -161,7 +159,7 @@ impl Watch {
             everything |= self.folders.as_ref().is_some_and(|folders| touches_folder(&event, folders));
             let (now, before) =
                 if has_left(&event) { (&mut left, &mut whole) } else { (&mut whole, &mut left) };
-            // Both sides of a renaming have been told of one by one.
+            // Skip the combined rename event; both sides were reported separately.
             for path in event.paths.into_iter().filter(|_| event.kind != RENAMED) {
                 before.remove(&path);
                 now.insert(path);
@@ -182,7 +180,7 @@ impl Watch {
     }
 }
 
-/// What tells of both sides of a renaming.
+/// The event that reports both sides of a rename.
 const RENAMED: EventKind = EventKind::Modify(ModifyKind::Name(RenameMode::Both));
 
 /// Whether files were deleted or renamed away.
@@ -194,7 +192,7 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().map(|n| n.to_string_lossy()).unwrap_or_default()
 }
 
-/// Whether a folder came or went. Of what is renamed only the name tells.
+/// Whether a folder was created or removed. For a rename, only the name gives a hint.
 fn is_of_folder(event: &Event) -> bool {
     let may_be = |path: &PathBuf| manifest_name(Path::new(&*name(path))).is_none();
     match event.kind {
@@ -204,17 +202,17 @@ fn is_of_folder(event: &Event) -> bool {
     }
 }
 
-/// Whether a folder that is watched went, or another one came: a file that is renamed is no reason to read others.
+/// Whether a watched folder disappeared or a new one appeared. A renamed file does not trigger a rescan.
 fn touches_folder(event: &Event, folders: &BTreeMap<PathBuf, Place>) -> bool {
     is_of_folder(event) && event.paths.iter().any(|path| folders.contains_key(path) || path.is_dir())
 }
 
-/// Whether a file came whole, as links do: no close tells of them.
+/// Whether a file is a symlink or hard link. These appear complete, without a close event.
 fn is_whole(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1)
 }
 
-/// Writes that go on are not worth a look: the close that ends them is.
+/// Whether an event needs handling. Writes in progress do not; the final close does.
 fn worth(event: &Event) -> bool {
     event.need_rescan()
         || (event.kind == EventKind::Create(CreateKind::File)

@@ -1,4 +1,4 @@
-//! One text as a typed value, within bounds. What is wrong with it is told to whoever wrote the file.
+//! Parses YAML into a typed value within resource limits, with error messages for manifest authors.
 
 use super::field::field_at;
 use sealane_agent_model::index::{FieldError, other_type, wanted};
@@ -7,12 +7,12 @@ use serde_saphyr::localizer::Localizer;
 use serde_saphyr::{Error, Location, MessageFormatter, UserMessageFormatter};
 use std::borrow::Cow;
 
-/// A document as a value; an error names the field by where the parser stood.
+/// Parses a document. An error names the field at the parser's position.
 pub(super) fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, FieldError> {
     parse(text, options())
 }
 
-/// A document whose types are not known yet: `no` and `y` are texts then, as which they are written, and no booleans.
+/// Parses a document without a known type. `no` and `y` stay strings instead of becoming booleans.
 pub(super) fn untyped<T: DeserializeOwned>(text: &str) -> Result<T, FieldError> {
     let mut options = options();
     options.strict_booleans = true;
@@ -28,7 +28,7 @@ fn parse<T: DeserializeOwned>(text: &str, options: serde_saphyr::Options) -> Res
     })
 }
 
-/// Bounds that no honest document meets: aliases may not blow it up.
+/// Resource limits that no legitimate document reaches. They stop alias expansion attacks.
 fn options() -> serde_saphyr::Options {
     let budget = serde_saphyr::budget! {
         max_reader_input_bytes: Some(2 * 1024 * 1024),
@@ -44,7 +44,7 @@ fn options() -> serde_saphyr::Options {
     serde_saphyr::options! { budget: budget, with_snippet: false }
 }
 
-/// The parser's errors, which are written for programmers, as what must stand in the file.
+/// Rewrites the parser's programmer-oriented errors to say what the file must contain.
 struct Words;
 
 impl MessageFormatter for Words {

@@ -8,7 +8,7 @@ use sealane_core::view::ViewItem;
 
 type Told = watch::Receiver<Option<Arc<Common>>>;
 
-/// A view that imports these services, each from one cluster.
+/// Builds a view that imports the given services, each from one cluster.
 fn imports(index: u64, services: &[(&str, &str)]) -> Arc<Held> {
     let item = |(service, cluster): &(&str, &str)| {
         ViewItem::Import(import(service, vec![direct(cluster, Tier::Remote)]))
@@ -16,7 +16,7 @@ fn imports(index: u64, services: &[(&str, &str)]) -> Arc<Held> {
     Arc::new(held(index, services.iter().map(item).collect()))
 }
 
-/// Waits until proxies have a service from a cluster, with or without an address.
+/// Waits until the proxy configuration has `service` from `cluster`, with or without an address.
 async fn until(told: &mut Told, service: &str, cluster: &str, addressed: bool) {
     let key: ServiceKey = name(service);
     let has = |common: &Option<Arc<Common>>| {
@@ -30,7 +30,7 @@ async fn until(told: &mut Told, service: &str, cluster: &str, addressed: bool) {
     assert!(matches!(waited, Ok(Ok(_))), "{service} of {cluster}");
 }
 
-/// All that proxies run by, but for the view.
+/// All inputs of the proxy configuration except the view.
 struct Known {
     roots: watch::Sender<Published>,
     catalog: watch::Sender<Option<Arc<Catalog>>>,
@@ -100,7 +100,7 @@ async fn while_the_disk_is_full_changes_reach_proxies_and_new_imports_are_told_t
     tokio::spawn(make_common(known.inputs(&view), addressing, common, CancellationToken::new()));
     until(&mut told, "shop/web", "west", true).await;
 
-    // As on a full disk, no file can be made.
+    // Simulate a full disk: no file can be created.
     std::fs::remove_dir_all(&place).unwrap();
     view.send_replace(imports(2, &[("shop/web", "north"), ("shop/new", "west")]));
     until(&mut told, "shop/web", "north", true).await;

@@ -1,4 +1,4 @@
-//! A real server on loopback, asked by datagrams and streams.
+//! Tests a real server on loopback over UDP and TCP.
 
 use super::*;
 use crate::dns::tests as dns;
@@ -7,7 +7,6 @@ use hickory_proto::rr::{Name, RecordType};
 use sealane_core::model::service::{Protocol, ServiceType};
 use tokio::task::JoinHandle;
 
-/// Longer than anything here takes.
 const SOON: Duration = Duration::from_secs(20);
 
 struct Running {
@@ -39,7 +38,7 @@ impl Running {
     }
 }
 
-/// A headless service of so many endpoints.
+/// A zone with one headless service of `count` endpoints.
 fn pets(count: u8) -> Arc<Zone> {
     let candidates = (0..count).map(|n| dns::direct("west", None, &format!("10.2.0.{n}"))).collect();
     let ports = vec![dns::port("tcp", Protocol::Tcp, 42)];
@@ -94,7 +93,7 @@ async fn datagrams_and_streams_are_answered_from_the_zone_of_now() {
     assert_eq!((short.metadata.id, result, truncated), (2, ResponseCode::NoError, true));
     assert!(answers < 200);
     let mut stream = running.stream().await;
-    // Two at once, and one in pieces.
+    // Two pipelined requests, and one split across writes.
     stream.write_all(&[framed(&query(3)), framed(&query(4))].concat()).await.unwrap();
     for id in [3, 4] {
         let whole = next(&mut stream).await;
@@ -165,14 +164,14 @@ async fn one_address_has_so_many_connections_and_no_more() {
     let mut late = running.stream().await;
     assert!(is_closed(&mut late).await);
     assert_eq!(running.metrics.refused.get(), 1);
-    // Another address has its own.
+    // Another source address has its own limit.
     let other = tokio::net::TcpSocket::new_v4().unwrap();
     other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = other.connect(running.address).await.unwrap();
     other.write_all(&framed(&query(7))).await.unwrap();
     assert_eq!(next(&mut other).await.metadata.id, 7);
     drop(streams.pop());
-    // The server sees the end when it reads next.
+    // The server notices the close on its next read.
     let again = async {
         loop {
             let mut stream = running.stream().await;
@@ -206,7 +205,7 @@ async fn who_is_silent_is_not_waited_for() {
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, _) = listener.accept().await.unwrap();
     let server = Server { zone: watch::Sender::new(None).subscribe(), metrics: Arc::default() };
-    // Half a request, and no more.
+    // The client sends half a request and then stalls.
     client.write_all(&framed(&query(1))[..9]).await.unwrap();
     let (began, idle) = (tokio::time::Instant::now(), Duration::from_millis(60));
     let stop = CancellationToken::new();

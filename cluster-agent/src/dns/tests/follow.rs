@@ -1,16 +1,16 @@
-//! A zone that follows change is the zone that would be made anew.
+//! An incrementally updated zone equals one built from scratch.
 
 use super::*;
 use proptest::prelude::*;
 
-/// What happens to the sources.
+/// A change to the zone's inputs.
 #[derive(Debug, Clone)]
 enum Step {
-    /// An import is now so, or gone.
+    /// Sets or deletes an import.
     Import(u8, Option<(bool, u8)>),
-    /// A namespace comes or goes.
+    /// A namespace is created or deleted.
     Namespace(u8),
-    /// An import has other addresses, or none.
+    /// An import's address changes or is removed.
     Address(u8, Option<u8>),
 }
 
@@ -93,7 +93,7 @@ proptest! {
     }
 }
 
-/// Names are known when what they are made of is, and follow it.
+/// The zone appears once its inputs are loaded, and then tracks them.
 #[tokio::test]
 async fn the_loop_waits_for_what_it_needs_and_follows_it() {
     let (sender, common) = watch::channel(None);

@@ -1,4 +1,4 @@
-//! Packets in, packets out.
+//! Packet-level tests.
 
 use super::*;
 use crate::dns::check::check;
@@ -74,7 +74,7 @@ fn what_can_not_be_answered_is_told_why() {
     let mut version = edns(4_096);
     version.set_version(1);
     newer.set_edns(version);
-    // BADVERS and BADSIG are one number.
+    // BADVERS and BADSIG share one response code.
     assert_eq!(code(&newer), (ResponseCode::from(1, 0), 0));
 }
 
@@ -166,7 +166,7 @@ fn more_than_a_message_holds_is_a_part_of_it() {
     assert!(!answer.metadata.truncation, "there is nothing larger to ask by");
 }
 
-/// Packets that are nearly right: a good one with some bytes changed, cut or added.
+/// A valid packet with some bytes changed, removed or added.
 fn nearly() -> impl Strategy<Value = Vec<u8>> {
     let names = prop_oneof![
         Just("cart.shop.svc.clusterset.local."),

@@ -1,8 +1,8 @@
-//! Says which calls of pods without a proxy the gateways refuse: in the log, and on Kubernetes by Events of the agent's pod. The
-//! callers see only that their connections end.
+//! Reports calls from pods without a proxy that gateways refuse: in the log, and on Kubernetes as Events on the agent's pod.
+//! The callers themselves see only a closed connection.
 //!
-//! Law: each replica of the agent speaks of the gateways that are connected to it, whoever holds the Lease. So everything is said
-//! by one of them.
+//! Invariant: each agent replica reports on the gateways connected to it, whether or not it is the leader. So every refusal
+//! is reported by one replica.
 
 use sealane_agent_k8s::Bell;
 use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
@@ -15,17 +15,17 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How often the same is said, and how old it may be. An API server keeps Events for an hour.
+/// How often a refusal is reported again, and its maximum age. An API server keeps Events for an hour.
 const AGAIN_MS: u64 = 3_600_000;
-/// The most that is said in that time: whoever calls from many addresses must not fill the cluster with Events.
+/// Keeps a caller with many addresses from flooding the cluster with Events.
 const MOST: usize = 64;
-/// How long after a look the next one is taken: proxies report all the time.
+/// Throttles the checks, because proxies report constantly.
 const REST: Duration = Duration::from_secs(1);
 
-/// What was said, and when.
+/// When each refusal was last reported.
 type Told = BTreeMap<Refused, Millis>;
 
-/// A caller that was refused at an import.
+/// A call to an import that a gateway refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Refused {
     service: String,
@@ -33,7 +33,7 @@ struct Refused {
     reason: String,
 }
 
-/// Says it until stopped.
+/// Reports refused calls until stopped.
 pub async fn keep_telling_refused(
     mut proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     bell: Option<Bell>,
@@ -63,7 +63,7 @@ pub async fn keep_telling_refused(
     }
 }
 
-/// What is to be said now. It counts as said.
+/// Returns the refusals to report now, and marks them as reported.
 fn due<'a>(judged: impl Iterator<Item = &'a Judged>, told: &mut Told, now: Millis) -> Vec<Refused> {
     told.retain(|_, at| now.since(*at) < AGAIN_MS);
     let mut due = Vec::new();

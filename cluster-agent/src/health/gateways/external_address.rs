@@ -1,6 +1,6 @@
-//! Where other clusters reach this cluster's gateways, if nobody told the agent: their Service says it.
+//! Discovers the gateways' external addresses from their Service, unless they are configured.
 //!
-//! What decides is [`addresses`]. Its annotation counts first, then its load balancer, then the nodes that gateways are on.
+//! [`addresses`] decides: first the annotation, then the load balancer, then the gateways' nodes.
 
 use crate::args::parse_gateway;
 use futures::StreamExt;
@@ -21,26 +21,26 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The port of the Service that other clusters dial; the first one where none is called so.
+/// The name of the Service port that other clusters dial. The first port is the fallback.
 const PORT: &str = "gateway";
-/// The most addresses that are told: the store takes no more gateways of one cluster.
+/// The servers' limit on gateways per cluster.
 const MOST: usize = 64;
-/// The waits between tries to read the Service.
+/// The initial and maximum backoff for watching the Service.
 const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
-/// Addresses of gateways; `None` until they are known.
+/// The gateways' external addresses; `None` until they are known.
 pub type Outside = Option<Vec<GatewayAddress>>;
 
-/// What is needed to find them out.
+/// The input and output channels of address discovery.
 #[derive(Debug)]
 pub struct Outlook {
-    /// The addresses of the nodes that ready gateways are on; `None` until the cluster was read.
+    /// The addresses of the nodes that run ready gateways; `None` until the initial sync.
     pub nodes: watch::Receiver<Option<BTreeSet<IpAddr>>>,
-    /// Where the addresses of the gateways are told.
+    /// Publishes the gateways' external addresses.
     pub told: watch::Sender<Outside>,
 }
 
-/// Follows the Service for as long as the agent runs. What is known of it counts while it cannot be read.
+/// Watches the gateways' Service until stopped. Its last known state applies while it cannot be read.
 pub async fn follow_outside(client: Client, key: ServiceKey, mut outlook: Outlook, stop: CancellationToken) {
     let api: Api<Service> = Api::namespaced(client, key.namespace.as_str());
     let seconds = u32::try_from(WATCH.as_secs()).unwrap_or(u32::MAX);
@@ -93,7 +93,7 @@ fn tell(told: &watch::Sender<Outside>, service: Option<&Service>, nodes: &BTreeS
     }
 }
 
-/// Where a Service is reached from outside its cluster.
+/// The addresses at which a Service is reached from outside its cluster.
 fn addresses(service: &Service, nodes: &BTreeSet<IpAddr>, flaws: &mut Vec<String>) -> Vec<GatewayAddress> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let ports = spec.ports.as_deref().unwrap_or_default();
@@ -133,7 +133,7 @@ fn addresses(service: &Service, nodes: &BTreeSet<IpAddr>, flaws: &mut Vec<String
     found
 }
 
-/// An address as `HOST:PORT`, or as `HOST` where the port is this one.
+/// Parses `HOST:PORT`, or `HOST` with `port` as the default.
 fn at(text: &str, port: i32) -> Result<GatewayAddress, String> {
     let is_host = !text.contains(':') || without_brackets(text).parse::<IpAddr>().is_ok();
     if is_host { parse_gateway(&format!("{text}:{port}")) } else { parse_gateway(text) }

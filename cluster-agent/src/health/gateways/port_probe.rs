@@ -1,7 +1,7 @@
-//! Finds out at which doors this cluster's gateways listen: it connects, and whoever accepts listens.
+//! Probes with TCP connections which gateway ports this cluster's gateways listen on.
 //!
-//! Law: each connection is reset at once, without a byte. By that a gateway tells it from a call, also while it does not know the
-//! address of an agent that has just started.
+//! Invariant: each probe is reset immediately, without sending a byte. That is how a gateway distinguishes it from a call,
+//! even before it knows a new agent's address.
 
 use super::probe_schedule::{Asking, Question};
 use super::system_pods::Ready;
@@ -16,25 +16,25 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a gateway may take to accept. It is in the same cluster.
+/// Short, because the gateway is in the same cluster.
 const ANSWER: Duration = Duration::from_secs(1);
-/// How many connections may be open at once: enough for a thousand doors in a moment, and few for a gateway that has work to do.
+/// Enough to probe a thousand ports quickly without burdening a busy gateway.
 const AT_ONCE: usize = 32;
 
-/// What is needed to ask gateways.
+/// The inputs and output of the gateway port prober.
 #[derive(Debug)]
 pub struct Doorbell {
     /// The gateways that are ready.
     pub ready: watch::Receiver<Ready>,
-    /// The doors.
+    /// The gateway ports to probe.
     pub doors: watch::Receiver<Arc<Doors>>,
-    /// Who holds the Lease asks.
+    /// Only the leader probes.
     pub leadership: Leadership,
-    /// Where it is told who listens.
+    /// Publishes the open ports of each gateway.
     pub listening: watch::Sender<Arc<Listening>>,
 }
 
-/// Asks the gateways for as long as the agent runs.
+/// Probes the gateways until stopped.
 pub async fn keep_ringing(mut bell: Doorbell, stop: CancellationToken) {
     let (mut asking, mut open) = (Asking::default(), FuturesUnordered::new());
     let mut follow = true;
@@ -68,7 +68,7 @@ pub async fn keep_ringing(mut bell: Doorbell, stop: CancellationToken) {
 async fn ask(question: Question) -> (Question, bool) {
     let connected = timeout(ANSWER, TcpStream::connect((question.gateway, question.door))).await;
     let Ok(Ok(stream)) = connected else { return (question, false) };
-    // Where that fails the gateway may report a caller that it refused, and that is all.
+    // If this fails, the gateway at worst reports a denied caller.
     let _ = stream.set_zero_linger();
     (question, true)
 }

@@ -1,7 +1,7 @@
-//! Which gateway is to be asked now whether it listens at a door. Pure.
+//! Schedules the probes of gateway ports. Pure.
 //!
-//! Law: a gateway is asked at each door until it listens there, and then seldom: as long as its pod stays, it is believed. It is
-//! shown to others once it was asked at every door, so that whoever begins to ask takes no gateway away that has long been there.
+//! Invariant: a port is probed with backoff until it is open, then rarely while the pod stays the same. A gateway is
+//! published only after all its ports were probed once, so a new leader does not remove a working gateway.
 
 use super::system_pods::Ready;
 use sealane_agent_model::gateway_ports::Listening;
@@ -10,32 +10,33 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long it is believed that a gateway listens. One with a thousand doors is then asked 34 times a second.
+/// How often an open port is probed again. A gateway with a thousand ports gets 34 probes a second.
 const BELIEVED: Duration = Duration::from_secs(30);
-/// How soon a gateway is asked again that does not listen at a door: it is told of a door while others are, and needs a moment.
+/// The first retry delay for a closed port. A gateway learns of a new port at the same time as the prober, and needs a
+/// moment to open it.
 const FIRST: Duration = Duration::from_millis(100);
-/// The longest such wait: after it a door serves that a gateway could not open at first.
+/// The longest retry delay. It bounds how long a port that opened late stays unused.
 const LAST: Duration = Duration::from_secs(2);
 
-/// Whether a gateway listens at a door.
+/// A probe of one port of one gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Question {
     /// The gateway's address.
     pub(super) gateway: IpAddr,
-    /// The door.
+    /// The gateway port.
     pub(super) door: u16,
-    /// Which of the pods that had the address one after the other.
+    /// Distinguishes successive pods with the same address.
     number: u64,
 }
 
-/// What is known of a question.
+/// The state of one probe.
 #[derive(Debug, Clone, Copy)]
 struct Known {
-    /// The last answer.
+    /// The last result.
     listens: Option<bool>,
-    /// How long it rests after the next refusal.
+    /// The delay after the next failure.
     pause: Duration,
-    /// When it is asked again; `None` while it is under way.
+    /// When to probe again; `None` while a probe is in flight.
     due: Option<Instant>,
 }
 
@@ -43,24 +44,24 @@ struct Known {
 struct Gateway {
     pod: Option<String>,
     number: u64,
-    /// Whether it was asked at every door once.
+    /// Whether every port was probed at least once.
     is_met: bool,
 }
 
-/// What was asked, and what is to be.
+/// The probe results and the queue of due probes.
 #[derive(Debug, Default)]
 pub(super) struct Asking {
     gateways: BTreeMap<IpAddr, Gateway>,
     doors: BTreeSet<u16>,
     known: BTreeMap<Question, Known>,
     due: BTreeSet<(Instant, Question)>,
-    /// How many pods there were.
+    /// The counter for pod incarnations.
     pods: u64,
     has_news: bool,
 }
 
 impl Asking {
-    /// Takes in which gateways are ready, and which doors there are.
+    /// Sets the ready gateways and the ports to probe.
     pub(super) fn follow(&mut self, now: Instant, ready: &Ready, doors: &BTreeSet<u16>) {
         let former = std::mem::take(&mut self.gateways);
         let former_doors = std::mem::replace(&mut self.doors, doors.clone());
@@ -99,7 +100,7 @@ impl Asking {
         }
     }
 
-    /// What to ask now, at most so many; each is then under way until it is answered.
+    /// Takes up to `limit` due probes and marks them in flight.
     pub(super) fn next(&mut self, now: Instant, most: usize) -> Vec<Question> {
         let due: Vec<(Instant, Question)> =
             self.due.iter().take_while(|(at, _)| *at <= now).take(most).copied().collect();
@@ -112,13 +113,13 @@ impl Asking {
         due.into_iter().map(|(_, question)| question).collect()
     }
 
-    /// When there is something to ask again.
+    /// When the next probe is due.
     #[must_use]
     pub(super) fn due(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Takes in an answer. That of a pod or to a door that is gone counts for nothing.
+    /// Records a result. Ignores results for a removed pod or port.
     pub(super) fn answer(&mut self, now: Instant, question: Question, listens: bool) {
         let Some(known) = self.known.get_mut(&question).filter(|known| known.due.is_none()) else { return };
         self.has_news |= known.listens != Some(listens);
@@ -129,7 +130,7 @@ impl Asking {
         self.due.insert((now + wait, question));
     }
 
-    /// Who listens where, when that may be another answer than the last one.
+    /// The open ports of each gateway, if they may have changed since the last call.
     pub(super) fn news(&mut self) -> Option<Listening> {
         if !std::mem::take(&mut self.has_news) {
             return None;
@@ -152,7 +153,7 @@ impl Asking {
 mod tests {
     use super::*;
 
-    /// Gateways and what they were asked, on a clock that is set by hand.
+    /// A probe schedule on a manual clock.
     struct World {
         begun: Instant,
         asking: Asking,
@@ -181,7 +182,7 @@ mod tests {
             self.asking.next(now, 32)
         }
 
-        /// Asks what is due, and says at which doors that was.
+        /// Runs the due probes and returns their ports.
         fn ask(&mut self, ms: u64, listens: impl Fn(u16) -> bool) -> Vec<u16> {
             let (now, questions) = (self.at(ms), self.next(ms));
             questions.iter().for_each(|asked| self.asking.answer(now, *asked, listens(asked.door)));
@@ -233,7 +234,7 @@ mod tests {
         world.follow(1, &[ONE], &[20_000]);
         assert_eq!(world.news(), Some(vec![at("10.0.0.1", &[20_000])]));
 
-        // It is replaced while it is asked: its answer is not the other's.
+        // The pod is replaced during a probe: the result must not apply to the new pod.
         let late = world.next(30_000);
         world.follow(30_000, &[("10.0.0.1", "c")], &[20_000]);
         assert_eq!((late.len(), world.news()), (1, Some(vec![])));

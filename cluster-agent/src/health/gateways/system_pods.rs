@@ -1,4 +1,4 @@
-//! Sealane's own pods in a Kubernetes cluster, by the names that the chart gives them, and what others must know of its pods.
+//! Sealane's own workloads in a Kubernetes cluster, under the chart's names, and the pod information derived from the index.
 
 use sealane_agent_model::index::{Index, Workload};
 use sealane_agent_model::proxy_config::Origins;
@@ -8,44 +8,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use tokio::sync::watch;
 
-/// The Service of the gateways, and their ServiceAccount.
+/// The name of the gateways' Service and ServiceAccount.
 const GATEWAY: &str = "sealane-gateway";
-/// The label by which the pod of a gateway says for how many seconds open connections go on after it was told to stop.
+/// The pod label with a gateway's drain period in seconds.
 const DRAIN: &str = "sealane.dev/drain-seconds";
-/// The ServiceAccount of the agents.
+/// The name of the agents' ServiceAccount.
 const AGENT: &str = "sealane-agent";
 
-/// Who is Sealane's own in a cluster.
+/// Sealane's own Service and ServiceAccounts in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Home {
     /// The Service of the gateways.
     pub service: ServiceKey,
-    /// As whom the gateways run.
+    /// The gateways' workload identity.
     pub gateway: Workload,
-    /// As whom the agents run.
+    /// The agents' workload identity.
     pub agent: Workload,
 }
 
-/// The ready gateways of this cluster by their addresses, with the UID of the pod that has it.
+/// The ready gateways of this cluster by address, each with its pod UID.
 pub type Ready = BTreeMap<IpAddr, Option<String>>;
 
-/// Tells what is to be known of the cluster's pods.
+/// Publishes information about the cluster's pods to other components.
 #[derive(Debug, Clone, Default)]
 pub struct Lookout {
-    /// `None` where the cluster is no Kubernetes cluster.
+    /// `None` outside Kubernetes.
     pub home: Option<Home>,
-    /// Which workload calls from which address.
+    /// Publishes the map from source addresses to workloads.
     pub origins: watch::Sender<Origins>,
     /// The gateways that are ready.
     pub ready: watch::Sender<Ready>,
-    /// For how many seconds connections go on through any gateway that stops; `None` while one does not say.
+    /// The gateways' drain period in seconds; `None` while any gateway does not state one.
     pub drain: watch::Sender<Option<u32>>,
-    /// The addresses of the nodes that they are on; `None` until the cluster was read.
+    /// The addresses of the gateways' nodes; `None` until the initial sync.
     pub nodes: watch::Sender<Option<BTreeSet<IpAddr>>>,
 }
 
 impl Home {
-    /// In the namespace of the agent.
+    /// The workloads in the agent's namespace.
     #[must_use]
     pub fn of(namespace: &Namespace) -> Self {
         let workload = |account: &str| Workload {
@@ -57,7 +57,7 @@ impl Home {
         Home { service, gateway: workload(GATEWAY), agent: workload(AGENT) }
     }
 
-    /// The gateways that take connections, by the endpoints of their Service, and the addresses of their nodes.
+    /// The ready endpoints of the gateways' Service, and the addresses of their nodes.
     fn ready(&self, index: &Index) -> (Ready, BTreeSet<IpAddr>) {
         let (mut ready, mut nodes) = (Ready::new(), BTreeSet::new());
         for endpoint in index.slices_of(&self.service).flat_map(|(_, slice)| &slice.endpoints) {
@@ -75,7 +75,7 @@ impl Home {
         (ready, nodes)
     }
 
-    /// The least that all gateways say, also those that are not ready yet or not ready any more.
+    /// The shortest drain period of all gateways, including unready ones.
     fn drain(&self, index: &Index) -> Option<u32> {
         let endpoints = index.slices_of(&self.service).flat_map(|(_, slice)| &slice.endpoints);
         let drains = endpoints.map(|endpoint| {
@@ -87,7 +87,7 @@ impl Home {
 }
 
 impl Lookout {
-    /// Tells how the index is; `watched` says whether the agent sees which pods there are.
+    /// Publishes the current state of the index. `watched` says whether the pod watch is working.
     pub fn tell(&self, index: &Index, watched: bool) {
         let agent = self.home.as_ref().map(|home| home.agent.clone());
         watch_ext::tell(&self.origins, Origins { watched, owners: index.owners.clone(), agent });
@@ -95,8 +95,8 @@ impl Lookout {
         watch_ext::tell(&self.ready, ready);
         watch_ext::tell(&self.drain, self.home.as_ref().and_then(|home| home.drain(index)));
         self.nodes.send_if_modified(|told| {
-            // Gateways that all restart come back, and mostly where they were: others are told that none lives, and not that there
-            // are none.
+            // Keep the last nodes while no gateway is ready. Restarting gateways mostly return to the same nodes, and peers
+            // should see them as down, not as absent.
             let news = told.as_ref().is_none_or(|told| !nodes.is_empty() && *told != nodes);
             if news {
                 *told = Some(nodes);

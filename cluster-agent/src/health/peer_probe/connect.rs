@@ -1,7 +1,7 @@
-//! One round of questions to a cluster's endpoints: connections that are ended at once.
+//! Runs one round of TCP probes against a cluster's endpoints.
 //!
-//! The agent ends its side (RFC 9293, section 3.6: a half-closed connection) and waits until the other side says or ends
-//! something. A kernel takes connections for programs that hang, but only one that runs ends one.
+//! The agent half-closes each connection (RFC 9293, section 3.6) and waits for data or a close. The kernel accepts
+//! connections even for a hung process, but only a running process closes one.
 
 use super::state::{Answer, Manner, Question};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -13,15 +13,15 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// How long an endpoint may take to take a connection and to end it: a little less than the time between two rounds.
+/// How long an endpoint may take to accept and close a connection: slightly less than the probe interval.
 const ANSWER: Duration = Duration::from_millis(900);
-/// The same where much hangs on it, and it is asked but once: a packet that is lost is sent again after a second.
+/// The timeout of a decisive probe, which is sent only once. It allows for a TCP retransmission after a second.
 const LOOK: Duration = Duration::from_secs(2);
-/// How many are asked in earnest at once. The others follow only when no program has answered for a while.
+/// How many decisive probes start immediately, and the delay after which the others start if no process has responded.
 const FIRST: usize = 3;
 const HEAD_START: Duration = Duration::from_millis(300);
 
-/// Asks them all; when a program answers one that was asked in earnest, the others are left alone.
+/// Runs all probes. Once a process responds, the remaining decisive probes are cancelled.
 pub(super) async fn round(questions: Vec<Question>, room: &Semaphore) -> Vec<(Question, Answer)> {
     let mut gentle = questions.iter().filter(|question| question.manner == Manner::Gently).count();
     let mut earnest = 0;
@@ -72,10 +72,10 @@ async fn connect(target: SocketAddr) -> Answer {
     }
 }
 
-/// Whether the other side says something, or ends the connection whose end it was told.
+/// Half-closes the connection. Returns whether the peer sends data or closes too.
 async fn ends(mut stream: TcpStream) -> bool {
     let ours = stream.shutdown().await;
-    // Room for a greeting: a connection that is closed with something unread is broken off.
+    // Read a possible greeting: closing with unread data would reset the connection.
     match ours.and(stream.read(&mut [0; 512]).await) {
         Ok(_) => true,
         Err(error) => matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::NotConnected),
@@ -103,7 +103,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         assert!(matches!(answer(address, Manner::Gently).await, Answer::Refusal(_)), "port 0 is nobody's");
-        // The kernel takes the connection for a program that does not.
+        // The kernel accepts the connection although the process does not.
         assert_eq!(answer(address, Manner::InEarnest).await, Answer::Silence);
         let closing = async {
             loop {

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 #[serde(untagged)]
 enum AnsweredFile {
     Known(Memory),
-    /// As written by 0647be0: the addresses that answered.
+    /// The legacy format of version 0647be0: the addresses that responded.
     Addresses(Vec<SocketAddr>),
 }
 
@@ -25,7 +25,7 @@ impl From<AnsweredFile> for Memory {
     }
 }
 
-/// What is known of the clusters that the agent asks itself; `None` before it asked any.
+/// The probe histories of the clusters that the agent probes itself; `None` before the first probe.
 ///
 /// # Errors
 /// When the file is there and can not be read.
@@ -37,7 +37,7 @@ pub(super) fn answered(state: &StateDir) -> Result<Option<Memories>, StateError>
     known.map(Some).map_err(|e| StateError::Damaged { path, reason: e.to_string() })
 }
 
-/// Keeps what is known of them.
+/// Stores the probe histories.
 ///
 /// # Errors
 /// When it can not be written.

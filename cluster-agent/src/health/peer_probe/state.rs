@@ -1,43 +1,42 @@
-//! What is known of one cluster: whom to ask next, how, and what the answers prove.
+//! The probe state of one cluster: which endpoints to probe next, in which mode, and what the responses prove.
 //!
-//! Pure; a round is about a second. While the servers hear the cluster's agent, any answer shows that the cluster is there, and a
-//! refusal is one: it is asked for at port 0, where nobody can listen. Once the lease has lapsed a refusal proves nothing any
-//! more, because the kernel refuses for programs that hang, too. Then a program has to speak, or end what was ended. Robust ones
-//! are asked as ever. Delicate ones are asked only while some kernel answers and no program does, [`LOOKS`] times at most
-//! until the servers hear the agent again; between two looks the former result stands.
+//! Pure; a round is about a second. While the cluster's lease is live, any response proves that it is up, including a
+//! refused connection to port 0, where nothing can listen. After the lease expires a refusal proves nothing, because the
+//! kernel also refuses while processes hang. Then a process must send data or close the half-closed connection. Robust
+//! endpoints are probed as usual. Delicate ones get a decisive check only while some kernel responds and no process does, at
+//! most [`MAX_DECISIVE_CHECKS`] times until the lease is live again. Between checks the last result applies.
 //!
-//! Silence is told only where somebody answered before: an endpoint that a NetworkPolicy always hid is no evidence.
+//! A timeout counts only for endpoints that responded before: one that a NetworkPolicy has always hidden is no evidence.
 
 use super::targets::{Place, Program};
 use sealane_core::view::Standing;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// How many endpoints of a cluster are asked in a round, and remembered.
+/// How many endpoints of a cluster are probed per round, and remembered.
 const TARGETS: usize = 3;
-/// How many others are asked beside them where none answers: three pods that went away are not their cluster.
+/// How many more are probed if none responds, so that three deleted pods do not look like a dead cluster.
 const FRESH: usize = 12;
-/// How often delicate programs are asked until the servers hear the cluster's agent again.
+/// How often delicate endpoints are probed on their real port until the lease is live again.
 const LOOKS: u32 = 5;
-/// The rounds between the first two looks, by what the first one found; each later pause is ten times as long.
+/// The rounds between the first two decisive checks, by the first one's result. Each later pause is ten times longer.
 const AFTER_LIFE: u32 = 60;
 const AFTER_SILENCE: u32 = 3;
-/// A look without a result counts as so many failed rounds: it lasts for two, and asks many.
+/// A failed decisive check counts as this many failed rounds, because it lasts two rounds and covers many endpoints.
 const LOOK_COUNTS: usize = 3;
-/// How many addresses a message names.
 const TOLD: usize = 5;
 
-/// Whether the servers hear a cluster's agent, as far as this one has heard.
+/// The state of a peer cluster's lease, according to the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lease {
-    /// They do.
+    /// The servers receive its agent's heartbeats.
     Live,
-    /// They do not.
+    /// The lease has expired.
     Lapsed,
 }
 
 impl Lease {
-    /// The lease behind a verdict.
+    /// The lease state that a standing implies.
     #[must_use]
     pub(super) fn of(standing: Standing) -> Self {
         match standing {
@@ -47,26 +46,26 @@ impl Lease {
     }
 }
 
-/// How an endpoint is asked.
+/// How an endpoint is probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Manner {
-    /// So that no program suffers: a delicate one is not reached at all.
+    /// Harmlessly: a delicate endpoint is probed on port 0, so its process sees nothing.
     Gently,
-    /// At the program's port, whatever it is.
+    /// On the process's real port, even if it is delicate.
     InEarnest,
 }
 
-/// An endpoint that is asked in a round.
+/// One probe of a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Question {
-    /// Whom.
+    /// The endpoint to probe.
     pub(super) place: Place,
-    /// How.
+    /// The probe mode.
     pub(super) manner: Manner,
 }
 
 impl Question {
-    /// Where to connect to. Nobody can listen at port 0 (who asks for it is given another one), so nobody but the kernel refuses.
+    /// The address to connect to. No process can listen on port 0, so only the kernel answers there.
     #[must_use]
     pub(super) fn address(&self) -> SocketAddr {
         match (self.manner, self.place.program) {
@@ -80,14 +79,14 @@ impl Question {
     }
 }
 
-/// What came back, with the time in microseconds.
+/// The response to a probe, with the round-trip time in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Nothing in time.
+    /// No response within the timeout.
     Silence,
-    /// A refusal: a kernel runs there.
+    /// The connection was refused, so a kernel is running.
     Refusal(u32),
-    /// A program said something, or ended the connection.
+    /// A process sent data or closed the connection.
     Speech(u32),
 }
 
@@ -104,16 +103,16 @@ impl Answer {
     }
 }
 
-/// What a round shows of a cluster.
+/// The verdict of one round on a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Word {
-    /// The shortest time in microseconds, or why the cluster is taken for dead.
+    /// The shortest round-trip time in microseconds, or why the cluster is considered down.
     pub(super) result: Result<u32, String>,
-    /// For how many rounds it counts.
+    /// How many rounds this verdict counts as.
     pub(super) rounds: usize,
 }
 
-/// What the last look found, or a program that spoke since.
+/// The result of the last decisive check, or of a process that responded since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Found {
@@ -121,13 +120,13 @@ enum Found {
     Silence,
 }
 
-/// What outlives the agent's process: one that starts while a cluster is away would know nobody to ask, and would begin to count
-/// anew.
+/// The probe state that is persisted across restarts. Without it, an agent that starts while a cluster is down would have
+/// nothing to probe, and would restart the count of checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Memory {
-    /// Those that answered when they were asked gently, [`TARGETS`] at most, robust ones first.
+    /// Up to [`TARGETS_PER_ROUND`] endpoints that responded to routine probes, robust ones first.
     known: Vec<Place>,
-    /// The looks since the lease lapsed.
+    /// The number of decisive checks since the lease expired.
     #[serde(default)]
     looks: u32,
     #[serde(default)]
@@ -135,7 +134,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// What former versions kept: endpoints of which it is not known what listens there.
+    /// Converts the legacy format, which has only addresses. They all count as delicate.
     #[must_use]
     pub fn of_addresses(answered: &[SocketAddr]) -> Self {
         let place = |at: &SocketAddr| Place { at: *at, program: Program::Delicate };
@@ -143,7 +142,7 @@ impl Memory {
     }
 }
 
-/// The best that the last round brought.
+/// The strongest response of the last round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum Heard {
     #[default]
@@ -152,39 +151,39 @@ enum Heard {
     Program,
 }
 
-/// What this agent knows of one cluster.
+/// The probe state of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Witness {
     memory: Memory,
     heard: Heard,
-    /// Rounds in a row in which nobody answered.
+    /// Consecutive rounds without any response.
     silent: usize,
-    /// Rounds in all.
+    /// The total number of rounds.
     round: usize,
-    /// Rounds since the last look.
+    /// Rounds since the last decisive check.
     waited: u32,
 }
 
 impl Witness {
-    /// Goes on from what was kept.
+    /// Resumes from the persisted history.
     #[must_use]
     pub(super) fn new(memory: Memory) -> Self {
         Witness { memory, ..Witness::default() }
     }
 
-    /// What is to be kept.
+    /// The history to persist.
     #[must_use]
     pub(super) fn memory(&self) -> &Memory {
         &self.memory
     }
 
-    /// The servers hear its agent: whatever is found out later begins anew.
+    /// Resets the decisive checks, because the lease is live again.
     pub(super) fn begin_anew(&mut self) {
         (self.memory.looks, self.memory.found) = (0, None);
     }
 
-    /// Whom to ask now, of what is offered; where nothing is, as of a cluster that was withdrawn, those that answered. A look
-    /// counts from here on.
+    /// The probes of the next round. If no endpoint is eligible, as for a withdrawn cluster, uses those that responded
+    /// before. A decisive check counts as soon as it is returned.
     pub(super) fn ask(&mut self, offered: &[Place], lease: Lease) -> Vec<Question> {
         self.round = self.round.wrapping_add(1);
         self.waited = self.waited.saturating_add(1);
@@ -199,13 +198,13 @@ impl Witness {
             Lease::Live | Lease::Lapsed => Vec::new(),
         };
         let question = |manner| move |place| Question { place, manner };
-        // A robust program is asked the same in either manner: once is enough.
+        // Both modes probe a robust endpoint the same way, so probe it once.
         let twice = |place: &Place| place.program == Program::Robust && earnest.contains(place);
         let gently = gently.into_iter().filter(|place| !twice(place)).map(question(Manner::Gently));
         gently.chain(earnest.iter().copied().map(question(Manner::InEarnest))).collect()
     }
 
-    /// First those that answered before. Where nobody does, others beside them, in each round the next ones.
+    /// The endpoints that responded before. If none responds, adds a rotating selection of others.
     fn gently(&self, known: &[Place], others: &[Place]) -> Vec<Place> {
         let is_robust = |place: &Place| place.program == Program::Robust;
         let more = if self.silent > 0 {
@@ -213,7 +212,7 @@ impl Witness {
         } else if known.len() < TARGETS {
             turn(others, 0, TARGETS - known.len())
         } else if !known.iter().any(is_robust) {
-            // One that may be asked at any time spares the others a look when the lease lapses.
+            // Look for a robust endpoint: it spares the delicate ones a decisive check when the lease expires.
             let robust: Vec<Place> = others.iter().copied().filter(is_robust).collect();
             turn(&robust, self.round, 1)
         } else {
@@ -229,15 +228,15 @@ impl Witness {
         self.heard == Heard::Kernel && looks < LOOKS && self.waited >= pause
     }
 
-    /// Those that answered, and others of as many Services as there are, in each look the next ones.
+    /// The targets of a decisive check: the known endpoints, and a rotating selection of others across Services.
     fn look(&mut self, known: &[Place], others: &[Place]) -> Vec<Place> {
         let from = (self.memory.looks as usize).wrapping_mul(FRESH);
         (self.memory.looks, self.waited) = (self.memory.looks + 1, 0);
         known.iter().copied().chain(turn(others, from, FRESH)).collect()
     }
 
-    /// What the answers to a round show; `None` where they are no evidence. Questions that were dropped because a program
-    /// answered another one are not among them.
+    /// The verdict of a round; `None` if it is no evidence. `answers` omits probes that were cancelled after a process
+    /// responded.
     pub(super) fn judge(&mut self, lease: Lease, answers: &[(Question, Answer)]) -> Option<Word> {
         let was_known = answers.iter().any(|(question, _)| self.memory.known.contains(&question.place));
         let speech = answers.iter().filter_map(|(_, answer)| answer.speech()).min();
@@ -268,7 +267,7 @@ impl Witness {
         Some(Word { result: Err(format!("{why} ({})", list(answers))), rounds })
     }
 
-    /// Remembers who answers when asked gently. Where nobody does, those that did before stay.
+    /// Remembers the endpoints that respond to harmless probes. If none does, keeps the previous ones.
     fn learn(&mut self, answers: &[(Question, Answer)]) {
         let gentle = answers.iter().filter(|(question, _)| !question.reaches_delicate());
         let answered =
@@ -288,13 +287,13 @@ impl Witness {
     }
 }
 
-/// So many of a ring of places, from that one on, each once.
+/// Up to `count` distinct targets, starting at `from` and wrapping around.
 fn turn(places: &[Place], from: usize, count: usize) -> Vec<Place> {
     let from = from.checked_rem(places.len()).unwrap_or(0);
     places.iter().cycle().skip(from).take(count.min(places.len())).copied().collect()
 }
 
-/// The addresses, for people; of many the first.
+/// A truncated list of the probed addresses, for messages.
 fn list(answers: &[(Question, Answer)]) -> String {
     let one = |(question, _): &(Question, Answer)| match question.address() {
         at if at.port() == 0 => at.ip().to_string(),

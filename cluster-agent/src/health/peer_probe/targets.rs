@@ -1,6 +1,6 @@
-//! Whom the imports offer to be asked, and who would suffer from a connection that says nothing.
+//! Selects the endpoints of imports that the agent may probe, and classifies which of them an empty connection could harm.
 //!
-//! Pure.
+//! This module is pure: it does no I/O.
 
 use sealane_agent_model::proxy_config::{Common, Outbound};
 use sealane_agent_model::view::Held;
@@ -11,35 +11,35 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// How many endpoints of a cluster are known in all.
 const OFFERED: usize = 64;
 
-/// What a connection that ends without a word does to the program behind a port.
+/// How the process behind a port tolerates a connection that closes without sending data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Program {
-    /// Nothing: it is an inbound proxy, or declared to speak HTTP/1.1. Browsers open such connections in advance all day, where
-    /// a request would be logged, counted and perhaps refused.
+    /// Unharmed: an inbound proxy, or a port declared as HTTP/1.1. Browsers open such idle connections routinely, whereas a
+    /// request would be logged, counted and perhaps rejected.
     Robust,
-    /// Nobody knows. MySQL blocks a host after a few, and a TLS server logs an error for each.
+    /// Possibly harmed. MySQL blocks a host after a few such connections, and a TLS server logs an error for each.
     Delicate,
 }
 
-/// One endpoint.
+/// An endpoint that can be probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Place {
-    /// Where its program listens.
+    /// The address on which its process listens.
     pub(super) at: SocketAddr,
-    /// What that is.
+    /// How its process tolerates probes.
     pub(super) program: Program,
 }
 
-/// The endpoints of each cluster that is asked, robust ones first.
+/// The probe endpoints of each cluster, robust ones first.
 pub(super) type Offers = BTreeMap<ClusterName, Vec<Place>>;
 
-/// The endpoints of the clusters that no gateway of this one probes at a gateway of theirs: [`OFFERED`] of each at most, one for
-/// each address, the first of every Service before the second of one: a Service whose pods all hang is not its cluster. An address
-/// that several clusters offer, such as that of a database outside, shows nothing of any of them.
+/// Selects endpoints in the clusters that no gateway-to-gateway probe covers: at most [`MAX_TARGETS_PER_CLUSTER`] each, one
+/// per IP address. Every Service contributes one endpoint before any contributes a second, so that one hung Service does not
+/// look like a dead cluster. An address that several clusters export, such as an external database, proves nothing and is
+/// dropped.
 #[must_use]
 pub(super) fn offered(held: &Held, common: &Common) -> Offers {
     let gateways = common.peers.values().any(|peer| peer.own && !peer.probes.is_empty());
@@ -91,7 +91,7 @@ fn drop_shared(offers: &mut Offers) {
 
 fn endpoints(outbound: &Outbound) -> impl Iterator<Item = (&ClusterName, Place)> {
     let import = &outbound.import;
-    // What drains may be closed at any moment.
+    // Skip draining endpoints, which may close at any moment.
     import.candidates.iter().filter(|candidate| !candidate.draining).filter_map(|candidate| {
         let Path::Direct { address, ports, inbound_port, .. } = &candidate.path else { return None };
         let tcp = || import.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
@@ -106,8 +106,8 @@ fn endpoints(outbound: &Outbound) -> impl Iterator<Item = (&ClusterName, Place)>
     })
 }
 
-/// Whether a port is declared to speak HTTP/1.1 in plain text: by its application protocol; without one by its name, `http` or
-/// `http-SOMETHING`, as service meshes read it. HTTP/2 does not count: its servers expect the client to speak.
+/// Whether a port is declared as plaintext HTTP/1.1: by its `appProtocol`, or else by the name `http` or `http-SOMETHING`,
+/// as service meshes read it. HTTP/2 does not count, because its servers expect a client preface.
 fn speaks_http(port: &Port) -> bool {
     let name = port.name.as_str();
     match port.app_protocol.as_deref() {
@@ -159,7 +159,7 @@ mod tests {
         candidate
     }
 
-    /// An import whose only port is declared so.
+    /// An import whose only port has this name and `appProtocol`.
     fn declared(service: &str, name: &str, protocol: Option<&str>, candidates: Vec<Candidate>) -> ViewItem {
         let mut import = Import::clone(&testing::import(service, candidates));
         import.ports[0].name = testing::name(name);

@@ -1,4 +1,4 @@
-//! A proxy's whole way: a token, a certificate, a stream; over real TLS.
+//! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
 use super::*;
 use crate::connection_stats::Sources;
@@ -264,7 +264,7 @@ async fn a_proxy_gets_all_then_changes_and_reports_back() {
     assert_eq!((first.version, first.full, first.upserts.len(), first.deletes.len()), (1, true, 2, 0));
     assert_eq!(agent.probes.recv().await, Some(LaneEvent::Join(Reporter(0))));
 
-    // A revision without a change for it sends nothing; the next change is the next thing that it hears.
+    // A revision that does not affect the proxy sends nothing; its next message is the next change.
     let before = agent.common.borrow().clone().unwrap();
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
     let second = Arc::new(agent.world.make(&before));
@@ -309,7 +309,7 @@ async fn what_a_proxy_experiences_is_in_the_summary() {
     let said = Experience { traffic: vec![cart.clone()], version, ..Experience::default() };
     for said in [summary::Experience { failures: vec![Default::default()], ..said.to_wire() }, said.to_wire()]
     {
-        // The first one is not valid: it changes nothing, and ends nothing.
+        // The first report is invalid: it is ignored and does not end the stream.
         sender.send(wire::ProxyRequest { kind: Some(Request::Experience(said)) }).await.unwrap();
     }
     let summed_up = async {
@@ -362,7 +362,7 @@ async fn a_sidecar_is_told_the_zone_of_its_node_whenever_that_is_known() {
         let node = Node { zone: Some(name(zone)), ..Node::default() };
         agent.index.write().unwrap().apply(Change::Put(Part::Node("n1".to_owned(), node)));
     };
-    // The nodes were not read yet when it came.
+    // The proxy connected before the nodes were read.
     stand("a");
     agent.common.send_replace(known.clone());
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const WEB: &str = "spiffe://east.fed/ns/shop/sa/web";
 const NOW: Millis = Millis(LATELY_MS);
 
-/// The pod `shop/a`, and these policies.
+/// Builds an index with the pod `shop/a` and the given policies.
 fn index(policies: &[(&str, &str, Value)]) -> Index {
     let metadata = json!({ "namespace": "shop", "name": "a" });
     let object = serde_json::from_value(json!({ "metadata": metadata })).unwrap();
@@ -53,7 +53,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<Judged>) -> ProxySta
     }
 }
 
-/// What is told of `shop/cart`, which the pod `shop/a` serves.
+/// The report lines for `shop/cart`, which the pod `shop/a` serves.
 fn told(index: &Index, proxies: &[ProxyStatus], now: Millis) -> Vec<String> {
     let lines = lines(index, &catalog(&[("shop/cart", shard(&["a"]))]), &Calls::of(proxies.iter(), now));
     assert!(lines.iter().all(|(service, _)| *service == name::<ServiceKey>("shop/cart")));

@@ -15,7 +15,7 @@ fn upward(shards: &[(&str, sealane_agent_model::catalog::Shard)]) -> Upward {
     Upward { own: Arc::new(own()), catalog: catalog(shards), lanes: Arc::default(), gateways: Vec::new() }
 }
 
-/// The changes of a write in short.
+/// Short descriptions of the changes in a write.
 fn said(write: Option<wire::Write>) -> Vec<String> {
     let changes = write.into_iter().flat_map(|w| w.changes);
     let short = |c: wire_types::CatalogChange| match CatalogChange::from_wire(c).unwrap() {
@@ -55,7 +55,7 @@ fn a_session_answers_the_store_and_then_says_what_changes() {
         ["lanes 0", "bundle", "interest", "export shop/b", "retain shop/b 1", "put shop/b 1", "synced 2"];
     assert_eq!(said(first), all);
 
-    // Meanwhile much happens; it is one write, once the first is answered.
+    // Several changes happen meanwhile. They are coalesced into one write after the first is acknowledged.
     let mut later = upward(&[("shop/a", shard(&["a-0", "a-1"])), ("shop/c", shard(&[]))]);
     later.lanes = Arc::new([(name("west"), (LaneVerdict::Down, None))].into());
     assert_eq!(session.next(&later), None);
@@ -148,13 +148,13 @@ fn a_refusal_is_its_services_and_the_first_one_counts() {
     assert_eq!(done.parts["gateways"], Some(refusal("too many")));
     assert_eq!((&done.parts["lanes"], done.parts.len()), (&None, 3));
     assert_eq!(done.whole, Some([name("shop/a")].into()));
-    // What the store did not take is sent with the rest of it, once that changes.
+    // A refused service is resent whole once it changes.
     let more = upward(&[("shop/a", shard(&["a-0", "a-1"]))]);
     assert_eq!(said(session.next(&more)), ["export shop/a", "retain shop/a 2", "put shop/a 2"]);
     assert_eq!(session.on_written(written(2, vec![])).unwrap().whole, None);
     assert_eq!(said(session.next(&start)), ["drop shop/a 1"]);
     session.on_written(written(3, vec![])).unwrap();
-    // Of two changes of one part one is enough.
+    // One refused change of two marks the part as refused.
     let lane = |cluster| {
         let lanes = Arc::new([(name(cluster), (LaneVerdict::Down, None))].into());
         Upward { lanes, ..start.clone() }
@@ -174,14 +174,14 @@ fn what_found_no_room_is_tried_again_when_asked_to_and_what_is_forbidden_is_not(
     let mut session = Session::begin(start.clone(), wire::Want::default()).unwrap();
     session.next(&start);
     session.on_written(written(1, vec![])).unwrap();
-    // Rounds in which nothing is refused do not count.
+    // Rounds without a refusal do not increase the backoff.
     (0..5).for_each(|_| session.again());
     let more = upward(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
     assert_eq!(said(session.next(&more)), ["export shop/b", "export shop/c"]);
     let refused = vec![(0, refusal(RefusalCode::Forbidden, "not granted")), (1, full.clone())];
     session.on_written(written(2, refused)).unwrap();
     assert_eq!(session.next(&more), None);
-    // After 1, 2, 4, 8, 16 and 32 rounds.
+    // The retries come after 1, 2, 4, 8, 16 and 32 rounds.
     let (mut sequence, mut rounds) = (2, Vec::new());
     for round in 1..=40 {
         session.again();
@@ -194,7 +194,7 @@ fn what_found_no_room_is_tried_again_when_asked_to_and_what_is_forbidden_is_not(
         assert_eq!(done.services, [(name("shop/c"), Some(full.clone()))].into());
     }
     assert_eq!(rounds, [1, 2, 4, 8, 16, 32]);
-    // An export that goes makes room.
+    // A removed export frees quota.
     let less = upward(&[("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
     assert_eq!(said(session.next(&less)), ["remove shop/a"]);
     session.on_written(written(sequence + 1, vec![])).unwrap();
@@ -250,7 +250,7 @@ fn what_takes_endpoints_out_is_never_the_last_change_of_a_write() {
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
     let all = |pod: &str| services.iter().map(|s| (s.as_str(), shard(&[pod]))).collect::<Vec<_>>();
     let before = upward(&all("old"));
-    // With one change before them the pairs of each service stand across the bound.
+    // One extra change makes each service's pair of changes straddle the limit.
     let after = upward(&[vec![("shop/a", shard(&[]))], all("new")].concat());
     let mut session = Session::begin(before.clone(), wire::Want::default()).unwrap();
     session.next(&before);

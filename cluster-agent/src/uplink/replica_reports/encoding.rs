@@ -1,31 +1,31 @@
-//! What one replica says to another of the callers that its proxies report, within bounds. Pure.
+//! The size-limited format in which replicas share their proxies' caller reports. Pure.
 //!
-//! How often somebody calls is left out, and times are rounded: who calls all the time is written about once in a [`STEP`].
+//! Call counts are omitted and times are rounded, so a constant caller causes one write per [`TIME_ROUNDING_PERIOD_MS`].
 
 use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
 use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// To what times are rounded down.
+/// Times are rounded down to a multiple of this.
 const STEP: u64 = 300_000;
-/// How old a text may be: its replica writes it anew in each step, for as long as it has something to say.
+/// A live replica rewrites a non-empty report in every rounding period.
 const STALE: u64 = 3 * STEP;
-/// How many bytes of callers one replica may tell: a ConfigMap holds a mebibyte for all of them.
+/// Byte limit for one replica's callers. The ConfigMap holds 1 MiB for all replicas.
 const ROOM: usize = 24_000;
-/// How many pods it names that are called past their sidecars. A condition names fewer.
+/// Limit on the listed pods whose sidecar is bypassed. A condition names fewer.
 const PODS: usize = 20;
 
-/// All that a replica says.
+/// One replica's report.
 #[derive(Debug, Serialize, Deserialize)]
 struct Said {
     at_ms: u64,
     calls: Vec<Call>,
-    /// The pods whose sidecars report that callers reach them past the sidecar.
+    /// The pods whose sidecars report that callers bypass them.
     uncaptured: Vec<String>,
 }
 
-/// A caller as a proxy reports it. Those that were refused come first, so that they are told before there is no more room.
+/// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Call {
     passed: bool,
@@ -33,7 +33,7 @@ struct Call {
     policy: String,
     service: Option<String>,
     reason: Option<String>,
-    /// The pod of the proxy.
+    /// The pod of the reporting proxy.
     pod: Option<String>,
     gateway: bool,
     last_ms: u64,
@@ -43,7 +43,7 @@ fn rounded(ms: u64) -> u64 {
     ms - ms % STEP
 }
 
-/// What a replica has to say of its proxies; empty where that is nothing.
+/// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
     for proxy in proxies {
@@ -57,7 +57,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     }
     let mut room = ROOM;
     let fits = |call: &Call| {
-        // With the comma after it.
+        // Count the following comma.
         let length = serde_json::to_string(call).map_or(ROOM, |text| text.len() + 1);
         let left = room.checked_sub(length);
         room = left.unwrap_or_default();
@@ -65,11 +65,11 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(PODS).collect();
-    // Infallible: there are only texts and numbers in it.
+    // Serializing strings and numbers cannot fail.
     serde_json::to_string(&Said { at_ms: rounded(now.0), calls, uncaptured }).unwrap_or_default()
 }
 
-/// What the other replicas say, by their names: a proxy for each report. It also gives what of it can not be read.
+/// Parses the other replicas' reports into one synthetic proxy per entry. Also returns a parse error, if any.
 pub(super) fn read(
     texts: &BTreeMap<String, String>,
     own: &str,
@@ -78,7 +78,7 @@ pub(super) fn read(
     let (mut proxies, mut flaw) = (Vec::new(), None);
     for (replica, text) in texts.iter().filter(|(replica, _)| *replica != own) {
         match serde_json::from_str::<Said>(text) {
-            // Of a replica that is gone, whose proxies are connected to another one by now.
+            // Skip a stale report: its replica is gone, and its proxies have connected to another one.
             Ok(said) if now.since(Millis(said.at_ms)) > STALE => {}
             Ok(said) => {
                 proxies.extend(said.calls.into_iter().map(Call::reported));
@@ -113,7 +113,7 @@ impl Call {
     }
 }
 
-/// A proxy of another replica, of which nothing is known but what it reports.
+/// A placeholder for a proxy of another replica.
 fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
     ProxyStatus {
         role: if gateway { "gateway" } else { "sidecar" },

@@ -1,4 +1,4 @@
-//! How much state the servers can hold.
+//! Tests of the servers' state capacity.
 
 use super::code;
 use crate::command::{Action, CatalogChange};
@@ -11,7 +11,7 @@ fn say(world: &mut World, id: u64, bytes: u64) -> Reply {
     world.run(None, Action::PutCapacity { id: ServerId(id), bytes }).reply
 }
 
-/// A federation of two servers, of which the second can hold just what is there.
+/// A federation of two servers, the second exactly at capacity.
 fn full() -> World {
     let mut world = World::of(&["east"]);
     world.put("east", vec![put("shop/cart", http()), put("shop/till", http())]);
@@ -27,7 +27,7 @@ fn full() -> World {
     world
 }
 
-/// Why a change is refused.
+/// Applies a change and returns its refusal message, if any.
 fn refused(world: &mut World, change: CatalogChange) -> Option<String> {
     world.write("east", vec![change]).refused.pop().map(|(_, refusal)| refusal.message)
 }

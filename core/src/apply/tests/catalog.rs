@@ -1,4 +1,4 @@
-//! What a catalog may say.
+//! Tests of catalog validation.
 
 use crate::command::{AdminAction, CatalogChange};
 use crate::identity::SpiffeId;
@@ -13,7 +13,7 @@ use crate::testing::{
 };
 use std::collections::BTreeSet;
 
-/// The codes with which one change is refused; the state must then be untouched but for the session.
+/// Returns the refusal codes of one change, and asserts that only the session changed.
 fn refused(world: &mut World, change: CatalogChange) -> Vec<RefusalCode> {
     let before = (world.state.shards.clone(), world.state.exported.clone());
     let dated = world.state.cluster_named(&name("east")).unwrap().clone();
@@ -195,7 +195,7 @@ fn roots_with_the_number_of_a_clock_that_was_ahead_keep_no_later_ones_out() {
     let other = CatalogChange::PutBundle { bundle: other };
     assert_eq!(refused(&mut world, other), [RefusalCode::Invalid], "a change needs another sequence");
     assert_eq!(refused(&mut world, put(2)), []);
-    // What was written before this rule means what it meant then.
+    // Log entries of older command versions keep their meaning.
     world.state.meta.cluster_version = 3;
     assert_eq!(refused(&mut world, put(year)), []);
     assert_eq!(refused(&mut world, put(3)), [RefusalCode::Invalid]);
@@ -261,7 +261,7 @@ fn a_cluster_has_its_part_of_the_servers_memory_and_no_more() {
     let heavy = |n: usize| vec![put(&format!("shop/s{n}"), heavy.clone())];
     let taken = (0..200).take_while(|n| world.write("east", heavy(*n)).refused.is_empty()).count();
     assert!((130..140).contains(&taken), "{taken} exports of nearly a MB each");
-    // Who is at the limit goes on with less, and others have their own.
+    // A cluster at the limit can still shrink, and other clusters have their own limit.
     world.put("east", vec![put("shop/s0", http())]);
     world.put("east", heavy(taken));
     assert_eq!(world.write("east", heavy(0)).refused[0].1.code, RefusalCode::Invalid);

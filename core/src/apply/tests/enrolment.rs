@@ -1,4 +1,4 @@
-//! Tokens, joining, renewing, leaving.
+//! Tests of join tokens, joining, renewal and removal.
 
 use super::code;
 use crate::command::{Action, AdminAction};
@@ -44,7 +44,7 @@ fn a_token_runs_out_by_the_logs_time() {
     world.at += 60_000;
     assert_eq!(code(&join(&mut world, token, 1)), RefusalCode::Expired);
     assert!(world.state.clusters.is_empty());
-    // A proposer whose clock is behind can not bring it back.
+    // A proposer with a slow clock cannot revive the token.
     world.at = 1;
     assert_eq!(code(&join(&mut world, token, 1)), RefusalCode::Expired);
 }
@@ -127,7 +127,7 @@ fn a_removed_cluster_can_not_come_back_by_a_token_that_is_left() {
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(second)).reply), RefusalCode::NotFound);
     assert!(matches!(world.run(None, join(other)).reply, Reply::Joined(_)));
-    // So a token that was not used yet is taken back, too.
+    // Removal also revokes unused tokens.
     let unused = world.token(scope("east"));
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(unused)).reply), RefusalCode::NotFound);

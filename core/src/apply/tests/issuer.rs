@@ -1,4 +1,4 @@
-//! Joining by tokens of an issuer, and which Kubernetes cluster a member is.
+//! Tests of joining with issuer tokens, and of cluster UIDs.
 
 use super::code;
 use crate::apply::Fatal;
@@ -81,7 +81,7 @@ fn a_token_is_used_by_one_key_which_may_retry() {
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
-    // Also when it is looked at by other keys, and after it has run out.
+    // The token stays bound after the admission is updated with other keys, and is refused after it expires.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
     let old = world.proof("east", TOKEN);
@@ -115,11 +115,11 @@ fn who_was_not_added_or_was_removed_or_changed_meanwhile_is_refused() {
     assert_eq!(world.remove("east"), Reply::Done);
     assert!(world.state.admissions.is_empty() && world.state.clusters.is_empty());
     assert_eq!(code(&enter(&mut world, OTHER, 1)), RefusalCode::NotFound);
-    // What was only added can be taken back, once.
+    // An admission without a member can be removed once.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.remove("east")), RefusalCode::NotFound);
-    // Added again it is another member.
+    // A cluster that is added again becomes a new member.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(enter(&mut world, OTHER, 1), joined(2));
 }
@@ -212,7 +212,7 @@ fn a_second_cluster_under_the_same_name_is_refused() {
     );
     assert_eq!(applied.dirty, BTreeSet::from([RecordKey::Meta]));
     assert_eq!((&world.state.clusters, &world.state.admissions), (&before.clusters, &before.admissions));
-    // Who does not say is not known to be another.
+    // An agent that states no UID is not treated as another cluster.
     assert_eq!(enter(&mut world, OTHER, 3), joined(1));
     assert_eq!(world.state.cluster_named(&name("east")).unwrap().uid, Some(uid(1)));
 }
@@ -261,9 +261,9 @@ fn what_is_new_needs_its_version() {
     let (drains, idle) = (catalog(write(true)), catalog(write(false)));
     let all = [&add, &enter, &open(Some(uid(1))), &open(None), &removal, &drains, &idle];
     assert_eq!(all.map(Action::version), [2, 2, 2, 1, 1, 4, 1]);
-    // What an older federation does not know is left out, and the write goes on.
+    // Changes that an older federation does not support are dropped, and the rest of the write applies.
     assert_eq!((write(true).within(3), write(true).within(4)), (write(false), write(true)));
-    // A federation of version 1 takes none of it, whoever proposed it.
+    // A federation at version 1 accepts none of these commands, from any proposer.
     let mut world = World::new();
     world.state.meta.cluster_version = 1;
     let index = world.index + 1;
@@ -287,7 +287,7 @@ fn a_token_scope_names_no_added_cluster_after_its_removal_either() {
     assert_eq!(world.run(None, Action::Join { token, key: [1; 32], not_after: LATER }).reply, joined(1));
 }
 
-/// Servers of version 4 would drop that it follows an object, and stop at its end.
+/// Servers at version 4 would drop the `declared` flag and stop at `EndAdmission`.
 #[test]
 fn admissions_that_follow_objects_need_the_version_that_has_them() {
     let version = |action| Action::Admin { key: [1; 16], action }.version();

@@ -1,4 +1,4 @@
-//! Members that come back by a join token.
+//! Tests of readmitting members with a join token.
 
 use super::code;
 use crate::apply::Fatal;
@@ -23,7 +23,7 @@ fn east(world: &World) -> Cluster {
     (**world.state.cluster_named(&name("east")).unwrap()).clone()
 }
 
-/// The exports of `east` are older than those of `west`.
+/// A federation in which the exports of `east` are older than those of `west`.
 fn world() -> World {
     let mut world = World::of(&["east", "west"]);
     world.put("east", vec![put("shop/cart", http())]);
@@ -48,10 +48,10 @@ fn a_member_that_was_away_for_long_comes_back_as_it_was_and_its_former_keys_end(
     assert!(expected.has_ended(0) && !expected.has_ended(1) && !expected.has_ended(2));
     assert_eq!(world.open("east", instance(7)), Ok(()));
 
-    // Its answer was lost: the same key asks again. Another one does not get in.
+    // The same key may retry after a lost reply. Another key is refused.
     assert_eq!(world.run(None, readmit(token, (before.id, 0), 9)).reply, readmitted(before.id, 1));
     assert_eq!(code(&world.run(None, readmit(token, (before.id, 1), 8)).reply), RefusalCode::Consumed);
-    // A copy of what it had before does not get in by another token either.
+    // A copy of the previous identity is refused with a new token too.
     let next = world.token(TokenScope::Member { id: before.id });
     assert_eq!(code(&world.run(None, readmit(next, (before.id, 0), 8)).reply), RefusalCode::Forbidden);
     assert_eq!(world.run(None, readmit(next, (before.id, 1), 8)).reply, readmitted(before.id, 2));
@@ -63,19 +63,19 @@ fn a_token_for_a_member_opens_nothing_for_anybody_else() {
     let (east, west) = (world.id("east"), world.id("west"));
     let token = world.token(TokenScope::Member { id: east });
     let clusters = world.state.clusters.clone();
-    // Whoever found it, and has no key of the member.
+    // A caller with the token but no key of the member.
     let stranger = Action::Join { token, key: [9; 32], not_after: LATER };
     let said = world.run(None, stranger).reply;
     assert!(
         matches!(&said, Reply::Refused(r) if r.message.contains("admits cluster east again")),
         "{said:?}"
     );
-    // Another cluster, to which it was given by mistake.
+    // Another cluster that received the token by mistake.
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);
-    // And nobody with a certificate: only servers say who proved what.
+    // A client with a certificate: only servers may attest a proof.
     assert_eq!(code(&world.run(agent("east"), readmit(token, (east, 0), 9)).reply), RefusalCode::Forbidden);
     assert_eq!(world.state.clusters, clusters);
-    // The token is as good as before.
+    // The token is still usable.
     assert_eq!(world.run(None, readmit(token, (east, 0), 9)).reply, readmitted(east, 1));
 }
 
@@ -97,7 +97,7 @@ fn a_token_for_a_member_runs_out_and_goes_with_it() {
     let left = world.token(TokenScope::Member { id });
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, readmit(left, (id, 0), 9)).reply), RefusalCode::NotFound);
-    // Nor does it admit who has the name now.
+    // The token does not admit a new member with the same name.
     world.member("east");
     assert_eq!(code(&world.run(None, readmit(left, (id, 0), 9)).reply), RefusalCode::NotFound);
     let hash = [250; 32];
@@ -129,7 +129,7 @@ fn a_state_that_was_recovered_from_an_old_disk_gives_no_generation_twice() {
     assert_eq!(world.run(None, readmit(token, (id, 4), 9)).reply, readmitted(id, 5));
 }
 
-/// After the state was saved, `east` joined, lost its key to a thief and was removed. The restored servers know none of it.
+/// After the backup, `east` joined, had its key stolen and was removed. The restored servers know none of this.
 #[test]
 fn an_id_that_is_given_again_after_a_restore_opens_nothing_for_the_keys_that_had_it() {
     let saved = World::of(&["west"]).state;
@@ -144,14 +144,14 @@ fn an_id_that_is_given_again_after_a_restore_opens_nothing_for_the_keys_that_had
     let token = world.token(scope("east"));
     let join = || Action::Join { token, key: [9; 32], not_after: LATER };
     let id = ClusterId(saved.meta.next_cluster);
-    // Its answer was lost: the same one again.
+    // A retry after a lost reply gets the same reply.
     for _ in 0..2 {
         assert_eq!(world.run(None, join()).reply, readmitted(id, 1_797_000_000));
     }
     assert!(east(&world).has_ended(0) && !east(&world).has_ended(1_797_000_000));
     let again = world.token(TokenScope::Member { id });
     assert_eq!(code(&world.run(None, readmit(again, (id, 0), 8)).reply), RefusalCode::Forbidden);
-    // Who was a member then is one now.
+    // Members in the backup stay members.
     assert!(!world.state.cluster_named(&name("west")).unwrap().has_ended(0));
 
     let mut world = restored(VERSION);
@@ -160,13 +160,13 @@ fn an_id_that_is_given_again_after_a_restore_opens_nothing_for_the_keys_that_had
     let entered = Action::JoinByIssuer { proof, key: [3; 32], not_after: LATER };
     assert_eq!(world.run(None, entered).reply, readmitted(id, 1_797_000_000));
 
-    // Servers of the former version would not come to the same.
+    // Servers at the previous version would compute a different result.
     let mut world = restored(4);
     world.join("east");
     assert_eq!(east(&world).generation, 0);
 }
 
-/// A server that does not know it stops at one: none may be proposed before all know it.
+/// An older server stops at a readmission, so none may be proposed until all servers support it.
 #[test]
 fn readmission_needs_its_version() {
     let mut world = world();

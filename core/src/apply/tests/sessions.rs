@@ -1,4 +1,4 @@
-//! Sessions, fences, leases, and writing once.
+//! Tests of sessions, fencing, leases and exactly-once writes.
 
 use super::code;
 use crate::apply::FENCE_MS;
@@ -37,7 +37,7 @@ fn a_write_takes_effect_once() {
     assert_eq!(write(&mut world, 50, 1, vec![put("shop/cart", http())]), done);
     assert_eq!(write(&mut world, 50, 2, vec![put("shop/till", http())]), done);
     let before = world.state.shards.clone();
-    // The last one again, whatever it carries now, is answered and not run.
+    // A repeated last sequence number gets the cached reply and is not applied, whatever it contains.
     assert_eq!(write(&mut world, 50, 2, vec![put("shop/else", http())]), done);
     assert_eq!(
         write(&mut world, 50, 1, vec![put("shop/else", http())]),
@@ -89,7 +89,7 @@ fn a_newer_session_shuts_the_older_one_out() {
     open(&mut world, 51);
     assert_eq!(write(&mut world, 50, 1, vec![]), Reply::Catalog(Err(CatalogError::Fenced)));
     assert_eq!(write(&mut world, 51, 1, vec![]), Reply::Catalog(Ok(CatalogResult::default())));
-    // Opening once more under the same id is a retry: the writes so far stand.
+    // Reopening with the same id is a retry and keeps earlier writes.
     assert_eq!(open(&mut world, 51), Reply::Session(Ok(())));
     assert_eq!(write(&mut world, 51, 2, vec![]), Reply::Catalog(Ok(CatalogResult::default())));
 }
@@ -128,7 +128,7 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
     assert_eq!(world.open("east", instance(1)), Ok(()));
     let held = current(&world);
     let opened = held.opened.0;
-    // However often it asks, and for however long: the holder stays, and nothing but the note of it changes.
+    // Repeated attempts never replace the session holder. Only the record of the refusal changes.
     for turn in 1..=3 {
         world.at = opened + turn * 2 * FENCE_MS;
         let refused = world.open("east", instance(2));
@@ -137,7 +137,7 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
         let refused = Some((instance(2), Millis(opened + 2 * FENCE_MS)));
         assert_eq!(current(&world), crate::state::Session { refused, ..held.clone() });
     }
-    // The holder reopens at once: it is the same process.
+    // The session holder can reopen immediately, because it is the same process.
     assert_eq!(world.open("east", instance(1)), Ok(()));
     assert_eq!(current(&world).refused.map(|r| r.0), Some(instance(2)));
 }
@@ -264,7 +264,7 @@ fn what_an_agent_says_of_others_outlasts_its_connection_until_it_says_more() {
     world.put("east", vec![CatalogChange::Synced { services: BTreeSet::new() }]);
     world.put("east", vec![lanes(&[("edge", LaneVerdict::Up)])]);
     assert_eq!(known(&world).len(), 2, "a later one is what changed");
-    // An older federation forgets them, as its older servers do.
+    // At an older command version the lanes are cleared, as older servers do.
     world.state.meta.cluster_version = 2;
     world.open("east", own).unwrap();
     assert_eq!(known(&world), []);

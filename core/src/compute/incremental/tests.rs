@@ -13,7 +13,7 @@ use crate::view::{Standing, View, ViewKey};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The views as a publisher holds them: brought forward by `affected` alone.
+/// Views as a publisher caches them, updated only through `affected`.
 struct Held(BTreeMap<ClusterId, View>);
 
 impl Held {
@@ -38,13 +38,14 @@ impl Held {
     }
 }
 
-/// Runs a history; after every `batch` commands the held views must be the full ones, and nothing may be amiss.
+/// Runs a history. After every `batch` commands, the cached views must equal the full computation and all invariants must
+/// hold.
 fn hold(steps: &[Step], batch: usize) -> Result<(), TestCaseError> {
     let mut world = World::busy();
     let (mut held, mut last): (_, Option<Command>) = (Held::of(&world.state), None);
     let (mut before, mut events, mut pending) = (world.state.clone(), Events::default(), 0);
     for step in steps {
-        // Joining makes its token on the way, which touches no view.
+        // A join also creates its token, which affects no view.
         let Some(command) = world.next(step, last.as_ref()) else { continue };
         let earlier = world.state.clone();
         let applied = world.run(command.principal.clone(), command.action.clone());
@@ -79,7 +80,7 @@ fn full(held: &Held, state: &State) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Writing the dirty records over the earlier ones gives the later state: what the store does.
+/// Checks that writing the dirty records over the earlier state yields the later state. The store relies on this.
 fn no_more_changed_than_told(
     before: &State,
     after: &State,
@@ -96,7 +97,7 @@ fn no_more_changed_than_told(
     Ok(())
 }
 
-/// A command that came again changed nothing but the revision and the time.
+/// Asserts that a repeated command changed only the revision and the time.
 fn once_only(before: &State, after: &State) -> Result<(), TestCaseError> {
     let mut same = after.clone();
     same.meta.revision = before.meta.revision;
@@ -122,7 +123,7 @@ proptest! {
                 last = Some(command);
             }
         }
-        // Another replica; half-way it starts again from its records, as from a snapshot.
+        // A second replica, which restarts from its records halfway through, as from a snapshot.
         let mut other = State::empty();
         for (place, (index, command)) in world.log.iter().enumerate() {
             if place == world.log.len() / 2 {
@@ -138,7 +139,7 @@ fn set(world: &World, items: &[(&str, ViewKey)]) -> BTreeSet<(ClusterId, ViewKey
     items.iter().map(|(cluster, key)| (world.id(cluster), key.clone())).collect()
 }
 
-/// Four members; west exports `shop/cart`; only east, west and edge have the namespace.
+/// A federation of four members in which `west` exports `shop/cart`. Only `east`, `west` and `edge` have the namespace.
 fn shop() -> World {
     let mut world = World::of(&["east", "west", "edge", "idle"]);
     world.put("idle", vec![interest(&[])]);
@@ -173,7 +174,7 @@ fn a_lane_touches_its_reporter_alone_while_the_verdict_stands() {
     let items = touched(&mut world, "east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     let imports = ["shop/cart", "shop/till"].map(|s| ("east", ViewKey::Import(key(s))));
     assert_eq!(items, set(&world, &imports));
-    // Once more, with another round-trip time at most, is no news.
+    // A repeated verdict is no change, even with a different round-trip time.
     assert_eq!(touched(&mut world, "east", vec![lanes(&[("west", LaneVerdict::Down)])]), BTreeSet::new());
 }
 
@@ -200,7 +201,7 @@ fn an_export_that_goes_takes_its_witness_along() {
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     let west = world.id("west");
     assert_eq!(crate::compute::liveness::verdict(&world.state, west).standing, Standing::Withdrawn);
-    // East was the only witness; with its last import from west it has no word any more.
+    // East was the only witness, and stops being one with its last import from west.
     let items = touched(&mut world, "west", vec![CatalogChange::RemoveExport { service: key("shop/cart") }]);
     assert_eq!(crate::compute::liveness::verdict(&world.state, west).standing, Standing::Suspect);
     assert!(items.contains(&(world.id("edge"), ViewKey::Import(key("shop/till")))));

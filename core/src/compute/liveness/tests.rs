@@ -1,20 +1,20 @@
 use super::*;
 use crate::testing::{World, http, interest, lanes, name, put};
 
-/// What a witness does.
+/// What a witness reports.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Word {
     Up,
     Down,
     Silent,
-    /// Says down, but its own lease lapsed.
+    /// Reports the lane as down, but its own lease has expired.
     Lapsed,
 }
 
 const WORDS: [Word; 4] = [Word::Up, Word::Down, Word::Silent, Word::Lapsed];
 const WITNESSES: [&str; 3] = ["w1", "w2", "w3"];
 
-/// West exports, its lease lapsed (or not), and the witnesses speak.
+/// West exports a service, its lease is expired or live, and the witnesses report.
 fn scene(words: &[Word], lapsed: bool) -> World {
     let mut world = World::of(&["west"]);
     world.put("west", vec![put("shop/cart", http())]);
@@ -39,7 +39,7 @@ fn verdict_of(world: &World) -> Liveness {
     verdict(&world.state, world.id("west"))
 }
 
-/// Every choice of `n` words, whatever their order: none comes after a lesser one.
+/// Every unordered combination of `n` reports, each in sorted order.
 fn choices(n: usize) -> Vec<Vec<Word>> {
     let mut all = vec![vec![]];
     for _ in 0..n {
@@ -52,7 +52,7 @@ fn choices(n: usize) -> Vec<Vec<Word>> {
     all
 }
 
-/// A line for each choice of words: who speaks, what they say, and the verdict on a cluster whose lease lapsed.
+/// One line per combination of reports: the witnesses, their reports, and the standing of a cluster with an expired lease.
 fn table() -> String {
     let mut text = String::new();
     for words in (0..=3).flat_map(choices) {
@@ -65,8 +65,8 @@ fn table() -> String {
     text
 }
 
-/// The verdict, whole. `silent` has not reported; `lapsed` says down, and its own lease lapsed. A liar is
-/// one whose word is alone against two: it neither withdraws nor keeps.
+/// The full truth table. `silent` has not reported; `lapsed` reports down with its own lease expired. One false report
+/// against two others neither withdraws nor keeps a cluster.
 #[test]
 fn every_row_of_the_verdict() {
     assert_eq!(table(), include_str!("verdict.txt"));
@@ -153,7 +153,7 @@ fn who_never_opened_a_session_is_not_live_and_not_withdrawn() {
     assert_eq!(verdict(&world.state, ClusterId(99)).lease, Lease::Never);
 }
 
-/// The last gateway of an importer died: what it said last of a cluster must not keep that cluster for ever.
+/// After an importer's last gateway dies, its last report must not keep a cluster in use forever.
 #[test]
 fn evidence_that_is_taken_back_keeps_nothing() {
     let mut world = scene(&[Word::Down, Word::Up], true);

@@ -1,4 +1,4 @@
-//! What an importer is told of endpoints that it can not reach, and of clients that do not get where others do.
+//! Tests of the reachability messages for unreachable endpoints and for partly affected clients.
 
 use super::*;
 use crate::command::CatalogChange;
@@ -13,7 +13,7 @@ use crate::testing::{
 };
 use std::sync::Arc;
 
-/// East imports `shop/cart`, which west exports so, from another network.
+/// East imports `shop/cart`, which west exports from another network.
 fn world(export: Export, weight: u32) -> World {
     let mut world = World::of(&["east", "edge", "west"]);
     let doors = CatalogChange::PutGateways { gateways: vec![gateway("west", 1, weight)] };
@@ -84,10 +84,10 @@ fn a_service_without_a_ready_endpoint_is_not_reached() {
     assert_eq!(told(&world), Some(OutOfReach { reason: NO_READY_ENDPOINT.to_owned(), message }));
 }
 
-/// One way in which two clusters may stand to each other.
+/// One network topology of two clusters.
 #[derive(Debug, Clone, Copy)]
 struct Case {
-    /// Whether both are in one network.
+    /// Whether both clusters are in the same network.
     flat: bool,
     /// Whether west has a gateway.
     gateway: bool,
@@ -119,7 +119,7 @@ impl Case {
     }
 }
 
-/// The importer is a Kubernetes cluster.
+/// Makes the importer a Kubernetes cluster.
 fn on_kubernetes(mut world: World) -> World {
     let id = world.id("east");
     let mut east = crate::state::Cluster::clone(&world.state.clusters[&id]);
@@ -128,7 +128,7 @@ fn on_kubernetes(mut world: World) -> World {
     world
 }
 
-/// Whether clients get there, with a sidecar and without, by what is said of the only place that was chosen.
+/// Whether clients with and without a sidecar can reach the only chosen candidate.
 fn gets_there(report: &ServiceReport) -> [bool; 2] {
     let chosen = report.decisions.iter().find(|d| matches!(d.outcome, Outcome::Chosen(_)));
     let access = chosen.and_then(|decision| decision.access);
@@ -181,7 +181,7 @@ fn nobody_on_kubernetes_connects_to_its_own_nodes_for_another_cluster() {
 
 #[test]
 fn who_gets_where_in_every_combination() {
-    // One network, a gateway, a sidecar at the endpoint; who gets there with a sidecar and without, on Kubernetes.
+    // Columns: flat network, gateway, sidecar at the endpoint; then access with and without a sidecar, on Kubernetes.
     let table = [
         (true, true, true, [true, true]),
         (true, true, false, [true, true]),
@@ -198,7 +198,7 @@ fn who_gets_where_in_every_combination() {
         assert_eq!(gets_there(&kubernetes), expected, "{case:?}");
         let ready = kubernetes.reach.unwrap();
         assert_eq!(ready.is_ok(), expected.contains(&true), "{case:?}: {ready:?}");
-        // Where manifests describe the cluster nobody but sidecars takes connections.
+        // In a manifest cluster only sidecars accept connections.
         let hosts = report(&case.world(http()));
         assert_eq!(gets_there(&hosts), [expected[0], false], "{case:?}");
         assert_eq!(hosts.reach.unwrap().is_ok(), expected[0], "{case:?}");
@@ -286,7 +286,7 @@ fn gateways_carry_tcp_alone_and_lead_to_no_headless_name() {
             assert_eq!(told(&world).map(|o| o.reason).as_deref(), expected, "{export:?} {flat} {gateway}");
         }
     }
-    // Nor do sidecars, where nobody else takes connections.
+    // Sidecars carry only TCP too, which matters in a manifest cluster.
     let hosts = Case { flat: true, gateway: true, sidecar: true }.world(udp);
     assert_eq!(told(&hosts).unwrap().reason, "NotTCP");
 }

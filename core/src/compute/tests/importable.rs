@@ -1,4 +1,4 @@
-//! What is counted is what the views have.
+//! Tests that import counts match the views.
 
 use super::names;
 use crate::compute::{Computation, Importable};

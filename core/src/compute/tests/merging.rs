@@ -1,4 +1,4 @@
-//! Merging exports: the table of KEP-1645.
+//! Tests of merging exports, following the table in KEP-1645.
 
 use crate::compute::merge;
 use crate::model::service::{
@@ -9,7 +9,7 @@ use crate::name::ClusterName;
 use crate::testing::{World, export, http, name, port, put, spec};
 use crate::view::{Conflict, ConflictField};
 
-/// The exports of c1, c2, … oldest first, merged.
+/// Merges `specs` as the exports of the clusters c1, c2, …, oldest first.
 fn merged(specs: &[ExportSpec]) -> (ExportSpec, Vec<Conflict>) {
     let exports: Vec<(ClusterName, Export)> = specs
         .iter()
@@ -21,7 +21,7 @@ fn merged(specs: &[ExportSpec]) -> (ExportSpec, Vec<Conflict>) {
     (merged.spec, merged.conflicts)
 }
 
-/// Port lists, oldest first; what they merge to; whether they conflict.
+/// A test case: port lists (oldest first), the merged ports, and whether they conflict.
 type PortCase<'a> = (&'a [&'a [&'a Port]], &'a [&'a Port], bool);
 type FamilyCase<'a> = (&'a [&'a [IpFamily]], &'a [IpFamily], bool);
 type PropertyCase<'a> = (ConflictField, &'a dyn Fn(&mut ExportSpec));
@@ -52,24 +52,24 @@ fn ports_are_united_by_protocol_and_number() {
         (&[&[&a, &b], &[&b, &a]], &[&a, &b], false),
         (&[&[&a], &[&b]], &[&a, &b], true),
         (&[&[&a], &[&udp]], &[&a, &udp], true),
-        // One number under two names is one port, and under none it is too.
+        // One number is one port, with two names or with none.
         (&[&[&a], &[&c]], &[&a], true),
         (&[&[&a], &[&unnamed_80]], &[&a], true),
         (&[&[&unnamed_80], &[&a]], &[&unnamed_80], true),
-        // One name of two numbers is the older one's.
+        // If two numbers share a name, the older one keeps it.
         (&[&[&a], &[&a81]], &[&a], true),
         (&[&[&a], &[&c, &a81]], &[&a], true),
         (&[&[&a], &[&b80], &[&b]], &[&a], true),
-        // No name is no name that two could have; beside others each port needs one.
+        // Empty names never conflict, but with several ports each needs a name.
         (&[&[&unnamed], &[&a]], &[&made_70, &a], true),
         (&[&[&a], &[&unnamed]], &[&a, &made_70], true),
         (&[&[&unnamed], &[&other]], &[&made_70, &made_71], true),
         (&[&[&made_80], &[&unnamed_80]], &[&made_80, &port("port-80-tcp-2", 80)], true),
-        // That of another cluster, if it has one that stands for this port.
+        // An unnamed port takes another cluster's name for the same port.
         (&[&[&unnamed_80], &[&a, &b]], &[&a, &b], true),
         (&[&[&b], &[&unnamed_80], &[&b80, &udp]], &[&b, &made(80), &udp], true),
         (&[&[&unnamed_80], &[&b90], &[&b80], &[&c]], &[&c, &b90], true),
-        // One name and one number in two protocols are two ports.
+        // The same name and number with two protocols are two ports.
         (&[&[&a], &[&a_udp]], &[&a, &made_udp], true),
         (&[&[&a], &[&a_udp], &[&udp]], &[&a, &udp], true),
     ];

@@ -1,4 +1,4 @@
-//! Where connections go: directly or by gateways.
+//! Tests of direct and gateway paths.
 
 use crate::command::{CatalogChange, VERSION};
 use crate::compute::report::{Outcome, Rejection};
@@ -51,7 +51,7 @@ fn gateways(gateways: Vec<Gateway>) -> CatalogChange {
     CatalogChange::PutGateways { gateways }
 }
 
-/// West exports `shop/cart` with these endpoints and gateways to east.
+/// A federation in which `west` exports `shop/cart` to `east`, with these endpoints and gateways.
 fn scene(export: Export, endpoints: Vec<Endpoint>, doors: Vec<Gateway>) -> World {
     let mut world = World::of(&["east", "west"]);
     world.put("west", vec![put("shop/cart", export), put_endpoints("shop/cart", endpoints), gateways(doors)]);
@@ -62,7 +62,7 @@ fn candidates(world: &World) -> Vec<Candidate> {
     world.import("east", "shop/cart").unwrap().candidates
 }
 
-/// What became of each place of west, in the order of the report.
+/// The outcome of each endpoint and gateway of west, in report order.
 fn outcomes(world: &World) -> Vec<Result<&'static str, Rejection>> {
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
     report
@@ -212,7 +212,7 @@ fn beside_endpoints_with_a_proxy_the_gateway_answers_for_the_others_alone() {
         endpoint.ports = ports.iter().map(|name| (port_name(name), 8080)).collect();
         endpoint
     };
-    // Of port a some have a proxy, of b all, and of c none.
+    // Some endpoints of port a have a sidecar, all of port b, and none of port c.
     let endpoints = vec![
         serving(1, false, &["a", "b"]),
         serving(2, false, &["a"]),
@@ -303,7 +303,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
         .collect();
     let only = |port: &str| BTreeMap::from([(port_name(port), 8080)]);
     assert_eq!(shown, [("edge", only("grpc")), ("west", only("http"))]);
-    // An exporter that has nothing but the losing port serves nothing.
+    // An exporter whose only port lost the conflict serves nothing.
     world.put("edge", serve("edge", &[("http", 81)]));
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
     let edge: Vec<_> =
@@ -311,7 +311,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
     assert_eq!(edge, [&Outcome::Rejected(Rejection::NoPort)]);
 }
 
-/// A cluster's endpoint and export whose only port has this name.
+/// A cluster's export and endpoint with a single port of the given name.
 fn naming(cluster: &str, called: &str) -> (Export, Endpoint) {
     let mut endpoint = endpoint(cluster, 1);
     endpoint.ports = [(port_name(called), 8080)].into();
@@ -339,7 +339,7 @@ fn a_port_is_served_by_whoever_has_its_number() {
                 Path::Gateway { weights, .. } => weights.keys().map(|name| (name.clone(), 8080)).collect(),
             };
             assert_eq!(served, [(port_name("http"), 8080)], "by the name that the import has for it");
-            // Its own clients get there by what the cluster knows itself.
+            // The exporter's own clients use its local candidates.
             let own = world.import("west", "shop/cart").unwrap();
             let locality = Locality::default();
             let home =
@@ -357,7 +357,7 @@ fn a_headless_name_hangs_on_no_port() {
         export(spec)
     };
     let named = |called: &str, number| vec![port(called, number)];
-    // The oldest export's ports, west's, what its endpoint serves, and the targets that the import has of it.
+    // Columns: the oldest export's ports, west's ports, its endpoint's ports, and the target ports in the import.
     let table = [
         ("no port", vec![], vec![], None, vec![]),
         ("another name", named("http", 80), named("tcp-http", 80), Some("tcp-http"), vec!["http"]),
@@ -380,7 +380,7 @@ fn a_headless_name_hangs_on_no_port() {
     }
 }
 
-/// An endpoint whose pod ends and still answers.
+/// An endpoint whose pod is terminating but still serving.
 fn ending(cluster: &str, n: u8) -> Endpoint {
     Endpoint { ready: false, draining: true, ..endpoint(cluster, n) }
 }
@@ -404,7 +404,7 @@ fn what_drains_is_used_while_nothing_is_ready_in_any_cluster() {
     world.put("east", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![ending("east", 2)])]);
     let here = draining(direct("east", Tier::Local, 2));
     assert_eq!(used(&world), [here.clone(), there.clone()]);
-    // What is ready elsewhere is better than what ends here.
+    // A ready remote endpoint wins over a draining local one.
     world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 3)])]);
     assert_eq!(used(&world), [direct("west", Tier::Remote, 3)]);
     assert_eq!(candidates(&world), [direct("west", Tier::Remote, 3), here, there]);

@@ -1,4 +1,4 @@
-//! Views while clusters lapse, are avoided, are withdrawn, and come back.
+//! Tests of views as clusters lose their lease, are avoided, are withdrawn and return.
 
 use super::cart;
 use crate::command::CatalogChange;
@@ -11,7 +11,7 @@ use crate::state::LaneVerdict::{Down, Up};
 use crate::testing::{World, endpoint, http, key, lanes, name, put, put_endpoints};
 use crate::view::Standing;
 
-/// East, edge and far import from west, all in one network.
+/// A flat network in which `east`, `edge` and `far` import from `west`.
 fn flat() -> World {
     let mut world = cart(&["east", "west", "edge", "far"]);
     for cluster in ["east", "west", "edge", "far"] {
@@ -83,12 +83,12 @@ fn a_cluster_that_lapsed_and_is_outvoted_is_withdrawn_from_all_but_itself_and_th
     assert_eq!(tiers(&world, "edge"), west(Tier::Avoided));
 }
 
-/// What east sees of west, by west's lease, by what east itself says, and by what the two others say.
+/// East's view of west, by west's lease, east's own lane report and the two other witnesses' reports.
 #[test]
 fn every_row_of_what_an_importer_sees() {
     let (remote, avoided, gone) = (west(Tier::Remote), west(Tier::Avoided), vec![]);
     let rows = [
-        // lease lapsed, east, edge, far: what east sees
+        // Columns: whether the lease expired, the lanes of east, edge and far, and east's expected view.
         (false, None, [None, None], &remote),
         (false, Some(Up), [Some(Down), Some(Down)], &remote),
         (false, None, [Some(Down), Some(Down)], &remote),
@@ -97,15 +97,15 @@ fn every_row_of_what_an_importer_sees() {
         (true, None, [None, None], &remote),
         (true, Some(Up), [None, None], &remote),
         (true, Some(Down), [None, None], &gone),
-        (true, Some(Down), [Some(Up), None], &avoided), // a tie
-        (true, Some(Down), [Some(Up), Some(Up)], &avoided), // a liar, or cut off alone
+        (true, Some(Down), [Some(Up), None], &avoided), // The witnesses are tied.
+        (true, Some(Down), [Some(Up), Some(Up)], &avoided), // a false report, or only east is partitioned
         (true, Some(Down), [Some(Down), Some(Up)], &gone),
         (true, Some(Down), [Some(Down), Some(Down)], &gone),
-        (true, Some(Up), [Some(Down), None], &remote), // a tie
-        (true, Some(Up), [Some(Down), Some(Down)], &remote), // it reaches west, whatever the others say
+        (true, Some(Up), [Some(Down), None], &remote), // The witnesses are tied.
+        (true, Some(Up), [Some(Down), Some(Down)], &remote), // east reaches west, whatever the others report
         (true, None, [Some(Down), None], &gone),
         (true, None, [Some(Down), Some(Down)], &gone),
-        (true, None, [Some(Down), Some(Up)], &remote), // a tie
+        (true, None, [Some(Down), Some(Up)], &remote), // The witnesses are tied.
         (true, None, [Some(Up), Some(Up)], &remote),
     ];
     for (lapsed, own, others, seen) in rows {

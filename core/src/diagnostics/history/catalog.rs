@@ -1,4 +1,4 @@
-//! What changed of exports and their endpoints.
+//! History entries for exports and their endpoints.
 
 use super::{Change, Kind, Told, count, few};
 use crate::apply::events::ShardEvent;
@@ -12,29 +12,29 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use std::sync::Arc;
 
-/// What happened to the endpoints of a service in one cluster.
+/// A change to the endpoints of a service in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointChange {
-    /// The service.
+    /// The service whose endpoints changed.
     pub service: ServiceKey,
-    /// The cluster that exports it.
+    /// The cluster that exports the service.
     pub cluster: ClusterName,
-    /// How many came.
+    /// The number of added endpoints.
     pub added: u32,
-    /// How many went.
+    /// The number of removed endpoints.
     pub removed: u32,
-    /// How often one was changed: it became ready, or ceased to be.
+    /// The number of endpoint updates, such as readiness changes.
     pub changed: u32,
-    /// How many are ready since.
+    /// The number of ready endpoints after the change.
     pub ready: u32,
-    /// How many there are since.
+    /// The total number of endpoints after the change.
     pub all: u32,
     /// Whether the cluster lost its last ready endpoint of the service, or got its first.
     pub is_turn: bool,
 }
 
 impl EndpointChange {
-    /// Adds a later change of the same endpoints.
+    /// Merges a later change of the same service and cluster into this one.
     pub fn add(&mut self, later: &EndpointChange) {
         self.added = self.added.saturating_add(later.added);
         self.removed = self.removed.saturating_add(later.removed);
@@ -43,7 +43,7 @@ impl EndpointChange {
         self.is_turn |= later.is_turn;
     }
 
-    /// The change in words.
+    /// Describes the change for the history.
     #[must_use]
     pub fn told(&self) -> Change {
         let Self { service, cluster, added, removed, changed, ready, all, .. } = self;
@@ -65,7 +65,7 @@ pub(super) fn tell(
     id: ClusterId,
     event: ShardEvent,
 ) {
-    // The exports of a cluster go with it.
+    // A removed cluster's exports get no entries of their own.
     let Some(cluster) = after.clusters.get(&id).map(|cluster| &cluster.name) else { return };
     let subject = || Subject::Service(service.clone(), Some(cluster.clone()));
     match (before.shard(service, id), after.shard(service, id)) {
@@ -116,7 +116,7 @@ fn endpoints(
     })
 }
 
-/// What a new export says.
+/// Summarizes a new export.
 fn described(export: &Export) -> String {
     let ports = match &export.spec {
         Ok(spec) => format!(", ports {}", few(&spec.ports)),
@@ -135,7 +135,7 @@ fn importers(export: &Export) -> String {
     }
 }
 
-/// In what an export differs from what it was.
+/// Describes how an export changed.
 fn differences(then: &Export, now: &Export) -> Vec<String> {
     let mut all = match (&then.spec, &now.spec) {
         (Ok(then), Ok(now)) => specs(then, now),
@@ -160,7 +160,8 @@ fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
         all.push(format!("its type is {} now", now.service_type.as_str()));
     }
     let affinity = |spec: &ExportSpec| (spec.session_affinity, spec.session_affinity_timeout_s);
-    // A Service that states no families has those of its endpoints. That these came or went is told of them.
+    // A Service without explicit IP families takes those of its endpoints. Families that appear or vanish with the endpoints
+    // are covered by the endpoint entry.
     let has_families = !then.ip_families.is_empty() && !now.ip_families.is_empty();
     let others = [
         (affinity(then) != affinity(now), "its session affinity"),

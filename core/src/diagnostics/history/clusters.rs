@@ -1,4 +1,4 @@
-//! What changed of clusters: membership, lease, place, gateways, roots, namespaces, and their ways to others.
+//! History entries for clusters: membership, lease, locality, gateways, roots, namespaces and lanes.
 
 use super::{Kind, Told, few};
 use crate::apply::events::{ClusterFact, Events};
@@ -45,7 +45,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             (Lease::Lapsed { .. }, Lease::Live { .. }) => {
                 Some((Kind::LeaseRenewed, format!("the agent of {name} is heard again")))
             }
-            // That it came for the first time is told of its session.
+            // The session entry covers the first connection.
             _ => None,
         },
         ClusterFact::Gateways if then.gateways != now.gateways => {
@@ -67,7 +67,8 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             let what = namespaces(&then.interest, &now.interest)?;
             Some((Kind::NamespacesChanged, format!("{name} {what}")))
         }
-        // Who is probed where says nothing to people, and a member states which Kubernetes cluster it is when it connects.
+        // Probe endpoints are of no interest to readers, and a member's cluster UID arrives with its connection, which has
+        // its own entry.
         _ => None,
     }
 }
@@ -95,7 +96,7 @@ fn namespaces(then: &BTreeSet<Namespace>, now: &BTreeSet<Namespace>) -> Option<S
     }
 }
 
-/// The lanes that turned. What a cluster says first of another is told only where it is bad; a cluster that is gone says nothing.
+/// Describes lanes that changed verdict. A first report is recorded only if it is `down`. Removed clusters are skipped.
 pub(super) fn lanes(told: &mut Told, before: &State, after: &State, events: &Events) {
     let mut turned: BTreeMap<(&ClusterName, bool), Vec<&ClusterName>> = BTreeMap::new();
     for (reporter, target) in &events.lanes {

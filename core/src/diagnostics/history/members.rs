@@ -1,4 +1,4 @@
-//! What administrators, servers and joining clusters did.
+//! History entries for actions of administrators, servers and joining clusters.
 
 use super::{Kind, Told};
 use crate::command::{Action, AdminAction};
@@ -34,7 +34,7 @@ pub(super) fn tell(told: &mut Told, before: &State, action: &Action, after: &Sta
         Action::OpenSession { cluster, .. } | Action::Close { cluster, .. } => {
             session(told, before, *cluster, after);
         }
-        // The events tell of the rest. What renews a certificate or says how much a server can hold changes nothing for anybody.
+        // The events cover the other actions. Certificate renewals and capacity reports get no entry.
         _ => {}
     }
 }
@@ -57,7 +57,7 @@ fn server(told: &mut Told, before: &State, id: ServerId, after: &State) {
 
 fn administrator(told: &mut Told, before: &State, action: &AdminAction, after: &State) {
     match action {
-        // Its hash tells whether it is new, and is not told.
+        // The hash shows whether the token is new. It is never recorded.
         AdminAction::CreateToken { hash, .. } if !before.tokens.contains_key(hash) => {
             if let Some(token) = after.tokens.get(hash) {
                 token_created(told, &token.scope, after);
@@ -91,7 +91,7 @@ fn token_created(told: &mut Told, scope: &TokenScope, after: &State) {
     told.say(Kind::TokenCreated, subject, format!("a join token was created for {whom}"));
 }
 
-/// Of a member that is removed its removal is told, and nothing else.
+/// Records a removed admission, unless the member was removed too: that has its own entry.
 fn barred(told: &mut Told, before: &State, name: &ClusterName, after: &State) {
     let removed = before.by_name.contains_key(name) && !after.by_name.contains_key(name);
     if before.admissions.contains_key(name) && !after.admissions.contains_key(name) && !removed {

@@ -1,26 +1,27 @@
-//! What a server sees of the servers: who starts, who is lost and comes back, and who leads. No command says any of it.
+//! History entries that a server observes itself: starts, lost and returned servers, and leader elections. No command
+//! records them.
 //!
-//! Law: the sentences do not name who saw it, so that those of several servers can be recognized as one.
+//! Invariant: messages do not name the observer, so that entries from several servers can be deduplicated.
 
 use super::{Change, Kind};
 use crate::diagnostics::problem::{Server, Subject};
 use crate::identity::ServerId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which servers did not answer this one.
+/// Tracks which servers do not respond to this one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Roll {
-    /// Those that did not the last time.
+    /// The servers that missed the previous poll.
     missed: BTreeSet<ServerId>,
-    /// Those that were told as lost.
+    /// The servers already reported as lost.
     lost: BTreeSet<ServerId>,
 }
 
 impl Roll {
-    /// Says who was lost or came back, when all were asked once more and these did not answer. It takes two misses in a row: a
-    /// server that stood still itself misses everybody once.
+    /// Records a poll of all servers, and returns entries for lost and returned ones. A loss needs two consecutive misses,
+    /// because a server that was paused itself misses all peers once.
     pub fn call(&mut self, servers: &BTreeMap<ServerId, Server>, unanswered: &[ServerId]) -> Vec<Change> {
-        // One that was removed does not come back.
+        // A removed server is never reported as returned.
         self.lost.retain(|id| servers.contains_key(id));
         let mut changes = Vec::new();
         for (id, server) in servers {
@@ -37,13 +38,13 @@ impl Roll {
     }
 }
 
-/// A server began to take part.
+/// The entry for a server start.
 #[must_use]
 pub fn started(server: ServerId) -> Change {
     of(Kind::ServerStarted, server, "started")
 }
 
-/// A server won the election of this number, which raft calls a term.
+/// The entry for a new leader. `election` is the raft term.
 #[must_use]
 pub fn leads(server: ServerId, election: u64) -> Change {
     of(Kind::LeaderElected, server, &format!("is the leader now (election {election})"))
@@ -57,7 +58,7 @@ fn of(kind: Kind, server: ServerId, what: &str) -> Change {
 mod tests {
     use super::*;
 
-    /// What is told when server 2 answers (`None`), or was last heard so many milliseconds ago.
+    /// Polls with server 2 responding (`None`) or silent for `unheard_ms`, and returns the entries.
     fn call(roll: &mut Roll, unheard_ms: Option<u64>) -> String {
         let server = Server { heard_ms: Some(unheard_ms.unwrap_or(0)), health: None };
         let unanswered: Vec<ServerId> = unheard_ms.iter().map(|_| ServerId(2)).collect();

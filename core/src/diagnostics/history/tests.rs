@@ -10,7 +10,7 @@ use crate::testing::{
 use proptest::prelude::*;
 
 impl World {
-    /// Runs a command, and gives what the history has of it.
+    /// Applies a command and returns its history entries.
     fn told(&mut self, principal: Option<Principal>, action: Action) -> Told {
         let before = self.state.clone();
         let applied = self.run(principal, action);
@@ -26,7 +26,7 @@ impl World {
     }
 }
 
-/// Who did it, and what, in lines.
+/// Formats the entries with their author, one per line.
 fn lines(told: &Told) -> Vec<String> {
     let endpoints = told.endpoints.iter().map(|change| change.told());
     let all = told.changes.iter().cloned().chain(endpoints);
@@ -162,7 +162,7 @@ fn every_kind_has_a_name_of_its_own() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The verdicts that follow the doubts are those of the whole state, and a command that came again tells nothing.
+    /// Incrementally rechecked standings match those of the whole state, and a repeated command yields no entry.
     #[test]
     fn nothing_is_missed_and_nothing_is_told_twice(steps in steps()) {
         let (mut world, mut last): (_, Option<Command>) = (World::busy(), None);

@@ -1,4 +1,4 @@
-//! Which clusters are withdrawn. That follows from the words of many, so no single command says it.
+//! Tracks withdrawn clusters for the history. Withdrawal follows from many witness reports, so no single command records it.
 
 use super::{Change, Kind};
 use crate::apply::events::{ClusterFact, Events};
@@ -9,23 +9,23 @@ use crate::state::{Lease, State};
 use crate::view::Standing;
 use std::collections::BTreeSet;
 
-/// The clusters that are withdrawn, as far as the history has got.
+/// The withdrawn clusters, as of the last state that the history processed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Withdrawn(BTreeSet<ClusterId>);
 
 impl Withdrawn {
-    /// Those of a state.
+    /// The withdrawn clusters of a state.
     #[must_use]
     pub fn of(state: &State) -> Self {
         let mut withdrawn = Withdrawn::default();
         let lapsed = state.clusters.keys().copied().filter(|id| has_lapsed(state, *id));
         let lapsed: BTreeSet<ClusterId> = lapsed.collect();
-        // What was so before is no news.
+        // Discard the entries: earlier withdrawals are not changes.
         withdrawn.turn(state, &lapsed);
         withdrawn
     }
 
-    /// Says which of these clusters were withdrawn or came back, when the state became this one.
+    /// Rechecks these clusters against `state`, and returns entries for those that were withdrawn or returned.
     pub fn turn(&mut self, state: &State, doubtful: &BTreeSet<ClusterId>) -> Vec<Change> {
         let mut changes = Vec::new();
         for id in doubtful {
@@ -55,7 +55,7 @@ impl Withdrawn {
     }
 }
 
-/// The clusters on which the verdict may be another after these events. Only a lapsed lease gives others a say.
+/// The clusters whose standing may have changed with these events. Witnesses matter only for an expired lease.
 pub(super) fn doubtful(before: &State, after: &State, events: &Events) -> BTreeSet<ClusterId> {
     let in_doubt = |id: &ClusterId| has_lapsed(before, *id) || has_lapsed(after, *id);
     let is_witness = |fact: &ClusterFact| {
@@ -63,7 +63,7 @@ pub(super) fn doubtful(before: &State, after: &State, events: &Events) -> BTreeS
     };
     let mut touched = Vec::new();
     for (id, _) in events.clusters.iter().filter(|(_, facts)| facts.iter().any(is_witness)) {
-        // A cluster is a witness only of those that it has a lane to.
+        // A cluster is a witness only for the clusters to which it has a lane.
         let records = [before, after].into_iter().filter_map(|state| state.clusters.get(id));
         touched.push(*id);
         touched.extend(records.flat_map(|cluster| cluster.lanes.keys().copied()));

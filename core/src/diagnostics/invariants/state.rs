@@ -1,4 +1,4 @@
-//! Properties of a state, one function each.
+//! State invariants, one function each.
 
 use super::{Note, error};
 use crate::state::{ADMIN_RESULTS, Cluster, State, Tally};

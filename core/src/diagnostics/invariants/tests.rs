@@ -1,4 +1,4 @@
-//! Every check can fail: each broken state or view is noticed by the property that it breaks.
+//! Tests that every check can fail: each corrupted state or view is detected by the invariant it breaks.
 
 use super::{check, check_view};
 use crate::compute::report::Outcome;
@@ -11,7 +11,7 @@ use crate::time::Millis;
 use crate::view::{Import, Path, View, ViewItem, ViewKey};
 use std::sync::Arc;
 
-/// What is noticed, and what was done.
+/// The expected finding, and the corruption that causes it.
 type Damage<'a, T> = (&'a str, &'a dyn Fn(&mut T));
 
 fn world() -> World {

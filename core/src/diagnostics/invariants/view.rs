@@ -1,4 +1,5 @@
-//! Properties of a view and its report, one function each. They ask the state anew, on other ways than `compute`.
+//! Invariants of a view and its report, one function each. They derive their answers from the state independently of
+//! `compute`.
 
 use super::{Note, error};
 use crate::compute::effective;
@@ -11,7 +12,7 @@ use crate::state::{Cluster, LaneVerdict, Shard, State};
 use crate::view::{Candidate, Import, MILLI, Path, Peer, Standing, View, ViewItem};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A view with all that it can be held against.
+/// A view with the state and report it is checked against.
 pub(super) struct Seen<'a> {
     pub(super) state: &'a State,
     pub(super) own: &'a Cluster,
@@ -176,7 +177,7 @@ fn withdrawn_clusters_serve_nothing(seen: &Seen<'_>) -> Vec<Note> {
     notes
 }
 
-/// The shares of a cluster's gateways, by service, cluster, port and whether what is behind them drains.
+/// The summed gateway shares, by service, cluster, port and whether the endpoints behind them are draining.
 type Shares<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool), u32>;
 
 fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
@@ -185,7 +186,7 @@ fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
         let Path::Gateway { address, weights, milli_weights, .. } = &candidate.path else { continue };
         let mut gateways =
             seen.state.cluster_named(&candidate.cluster).into_iter().flat_map(|c| c.gateways.iter());
-        // Draining gateways are a last resort: their shares come on top.
+        // Draining gateways are a last resort, so their shares do not count towards the total.
         if gateways.any(|gateway| gateway.address == *address && gateway.is_draining()) {
             continue;
         }
@@ -224,15 +225,15 @@ fn no_share_is_zero(seen: &Seen<'_>) -> Vec<Note> {
         .collect()
 }
 
-/// What an exporter calls a port of the import.
+/// The exporter's own name for a port of the import.
 fn own_name<'a>(import: &Import, shard: &'a Shard, port: &PortName) -> Option<&'a PortName> {
     let merged = import.ports.iter().find(|merged| merged.name == *port)?;
     let own = shard.export.spec.as_ref().ok()?.ports.iter();
     own.filter(|own| (own.protocol, own.port) == (merged.protocol, merged.port)).map(|own| &own.name).next()
 }
 
-/// The endpoints of a port that are reached through a serving gateway: those that are ready, or those that drain in a network
-/// where none is.
+/// Counts a port's endpoints behind a serving gateway: the ready ones, or the draining ones in a network with no ready
+/// endpoint.
 fn far(
     seen: &Seen<'_>,
     (cluster, shard): (&Cluster, &Shard),

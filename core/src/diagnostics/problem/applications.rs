@@ -1,4 +1,4 @@
-//! Applications that take no connections, and callers that are refused: what the application's side tells of failed calls.
+//! Problems from failures that the called side reports: applications that accept no connections, and denied callers.
 
 use super::calls::{Calls, Hit, Told};
 use super::context::{Scene, is_served};
@@ -15,7 +15,8 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     for call in calls.left() {
         let reason = call.failure.reason;
         if matches!(reason, Reason::ApplicationRefused | Reason::ApplicationHangs | Reason::NotAllowed) {
-            // Only the proxies of a cluster know what its applications do. What others claim of them is told of the others.
+            // Only a cluster's own proxies know how its applications behave. Claims by other clusters are attributed to
+            // those clusters.
             groups.entry((&call.failure.service, call.by, reason)).or_default().push(call);
         }
     }
@@ -24,8 +25,8 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     let mut problems = Vec::new();
     for ((service, cluster, reason), mut group) in groups {
         let names_it = |call: &Told<'_>| call.failure.reason == reason && call.by == cluster;
-        // No call gets as far as an application any more. Why the service has no endpoint is the problem now. That problem
-        // counts these calls only if none has failed since.
+        // No call reaches an application any more, so the missing endpoints are now the problem. That problem counts these
+        // calls only if none has failed since.
         if !scene.facts.state.shards_of(service).any(|(_, shard)| is_served(shard)) {
             if lost.contains(service) {
                 calls.take_of(service, |call| {
@@ -49,15 +50,15 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     problems
 }
 
-/// Whether the pod that was called is no endpoint of the service any more. A pod that ends refuses the connections that were on
-/// their way to it, and their callers go elsewhere.
+/// Whether the called pod is no longer an endpoint of the service. A terminating pod refuses in-flight connections, and
+/// their callers retry elsewhere.
 fn has_ended(scene: &Scene<'_>, call: &Told<'_>) -> bool {
     let mut endpoints = scene.endpoints(&call.failure.service, call.by);
     call.address().is_some_and(|address| !endpoints.any(|endpoint| endpoint.address == address.ip()))
 }
 
-/// Whether the service has ready endpoints beside those of a cluster at which these calls failed. A pod with an IPv4 and an IPv6
-/// address is two endpoints, and where one of them fails, the other does not help.
+/// Whether the service has ready endpoints besides those at which these calls failed. A dual-stack pod is two endpoints, and
+/// one is no fallback for the other.
 fn has_others(
     scene: &Scene<'_>,
     (service, cluster): (&ServiceKey, &ClusterName),

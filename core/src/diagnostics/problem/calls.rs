@@ -1,6 +1,7 @@
-//! Calls that failed, as the proxies of all clusters tell of them.
+//! Indexes the failed calls that the proxies of all clusters report.
 //!
-//! Law: one problem explains a failed call. Whoever takes it first keeps it, so that no later problem is about it too.
+//! Invariant: one problem explains each failed call. The first problem to take a failure keeps it, so later problems do not
+//! report it again.
 
 use super::context::Scene;
 use super::formatting::{list, some};
@@ -11,33 +12,34 @@ use crate::time::Millis;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Failures that are older are over.
+/// Failures older than this are ignored.
 const RECENT_MS: u64 = 60_000;
-/// What goes on has failed within so long: proxies tell every five seconds, and agents every ten.
+/// A failure is ongoing if it recurred within this window. Proxies report every five seconds, and agents every ten.
 pub const LASTING_MS: u64 = 20_000;
-/// Fewer calls that break in a minute are ordinary: pods are replaced, and clients go away.
+/// Fewer broken calls per minute are normal: pods are replaced and clients disconnect.
 pub(super) const ORDINARY: u64 = 3;
 
-/// Of so many connections one may fail: in a busy federation pods are replaced and packets are lost all the time.
+/// One failure per this many connections is normal: a busy federation constantly replaces pods and loses packets.
 const RARE: u64 = 100;
 
-/// Failed calls that one cluster tells of.
+/// A group of failed calls that one cluster reports.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Told<'a> {
-    /// The cluster.
+    /// The reporting cluster.
     pub(super) by: &'a ClusterName,
-    /// What it tells.
+    /// The reported failure.
     pub(super) failure: &'a Failure,
-    /// When it began.
+    /// When the first call failed.
     pub(super) began: Millis,
-    /// When the last one failed.
+    /// The time of the last failed call.
     pub(super) ended: Millis,
-    /// Whether it goes on. What has just ended is told for a minute, because an application may be called seldom.
+    /// Whether the failure is ongoing. A past failure is still shown for a minute, because an application may be called
+    /// rarely.
     pub(super) lasts: bool,
 }
 
 impl<'a> Told<'a> {
-    /// The cluster that was called, where that is known.
+    /// The target cluster of the failed calls, if known.
     pub(super) fn called(&self) -> Option<&'a ClusterName> {
         match self.failure.side {
             Side::Calling => self.failure.cluster.as_ref(),
@@ -45,12 +47,12 @@ impl<'a> Told<'a> {
         }
     }
 
-    /// The address that was tried.
+    /// The address that the failed calls tried to connect to.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         self.failure.place.split(' ').next()?.parse().ok()
     }
 
-    /// The pod at that address, where the agent of the called side named it.
+    /// The pod at the failed address, if the called side's agent reported it.
     pub(super) fn pod(&self) -> Option<&'a str> {
         let named = self.failure.place.split_once(" (pod ")?.1.strip_suffix(')');
         named.filter(|_| self.failure.side == Side::Called)
@@ -63,7 +65,8 @@ impl<'a> Told<'a> {
         Some((&self.failure.service, self.called()?, address.ip()))
     }
 
-    /// Whether it is told by a proxy before the pods of a cluster: a caller, or a gateway that a sidecar there turned away.
+    /// Whether the reporter is in front of the cluster's pods: a caller, or the cluster's gateway after a sidecar rejected
+    /// it.
     pub(super) fn is_before(&self, cluster: &ClusterName) -> bool {
         match self.failure.side {
             Side::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
@@ -71,32 +74,32 @@ impl<'a> Told<'a> {
         }
     }
 
-    /// Whether a caller tells that it did not get through to this cluster.
+    /// Whether a caller reports that it could not reach this cluster.
     pub(super) fn is_towards(&self, cluster: &ClusterName) -> bool {
         self.failure.side == Side::Calling && self.failure.cluster.as_ref() == Some(cluster)
     }
 }
 
-/// A pod of a service, by its cluster and its address.
+/// Identifies a pod by its service, cluster and IP address.
 type Pod<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 
 struct Call<'a> {
     told: Told<'a>,
     explained: bool,
-    /// Whether it was taken without naming its cause. Then it may have several.
+    /// Whether a problem took this failure although it names no cause. Several problems may then share it.
     is_shared: bool,
 }
 
-/// All that failed in the last minute.
+/// All failures of the last minute.
 pub(super) struct Calls<'a> {
     all: Vec<Call<'a>>,
-    /// Their places in `all`.
+    /// Indices into `all`, by service.
     of_service: BTreeMap<&'a ServiceKey, Vec<usize>>,
-    /// The same by the cluster at the other end.
+    /// Indices into `all`, by the cluster at the other end.
     towards: BTreeMap<&'a ClusterName, Vec<usize>>,
-    /// The same by the cluster that tells of them.
+    /// Indices into `all`, by the reporting cluster.
     told_by: BTreeMap<&'a ClusterName, Vec<usize>>,
-    /// The same by the pod that failed.
+    /// Indices into `all`, by the failing pod.
     at_pod: BTreeMap<Pod<'a>, Vec<usize>>,
 }
 
@@ -118,7 +121,7 @@ impl<'a> Calls<'a> {
                 }
             }
         }
-        // A sidecar that tells of its application runs, and knows how the application fares now.
+        // A sidecar that reports on its application is running, so its report supersedes older ones.
         let is_of_application = |told: &Told<'_>| {
             told.failure.side == Side::Called && told.failure.reason != Reason::PlaceUnreachable
         };
@@ -141,7 +144,7 @@ impl<'a> Calls<'a> {
         self.all.push(Call { told, explained: false, is_shared: false });
     }
 
-    /// Those that no problem explains yet.
+    /// The failures that no problem explains yet.
     pub(super) fn left(&self) -> impl Iterator<Item = Told<'a>> {
         self.all.iter().filter(|call| !call.explained).map(|call| call.told)
     }
@@ -152,7 +155,8 @@ impl<'a> Calls<'a> {
         places.filter_map(|place| self.all.get(*place)).any(|call| call.told.lasts)
     }
 
-    /// What programs of each cluster asked for and did not get: by its name, or by a call that no problem explains yet.
+    /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed
+    /// call.
     pub(super) fn wanted(&self, scene: &Scene<'a>) -> Vec<(&'a Cluster, &'a ServiceKey)> {
         let unknown = scene.summaries().flat_map(|(cluster, summary, _)| {
             summary.unknown.iter().map(move |unknown| (cluster, &unknown.service))
@@ -167,7 +171,7 @@ impl<'a> Calls<'a> {
         unknown.chain(lost).collect()
     }
 
-    /// Takes the calls that failed at a pod for another reason before these did: that cause is over.
+    /// Marks older failures at the same pod with a different reason as explained, because their cause is over.
     pub(super) fn replace_by(&mut self, newer: &Told<'a>) {
         let places = newer.at_pod().and_then(|pod| self.at_pod.get(&pod));
         take(&mut self.all, places.map(Vec::as_slice), |older| {
@@ -176,15 +180,15 @@ impl<'a> Calls<'a> {
         });
     }
 
-    /// Takes failed calls of a service.
+    /// Marks matching failed calls to a service as explained, and returns their impact.
     pub(super) fn take_of(&mut self, service: &ServiceKey, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
     }
 
-    /// Takes the failed calls that name a cause in a cluster, and those whose callers saw only that they did not get through.
+    /// Takes the failures that name a cause in a cluster, and those whose callers saw only a generic failure.
     ///
-    /// Callers cannot tell one cause there from another, or from the one before it. So they say only who is hit, and the calls that
-    /// name the cause say how many failed, and since when. A cause that has ended does not explain calls that still fail.
+    /// Callers cannot distinguish causes inside that cluster. So their reports only say who is affected, and the reports
+    /// that name the cause give the count and the start. A cause that has ended does not explain ongoing failures.
     pub(super) fn take_caused(
         &mut self,
         service: &ServiceKey,
@@ -209,12 +213,13 @@ impl<'a> Calls<'a> {
         hit
     }
 
-    /// Takes failed calls of which a cluster tells.
+    /// Takes failed calls that a cluster reports.
     pub(super) fn take_by(&mut self, cluster: &ClusterName, explains: impl Fn(&Told<'a>) -> bool) -> Hit<'a> {
         take(&mut self.all, self.told_by.get(cluster).map(Vec::as_slice), explains)
     }
 
-    /// Takes failed calls whose other end is, or would have been, in a cluster.
+    /// Marks matching failed calls as explained if their other end is, or would have been, in this cluster. Returns their
+    /// impact.
     pub(super) fn take_towards(
         &mut self,
         cluster: &ClusterName,
@@ -224,9 +229,9 @@ impl<'a> Calls<'a> {
     }
 }
 
-/// Whether far more connections between the same two ends were made in the same minute.
+/// Whether far more connections between the same two ends succeeded in the same minute.
 fn is_rare(summary: &Summary, failure: &Failure) -> bool {
-    // A gateway does not know who calls.
+    // A gateway does not know the caller's identity.
     let is_of_anybody = failure.side == Side::Called && failure.cluster.is_none();
     let between = summary.traffic.iter().filter(|traffic| {
         traffic.service.as_ref() == Some(&failure.service)
@@ -249,14 +254,15 @@ fn take<'a>(all: &mut [Call<'a>], places: Option<&[usize]>, explains: impl Fn(&T
     hit
 }
 
-/// Whom a problem hit in the last minute.
+/// The callers that a problem affected in the last minute.
 #[derive(Debug, Default)]
 pub(super) struct Hit<'a> {
-    /// By the cluster that called: how many it tells of itself, and how many the called side does. These are the same calls.
+    /// Failure counts by calling cluster, as (reported by the caller, reported by the called side). Both count the same
+    /// calls.
     callers: BTreeMap<Option<&'a ClusterName>, (u64, u64)>,
-    /// When the first one failed.
+    /// The time of the first failed call.
     pub(super) since: Option<Millis>,
-    /// Whether it goes on.
+    /// Whether the failures are ongoing.
     pub(super) lasts: bool,
 }
 
@@ -277,7 +283,7 @@ impl<'a> Hit<'a> {
         self.lasts |= told.lasts;
     }
 
-    /// Both together.
+    /// Combines two impacts.
     pub(super) fn and(mut self, other: Hit<'a>) -> Self {
         for (caller, (own, called)) in other.callers {
             let known = self.callers.entry(caller).or_default();
@@ -288,7 +294,7 @@ impl<'a> Hit<'a> {
         self
     }
 
-    /// The clusters that called, where that is known.
+    /// The clusters that the failed calls came from, if known.
     pub(super) fn callers(&self) -> impl Iterator<Item = &'a ClusterName> {
         self.callers.keys().copied().flatten()
     }
@@ -297,21 +303,21 @@ impl<'a> Hit<'a> {
         self.callers.is_empty()
     }
 
-    /// Whether callers themselves tell that they did not get through. The called side also tells of places that callers gave up
-    /// for a better one.
+    /// Whether callers themselves report failures. The called side also reports attempts that callers abandoned for a better
+    /// endpoint.
     pub(super) fn is_felt(&self) -> bool {
         self.callers.values().any(|(own, _)| *own > 0)
     }
 
-    /// How many calls failed.
+    /// The number of failed calls.
     pub(super) fn count(&self) -> u64 {
-        // A gateway does not know who calls. What it tells of are the calls of those who tell of them too.
+        // A gateway cannot identify callers. Its failures are the same calls that the callers report.
         let known = self.callers.iter().filter(|(caller, _)| caller.is_some());
         let known = known.map(|(_, (own, called))| *own.max(called)).fold(0, u64::saturating_add);
         known.max(self.callers.values().map(|(_, called)| *called).fold(0, u64::saturating_add))
     }
 
-    /// A sentence for people; empty where nobody was hit.
+    /// Describes the impact. Empty if no call failed.
     pub(super) fn sentence(&self) -> String {
         if self.is_empty() {
             return String::new();

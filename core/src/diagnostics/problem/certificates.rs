@@ -1,4 +1,4 @@
-//! Certificates and tokens that have ended, or end soon; and proxies that do not follow their agent.
+//! Problems with expired or expiring certificates and tokens, and with proxies that are out of sync with their agent.
 
 use super::calls::{Calls, Told};
 use super::context::Scene;
@@ -11,18 +11,18 @@ use crate::state::{Cluster, Lease, Token, TokenScope};
 use crate::time::{Millis, spoken};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a proxy may be away from its agent without an error: either may have been replaced.
+/// How long a proxy may be disconnected from its agent without an error, because either may just have been replaced.
 const AWAY_MS: u64 = 30_000;
-/// Where more proxies of a cluster have the same trouble, the cause is their cluster's.
+/// If more proxies of a cluster have the same problem, it is reported once for the cluster.
 const EACH: usize = 3;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Contexts are valid for 90 days and renewed at half of it: by then they have been.
+/// Warn when a context has this long left. Contexts are valid for 90 days and should have been renewed at half of that.
 const ADMINISTRATOR_MS: u64 = 90 * DAY_MS / 4;
 const ISSUER_MS: u64 = 90 * DAY_MS;
 const ROOT_MS: u64 = 365 * DAY_MS;
 
-/// `unreached`: the pods of which it was said that their sidecars take no connections.
+/// Finds certificate and proxy problems. `unreached` lists the pods already reported with an unreachable sidecar.
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, unreached: &Pods<'a>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in scene.summaries() {
@@ -42,7 +42,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, unreached: &Pod
     problems
 }
 
-/// When a certificate ends that has less than this left, or has ended.
+/// Describes the expiry of a certificate that has expired or has less than `left` milliseconds to go.
 fn ends(scene: &Scene<'_>, end: Millis, left: u64) -> Option<String> {
     let now = scene.facts.now;
     match end.since(now) {
@@ -53,12 +53,12 @@ fn ends(scene: &Scene<'_>, end: Millis, left: u64) -> Option<String> {
     }
 }
 
-/// How bad it is that a certificate ends then.
+/// The severity for a certificate that expires at `end`.
 fn severity(scene: &Scene<'_>, end: Millis) -> Severity {
     if end <= scene.facts.now { Severity::Error } else { Severity::Warning }
 }
 
-/// A proxy as people find it.
+/// Names a proxy for users.
 fn named(cluster: &ClusterName, proxy: &Proxy) -> String {
     let pod = told(&proxy.pod);
     match proxy.role {
@@ -68,7 +68,7 @@ fn named(cluster: &ClusterName, proxy: &Proxy) -> String {
     }
 }
 
-/// One subject for each proxy, or the cluster where there are many.
+/// Returns one problem subject per proxy, or the cluster as the only subject if there are many proxies.
 fn subjects<'a>(cluster: &ClusterName, proxies: &'a [&'a Proxy]) -> Vec<(Subject, Vec<&'a Proxy>)> {
     if proxies.len() > EACH {
         return vec![(Subject::Cluster(cluster.clone()), proxies.to_vec())];
@@ -87,9 +87,9 @@ fn expired<'a>(
         return Vec::new();
     }
     let name = &cluster.name;
-    // Both ends tell of a handshake that fails, and who calls tells more.
+    // Both ends report a failed handshake, and the caller's report has more detail.
     let mut hit = calls.take_towards(name, |told| told.failure.reason == Reason::Certificate);
-    // A sidecar without a valid certificate turns callers away, and cannot tell them why.
+    // A sidecar without a valid certificate rejects callers and cannot send them the reason.
     let turns_away = |told: &Told<'_>| {
         told.by == name && (told.failure.side, told.failure.reason) == (Side::Called, Reason::Certificate)
     };
@@ -128,11 +128,11 @@ fn expired<'a>(
     subjects(name, ended).into_iter().map(problem).collect()
 }
 
-/// Proxies that are not connected to their agent, or do not apply what it sends.
+/// Finds proxies that are not connected to their agent, or do not apply its configuration.
 fn outdated(scene: &Scene<'_>, cluster: &Cluster, proxies: &[&Proxy]) -> Vec<Problem> {
     let name = &cluster.name;
     let is_away = |proxy: &Proxy| proxy.lost_ms.is_some_and(|ms| ms > AWAY_MS || !proxy.error.is_empty());
-    // A gateway that is away is down: that is told of the gateways.
+    // A disconnected gateway is reported with the gateway problems.
     let is_late = |proxy: &&&Proxy| {
         (is_away(proxy) && proxy.role != ProxyRole::Gateway)
             || (proxy.lost_ms.is_none() && (proxy.behind || !proxy.error.is_empty()))
@@ -192,7 +192,7 @@ fn agent(scene: &Scene<'_>, cluster: &Cluster) -> Option<Problem> {
     })
 }
 
-/// The roots of the federation and of its clusters.
+/// Finds expiring root certificates of the federation and its clusters.
 fn roots(scene: &Scene<'_>) -> Vec<Problem> {
     let known = &scene.facts.certificates;
     let federation = known.root.and_then(|end| {
@@ -254,7 +254,7 @@ fn servers(scene: &Scene<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Join tokens that ended unused, while nobody else has joined in their place and no newer token is there.
+/// Join tokens that expired unused, unless the member has joined otherwise or a newer token exists.
 fn tokens(scene: &Scene<'_>) -> Vec<Problem> {
     let (state, now) = (scene.facts.state, scene.facts.now);
     let mut latest: BTreeMap<Subject, &Token> = BTreeMap::new();

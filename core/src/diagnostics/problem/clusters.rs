@@ -1,4 +1,4 @@
-//! What is wrong with whole clusters: they are gone, or their agents are silent, or have a wrong clock, or an old view.
+//! Problems with whole clusters: withdrawn clusters, silent agents, clock skew and outdated views.
 
 use super::calls::{Calls, Hit};
 use super::context::Scene;
@@ -14,9 +14,9 @@ use crate::time::{Millis, spoken};
 use crate::view::Standing;
 use std::collections::BTreeSet;
 
-/// How long a new cluster's agent may take until it opens its first session.
+/// How long a new cluster's agent may take to open its first session.
 const FIRST_SESSION_MS: u64 = 60_000;
-/// How long an agent may take to apply its view.
+/// The time within which an agent must apply its view before it counts as outdated.
 const BEHIND_MS: u64 = 10_000;
 
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
@@ -39,10 +39,11 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     problems
 }
 
-/// Takes the calls that fail because nobody gets to a cluster, and tells who is affected.
+/// Takes the calls that fail because a cluster is unreachable. Returns their impact and the services that only this cluster
+/// exports.
 fn lost<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster) -> (Hit<'a>, Vec<&'a ServiceKey>) {
     let only = scene.only_of(cluster.id);
-    // Its own calls broke off as well, which says nothing new.
+    // The cluster's own outgoing calls broke too, which adds no information.
     calls.take_towards(&cluster.name, |told| told.failure.side == Side::Called);
     let mut hit = calls.take_towards(&cluster.name, |_| true);
     for service in &only {
@@ -51,7 +52,7 @@ fn lost<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster) -> (Hit
     (hit, only)
 }
 
-/// Who else has what these clusters served.
+/// Describes whether other clusters can serve these clusters' services.
 pub(super) fn remaining(
     scene: &Scene<'_>,
     clusters: impl IntoIterator<Item = ClusterId>,
@@ -122,7 +123,7 @@ fn waiting(scene: &Scene<'_>, cluster: &Cluster) -> Option<Problem> {
     })
 }
 
-/// The witnesses that say this of a cluster.
+/// The witnesses that report this lane verdict.
 fn witnesses(verdict: &Liveness, says: LaneVerdict) -> Vec<&ClusterName> {
     let all = verdict.witnesses.iter().filter(|w| matches!(w.says, Ok((said, _)) if said == says));
     all.map(|witness| &witness.cluster).collect()
@@ -184,7 +185,7 @@ fn lapsed(cluster: &Cluster) -> Option<Millis> {
     }
 }
 
-/// What is to be done besides, where the agent's certificate has expired meanwhile.
+/// Extra advice if the agent's certificate has expired in the meantime.
 fn expired(scene: &Scene<'_>, cluster: &Cluster) -> String {
     let name = &cluster.name;
     let ended = scene.facts.now.since(cluster.certificate.not_after);

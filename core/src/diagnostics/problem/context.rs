@@ -1,4 +1,4 @@
-//! What every group of causes asks: which clusters are there, and what nobody else has.
+//! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
 
 use super::{Facts, Seen};
 use crate::compute::Computation;
@@ -12,20 +12,20 @@ use crate::time::Millis;
 use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// While the servers suspect themselves, an agent that was not heard for so long is one of those that fell silent.
+/// While the servers suspect themselves, an agent without a heartbeat for this long counts as silent.
 const SILENT_MS: u64 = 3_000;
-/// A summary that is older says nothing of today: agents send one about every ten seconds.
+/// Older summaries are ignored as stale. Agents send one about every ten seconds.
 const OLD_MS: u64 = 60_000;
 
-/// The facts, with what follows from them for several causes.
+/// The diagnosis input, with derived facts that several checks need.
 pub(super) struct Scene<'a> {
     pub(super) facts: &'a Facts<'a>,
     pub(super) computation: Computation<'a>,
-    /// The verdicts on the clusters whose leases lapsed.
+    /// The liveness of each cluster whose lease has expired.
     lapsed: BTreeMap<ClusterId, Liveness>,
-    /// The clusters that fell silent at once, so that their leases do not lapse.
+    /// The clusters that went silent at once, and whose leases are therefore kept from expiring.
     pub(super) silent: BTreeSet<ClusterId>,
-    /// Those of them that no other cluster reaches either, though one tries.
+    /// The silent clusters that other clusters probe and none reaches.
     pub(super) cut: BTreeSet<ClusterId>,
 }
 
@@ -48,12 +48,12 @@ impl<'a> Scene<'a> {
         Scene { facts, computation: Computation::new(facts.state), lapsed, silent, cut }
     }
 
-    /// The verdict on a cluster whose lease lapsed.
+    /// The liveness of a cluster, if its lease has expired.
     pub(super) fn verdict(&self, cluster: ClusterId) -> Option<&Liveness> {
         self.lapsed.get(&cluster)
     }
 
-    /// Whether the servers hear the agent of a cluster.
+    /// Whether the servers receive heartbeats from a cluster's agent.
     pub(super) fn is_heard(&self, cluster: &Cluster) -> bool {
         is_live(cluster) && !self.silent.contains(&cluster.id)
     }
@@ -64,24 +64,24 @@ impl<'a> Scene<'a> {
         !withdrawn && !self.cut.contains(&cluster)
     }
 
-    /// A cluster by its id.
+    /// Looks up a cluster by ID.
     pub(super) fn cluster(&self, id: ClusterId) -> Option<&'a Cluster> {
         self.facts.state.clusters.get(&id).map(|cluster| &**cluster)
     }
 
-    /// The clusters whose agents are heard.
+    /// The clusters with connected agents.
     pub(super) fn clusters(&self) -> impl Iterator<Item = &'a Cluster> {
         let clusters = self.facts.state.clusters.values().map(|cluster| &**cluster);
         clusters.filter(move |cluster| self.is_heard(cluster))
     }
 
-    /// The same with what is seen of them.
+    /// The clusters with connected agents, with their observations.
     pub(super) fn heard(&self) -> impl Iterator<Item = (&'a Cluster, &'a Seen)> {
         let seen = &self.facts.clusters;
         self.clusters().filter_map(move |cluster| Some((cluster, seen.get(&cluster.id)?)))
     }
 
-    /// Their summaries, with their ages in milliseconds.
+    /// The recent summaries of connected clusters, with their ages in milliseconds.
     pub(super) fn summaries(&self) -> impl Iterator<Item = (&'a Cluster, &'a Summary, u64)> {
         let told = self.heard().filter_map(|(cluster, seen)| {
             let (summary, age) = seen.summary.as_ref()?;
@@ -101,7 +101,7 @@ impl<'a> Scene<'a> {
         shard.into_iter().flat_map(|shard| shard.endpoints.values().map(|endpoint| &**endpoint))
     }
 
-    /// The services of a cluster that no other one can serve now.
+    /// The services that only this cluster can currently serve.
     pub(super) fn only_of(&self, cluster: ClusterId) -> Vec<&'a ServiceKey> {
         let services = self.facts.state.services_of(cluster);
         services.filter(|service| self.is_alone(cluster, service)).collect()
@@ -114,18 +114,18 @@ impl<'a> Scene<'a> {
             && !shards.any(|(id, shard)| id != cluster && is_served(shard) && self.is_there(id))
     }
 
-    /// When it was so many milliseconds ago.
+    /// The time `ms` milliseconds ago.
     pub(super) fn ago(&self, ms: u64) -> Millis {
         Millis(self.facts.now.0.saturating_sub(ms))
     }
 }
 
-/// Whether the log has its lease as renewed.
+/// Whether the cluster's lease is live in the replicated state.
 fn is_live(cluster: &Cluster) -> bool {
     matches!(cluster.lease, Lease::Live { .. })
 }
 
-/// Whether an export has an endpoint that takes connections.
+/// Whether an export has an endpoint that accepts connections.
 pub(super) fn is_served(shard: &Shard) -> bool {
     shard.export.spec.is_ok() && shard.endpoints.values().any(|endpoint| endpoint.ready || endpoint.draining)
 }

@@ -1,7 +1,7 @@
-//! Everything that is wrong. Pure.
+//! Runs all problem checks. Pure.
 //!
-//! Law: causes that stand behind others are looked for first, and take the failed calls that they explain. What is costly to
-//! explain is explained only where an agent, a lane or a lapsed lease points at it.
+//! Invariant: root causes are checked first and take the failed calls that they explain. Expensive checks run only where an
+//! agent, a lane or an expired lease points to a problem.
 
 use super::calls::Calls;
 use super::context::Scene;
@@ -14,7 +14,7 @@ use super::{
 use crate::time::Millis;
 use std::cmp::Reverse;
 
-/// Everything that is wrong, worst first, then the oldest; one cause gives one problem.
+/// Returns all problems, worst first, then oldest first. One cause yields one problem.
 #[must_use]
 pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     let scene = Scene::new(facts);
@@ -38,8 +38,8 @@ pub fn find(facts: &Facts<'_>) -> Vec<Problem> {
     problems
 }
 
-/// The order of problems. Among equally bad ones, those of the whole federation come first. A problem without a time has just
-/// been found.
+/// The sort key for problems. At equal severity, federation-wide problems come first. A problem without a start time counts
+/// as newest.
 fn rank(problem: &Problem) -> (Reverse<Severity>, bool, Millis, &Subject, Code, &str) {
     let since = problem.since.unwrap_or(Millis(u64::MAX));
     let is_of_a_part = problem.subject != Subject::Federation;

@@ -1,4 +1,4 @@
-//! What is wrong with exports: they name no Service, nothing is behind them, or clusters export a service differently.
+//! Problems with exports: a missing Service, no ready endpoints, or conflicts between clusters.
 
 use super::calls::{Calls, Told};
 use super::context::{Scene, is_served};
@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One export of a service.
 type Export<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
 
-/// What one look at every export finds.
+/// The findings of one pass over all exports.
 pub(super) struct Survey<'a> {
-    /// Exports of which there is no Service that can be exported.
+    /// Exports without an exportable Service.
     invalid: BTreeMap<(&'a ServiceKey, ClusterId), Invalid>,
-    /// Services behind which no endpoint takes connections, with their exporters.
+    /// Services with no serving endpoint, with their exporters.
     idle: BTreeMap<&'a ServiceKey, Vec<&'a Cluster>>,
-    /// Services whose exports are not all alike.
+    /// Services whose exports differ.
     unlike: Vec<&'a ServiceKey>,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Survey<'a> {
         survey
     }
 
-    /// All exports of one service.
+    /// Adds all exports of one service to the survey.
     fn add(&mut self, scene: &Scene<'a>, exports: &[Export<'a>]) {
         let mut first: Option<(&'a ServiceKey, &'a ExportSpec)> = None;
         let (mut differ, mut exporters) = (false, Vec::new());
@@ -58,14 +58,14 @@ impl<'a> Survey<'a> {
         if differ {
             self.unlike.push(service);
         }
-        // Of clusters whose agents are silent nobody knows what they have now.
+        // Skip clusters with silent agents, because their current endpoints are unknown.
         exporters.retain(|cluster| scene.is_heard(cluster));
         if !exporters.is_empty() && !exports.iter().any(|(_, _, shard)| is_served(shard)) {
             self.idle.insert(service, exporters);
         }
     }
 
-    /// Takes away what a mistake in the objects of a service explains; says whether there was any.
+    /// Removes the findings that an error in the service's objects explains. Returns whether there were any.
     pub(super) fn explains(&mut self, service: &ServiceKey, cluster: ClusterId) -> bool {
         let idle = self.idle.remove(service).is_some();
         let known = self.invalid.keys().find(|(other, id)| *other == service && *id == cluster).copied();
@@ -89,7 +89,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: Survey<
     problems
 }
 
-/// The services that programs ask for and nobody exports.
+/// The services that clients request but no cluster exports, with the requesting clusters.
 fn asked<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> {
     let mut asked: BTreeMap<&'a ServiceKey, BTreeSet<&'a ClusterName>> = BTreeMap::new();
     for (cluster, service) in calls.wanted(scene) {
@@ -156,7 +156,7 @@ fn may_mean((export, reason): (&ServiceKey, Invalid), service: &ServiceKey) -> b
         && is_near(export.name.as_str(), service.name.as_str())
 }
 
-/// A sentence about an export that may be a misspelling of this service, if nobody exports the service itself.
+/// Describes an export that may be a misspelling of this service, if no cluster exports the service itself.
 #[must_use]
 pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
     if state.shards_of(service).next().is_some() {

@@ -1,16 +1,17 @@
-//! Words that the sentences of problems share.
+//! Text helpers for problem messages.
 
 use crate::text::one_line;
 use std::fmt::Display;
 
-/// How many names a sentence has at most.
+/// Maximum number of names listed in a message.
 const NAMED: usize = 5;
-/// The most characters of somebody else's text in a sentence.
+/// Maximum number of characters quoted from an agent or proxy.
 const TOLD: usize = 300;
-/// Stands for a backtick of quoted text until the problem is complete. [`one_line`] escapes it, so no input can contain it.
+/// A placeholder for a backtick in quoted text, until the problem is complete. [`one_line`] escapes it, so no input can
+/// contain it.
 pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
 
-/// Names as people list them: `a`, `a and b`, `a, b and c`; after the fifth, how many more there are.
+/// Formats names as `a`, `a and b` or `a, b and c`. Names after the fifth are counted.
 pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
     let mut names = names.into_iter();
     let mut shown: Vec<String> = names.by_ref().take(NAMED).map(|name| name.to_string()).collect();
@@ -24,12 +25,12 @@ pub(super) fn list<T: Display>(names: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// A number with its word: `1 call`, `2 calls`.
+/// Formats a count with its noun: `1 call`, `2 calls`.
 pub(super) fn some(count: u64, one: &str) -> String {
     if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
 }
 
-/// What an agent or a proxy wrote, as a part of a sentence. It may lie, and be long, but it stays text.
+/// Truncates and escapes untrusted text from an agent or proxy for use in a message.
 pub(super) fn told(text: &str) -> String {
     let text = text.trim().trim_end_matches('.');
     let mut kept: String = text.chars().take(TOLD).collect();
@@ -39,7 +40,7 @@ pub(super) fn told(text: &str) -> String {
     one_line(kept).replace('`', QUOTED_BACKTICK)
 }
 
-/// Sentences that follow each other, without those that are empty.
+/// Joins the non-empty parts with semicolons.
 pub(super) fn joined<const N: usize>(parts: [String; N]) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }

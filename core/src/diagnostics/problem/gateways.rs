@@ -1,7 +1,7 @@
-//! What is wrong with gateways, and with the ways between clusters.
+//! Problems with gateways and with the network paths between clusters.
 //!
-//! Who does not get to a cluster says so by its lanes, and by its failed calls. Whether the cluster's gateways, the caller's own
-//! network or the way between the two is at fault is told by what the others say.
+//! A cluster that cannot reach another shows it through its lanes and failed calls. The reports of other clusters then show
+//! whether the target's gateways, the caller's network or the path between them is at fault.
 
 use super::calls::{Calls, Hit, Told};
 use super::clusters::remaining;
@@ -16,10 +16,10 @@ use crate::state::{Cluster, LaneVerdict};
 use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A gateway that is replaced may be away from its agent for so long.
+/// How long a gateway may be disconnected from its agent while it is replaced.
 const REPLACED_MS: u64 = 10_000;
 
-/// Clusters that do not reach another one, with since when.
+/// The clusters that cannot reach one target cluster, and since when.
 type Cut<'a> = BTreeMap<&'a ClusterName, (&'a Cluster, Millis)>;
 
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
@@ -29,7 +29,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
         scene.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
     for cluster in scene.clusters() {
         let from = cuts.remove(&cluster.id).unwrap_or_default();
-        // Where others miss them, it does not take long to believe that they are down.
+        // Skip the grace period if other clusters cannot reach these gateways either.
         let patience = if from.is_empty() { REPLACED_MS } else { 0 };
         let gateways = Gateways::of(cluster, summaries.get(&cluster.id).copied(), patience);
         if gateways.are_down() {
@@ -49,7 +49,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     problems
 }
 
-/// Which clusters do not reach which others, of those whose agents are heard.
+/// For each target cluster, the clusters that cannot reach it. Only clusters with connected agents count.
 fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>> {
     let state = scene.facts.state;
     let mut cuts: BTreeMap<ClusterId, Cut<'a>> = BTreeMap::new();
@@ -60,7 +60,7 @@ fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>
             cuts.entry(*to).or_default().insert(&from.name, (from, lane.since));
         }
     }
-    // Calls fail before a lane is down.
+    // Calls can fail before the lane is reported as down.
     let unreached = |call: &Told<'_>| {
         call.lasts && call.failure.side == Side::Calling && call.failure.reason == Reason::PlaceUnreachable
     };
@@ -78,8 +78,8 @@ fn cuts<'a>(scene: &Scene<'a>, calls: &Calls<'a>) -> BTreeMap<ClusterId, Cut<'a>
     cuts
 }
 
-/// The cluster that is cut off from this one as this one is from it, and neither from any other. That is taken away: the way
-/// between the two is one cause.
+/// Returns the other cluster if the two are cut off from each other and from no third. Removes the reverse entry, because
+/// the path between them is one cause.
 fn other_way<'a>(
     cluster: &Cluster,
     from: &Cut<'a>,
@@ -112,19 +112,20 @@ fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &
     }
 }
 
-/// When the first cluster was cut off. Calls that found no place do not say: they may have failed before, for another reason.
+/// When the first cluster was cut off. Calls without a candidate are ignored, because they may have failed earlier for
+/// another reason.
 fn began(from: &Cut<'_>) -> Option<Millis> {
     from.values().map(|(_, since)| *since).min()
 }
 
-/// Where a cluster's gateways are dialled.
+/// The dial addresses of a cluster's gateways.
 fn addresses(cluster: &Cluster) -> BTreeSet<String> {
     let gateways = cluster.gateways.iter().map(|gateway| &gateway.address);
     gateways.chain(cluster.probes.iter()).map(ToString::to_string).collect()
 }
 
-/// Clusters that reach none of those that they try, though others reach these: their own way out is at fault. What they say of the
-/// others is taken away.
+/// Finds clusters that reach none of their targets although others do, so their own egress is at fault. Removes their
+/// entries from `cuts`.
 fn shut_in<'a>(
     scene: &Scene<'a>,
     calls: &mut Calls<'a>,
@@ -153,7 +154,7 @@ fn shut_in<'a>(
             hit = hit.and(theirs);
         }
         cuts.retain(|_, cut| !cut.is_empty());
-        // Where the others do not reach it either, that has the same cause.
+        // If the others cannot reach this cluster either, that has the same cause.
         let verb = if cuts.remove(&from.id).is_some() {
             "and the other clusters do not reach each other"
         } else {
@@ -174,32 +175,32 @@ fn shut_in<'a>(
     problems
 }
 
-/// Whether the probes of a cluster get to another one.
+/// Whether the lane from one cluster to another is up.
 fn is_up(from: &Cluster, to: &ClusterId) -> bool {
     from.lanes.get(to).is_some_and(|lane| lane.verdict == LaneVerdict::Up)
 }
 
-/// Whether calls fail so because a gateway is not reached.
+/// Whether an unreachable gateway can cause this failure reason.
 fn is_unreached(reason: Reason) -> bool {
     matches!(reason, Reason::PlaceUnreachable | Reason::NowhereToGo | Reason::Broken)
 }
 
-/// The gateways of a cluster, by what the state and its agent say of them.
+/// The health of a cluster's gateways, from the state and the agent's summary.
 struct Gateways {
-    /// How many there are, as far as anybody says.
+    /// The number of known gateways.
     all: usize,
-    /// Those that do not work, by address or by pod.
+    /// The gateways that are down, by address or by pod.
     down: BTreeSet<String>,
-    /// Whether one is known to work, even if it is draining.
+    /// Whether at least one gateway is known to work, even if it is draining.
     works: bool,
     /// The addresses whose gateways are draining.
     draining: BTreeSet<String>,
-    /// Whether any address is ready.
+    /// Whether any gateway address is ready.
     ready: bool,
 }
 
 impl Gateways {
-    /// A proxy counts as down once its agent has missed it for longer than `patience`, in milliseconds.
+    /// A proxy counts as down once it has been disconnected from its agent for `grace_period_ms`.
     fn of(cluster: &Cluster, summary: Option<&Summary>, patience: u64) -> Self {
         let address = |gateway: &Gateway| gateway.address.to_string();
         let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready && !gateway.is_draining());
@@ -214,7 +215,7 @@ impl Gateways {
         if lost.is_empty() {
             return Gateways { all, down: unready, works: running, draining, ready };
         }
-        // Behind one address there may be several, and those that are well may not be listed.
+        // Several gateways may share one address, and healthy ones may be missing from the summary.
         let unlisted = summary.is_some_and(|summary| summary.more_proxies > 0);
         let works = lost.len() < proxies.len() || (unlisted && running);
         Gateways { all: all.max(proxies.len()), down: lost, works, draining, ready }
@@ -274,7 +275,7 @@ fn unreachable<'a>(
     }
 }
 
-/// No gateway is ready, because all that run were told to stop. They accept connections until the end of their `--linger`.
+/// No gateway is ready, because all running ones are draining. They accept connections until the end of their `--linger`.
 fn all_draining<'a>(
     scene: &Scene<'a>,
     calls: &mut Calls<'a>,
@@ -310,7 +311,7 @@ fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
     }
 }
 
-/// Which clusters do not reach the gateways of one, and who does; and what to do.
+/// Returns the message (which clusters can and cannot reach the gateways) and the next step.
 fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, String) {
     let (name, callers) = (&cluster.name, list(from.keys()));
     let verb = if from.len() == 1 { "does" } else { "do" };
@@ -319,7 +320,7 @@ fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, Str
         scene.clusters().filter(|other| !from.contains_key(&other.name) && is_up(other, &cluster.id));
     let others = list(others.map(|other| &other.name));
     if others.is_empty() && from.len() == 1 {
-        // It may have no way out itself, and nobody else can say.
+        // The caller's own egress may be blocked, and no other cluster can confirm either way.
         let check = format!(
             "check that a gateway of {name} runs at this address. If it does, look for a firewall or a missing route between \
              {callers} and {name}: no other cluster has tried"

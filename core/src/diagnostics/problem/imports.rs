@@ -1,4 +1,5 @@
-//! What programs ask for and their cluster does not import, because it lacks the namespace or may not.
+//! Problems with services that programs request but their cluster does not import, because it lacks the namespace or the
+//! permission.
 
 use super::calls::{Calls, Hit};
 use super::context::Scene;
@@ -11,7 +12,7 @@ use crate::name::{ClusterName, Namespace, ServiceKey};
 use crate::state::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why a cluster imports nothing from a namespace.
+/// A cluster, a namespace, and the problem code that explains why the cluster imports nothing from that namespace.
 type Bar<'a> = (ClusterId, &'a Namespace, Code);
 
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem> {
@@ -52,7 +53,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Vec<Problem>
     problems
 }
 
-/// The clusters that export a service validly.
+/// The clusters with a valid export of a service.
 fn exporters<'a>(scene: &Scene<'a>, service: &ServiceKey) -> Vec<&'a Cluster> {
     let valid = scene.facts.state.shards_of(service).filter(|(_, shard)| shard.export.spec.is_ok());
     valid.filter_map(|(id, _)| scene.cluster(id)).collect()
@@ -62,7 +63,7 @@ fn take<'a>(calls: &mut Calls<'a>, service: &ServiceKey, importer: &ClusterName)
     calls.take_of(service, |call| call.by == importer && call.failure.side == Side::Calling)
 }
 
-/// Who asks for a name may do without it. Calls that fail are missed.
+/// A name lookup alone may be harmless, so it is a warning. Failed calls are an error.
 fn severity(hit: &Hit<'_>) -> Severity {
     if hit.is_empty() { Severity::Warning } else { Severity::Error }
 }

@@ -1,8 +1,8 @@
-//! What an agent can not use of what its cluster says: manifests and objects, exports that the servers refuse, and imports that it
-//! can not make.
+//! Problems with a cluster's configuration: invalid manifests and objects, exports that the servers refuse, and imports that
+//! the agent cannot create.
 //!
-//! Agents tell mistakes in their summary. What keeps single services from working they tell in the text that comes with the
-//! revision that they applied: a line for each, `namespace/name: sentence`. Agents that send no summary tell everything there.
+//! Agents report invalid objects in their summary. They report per-service errors in the text sent with the applied
+//! revision, one `namespace/name: message` per line. Agents that send no summary report everything in that text.
 
 use super::calls::Calls;
 use super::context::Scene;
@@ -13,24 +13,24 @@ use crate::diagnostics::summary::{Reason, Unread};
 use crate::name::ServiceKey;
 use crate::state::Cluster;
 
-/// What a sentence begins with that says why the import of its cluster is not ready, whatever the servers know.
+/// The prefix of an agent's message about an import that is not ready for a reason local to its cluster.
 pub const NOT_READY: &str = "the import is not ready: ";
-/// What a sentence begins with that says why the servers refused an export.
+/// The prefix of an agent's message about an export that the servers refused.
 pub const REFUSED: &str = "the federation refuses the export: ";
-/// What a line begins with that is about what can not be read.
+/// The prefix of an agent's message about unreadable manifests.
 pub const UNREAD: &str = "manifests: ";
 
-/// What an agent names among what it can not use while it can not read its manifest directory at all.
+/// The subject that an agent reports while it cannot read its manifest directory at all.
 pub const DIRECTORY: &str = "manifests";
 
-/// Of how many mistakes of one cluster each is a problem of its own.
+/// Maximum number of a cluster's configuration errors that each get their own problem.
 const EACH: usize = 10;
 
-/// What an agent can not use.
+/// A configuration error that an agent reports.
 struct Mistake {
     code: Code,
     service: Option<ServiceKey>,
-    /// What it is, and why.
+    /// The object and the cause.
     said: String,
 }
 
@@ -49,7 +49,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, survey: &mut Su
     problems
 }
 
-/// An agent that can not read its manifest directory learns of no change.
+/// An agent that cannot read its manifest directory sees no changes.
 fn no_directory(cluster: &Cluster, seen: &Seen) -> Option<Problem> {
     let (name, (summary, _)) = (&cluster.name, seen.summary.as_ref()?);
     let unread = summary.unread.iter().find(|unread| unread.subject == DIRECTORY)?;
@@ -76,7 +76,7 @@ fn mistakes(scene: &Scene<'_>, seen: &Seen) -> Vec<Mistake> {
     unread.chain(lines).collect()
 }
 
-/// What a line of an agent's text says; `None` where its summary says it too.
+/// Parses a line of an agent's error text. `None` if its summary has the same error.
 fn mistake(line: &str, summary: Option<&[Unread]>) -> Option<Mistake> {
     let invalid = |service: Option<ServiceKey>, said: String| {
         summary.is_none().then_some(Mistake { code: Code::ManifestInvalid, service, said })
@@ -107,7 +107,7 @@ fn mistake(line: &str, summary: Option<&[Unread]>) -> Option<Mistake> {
     invalid(Some(service), said)
 }
 
-/// The exported service that a text names.
+/// Finds the exported service that an error text mentions.
 fn service_in(scene: &Scene<'_>, text: &str) -> Option<ServiceKey> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '/');
     let mut services = words.filter_map(|word| ServiceKey::parse(word).ok());
@@ -132,7 +132,7 @@ fn problem<'a>(
             without = format!("{service}: no cluster serves it");
         }
     }
-    // What is about no service may be a trifle.
+    // An error that affects no service may be minor.
     let is_lost = code != Code::ManifestInvalid && service.is_some();
     let is_felt = is_lost || !felt.is_empty() || !without.is_empty();
     let (rest, next_step) = match code {

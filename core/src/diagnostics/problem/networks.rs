@@ -1,6 +1,6 @@
-//! Clusters that call each other's pods directly, though these have the same addresses: calls end nowhere, or at a wrong pod.
+//! Overlapping pod CIDRs between clusters that call each other's pods directly. Such calls fail or reach the wrong pod.
 //!
-//! Of two such clusters, the one that joined later has the problem. So no cluster has it twice, however many others there are.
+//! The problem is reported on the cluster that joined later, so each cluster has it at most once.
 
 use super::calls::{Calls, Hit};
 use super::context::{Scene, is_served};
@@ -12,24 +12,24 @@ use crate::net::cidr::{self, Cidr};
 use crate::state::Cluster;
 use std::collections::BTreeMap;
 
-/// With how many others it is looked at most whether a cluster shares services. Who imports anything mostly imports it from the
-/// first.
+/// Maximum number of overlapping clusters checked for shared services. A cluster that imports anything usually imports from
+/// the first ones.
 const COMPARED: usize = 20;
 
-/// A cluster, and where its pods have their addresses.
+/// A cluster with its pod CIDRs.
 type Member<'a> = (&'a Cluster, Vec<Cidr>);
 
-/// Two clusters of one network have the same pod addresses: in the words of the problem.
+/// Describes a pod CIDR overlap between two clusters of one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
-    /// What is wrong, as a sentence.
+    /// A description of the overlap.
     pub message: String,
-    /// What to do next.
+    /// The recommended fix.
     pub next_step: String,
 }
 
 impl Overlap {
-    /// That of two clusters, by what their agents told last; `None` where there is none.
+    /// The overlap between two clusters, from their agents' latest summaries. `None` if there is none.
     #[must_use]
     pub fn between(one: (&Cluster, &Seen), other: (&Cluster, &Seen)) -> Option<Self> {
         let mut both = [one.0, other.0];
@@ -62,7 +62,7 @@ impl Overlap {
 }
 
 impl Seen {
-    /// Where the cluster's pods have their addresses, as its agent told it last.
+    /// The cluster's pod CIDRs, from its agent's latest summary.
     #[must_use]
     pub fn pod_ranges(&self) -> &[Cidr] {
         self.summary.as_ref().map_or(&[], |(summary, _)| &summary.pod_ranges)
@@ -120,7 +120,7 @@ fn problem<'a>(
     }
 }
 
-/// Takes the calls of one cluster that did not get to another one.
+/// Takes the failed calls from one cluster to another.
 fn failed<'a>(calls: &mut Calls<'a>, from: &Cluster, to: &Cluster) -> Hit<'a> {
     calls.take_towards(&to.name, |told| {
         let is_lost =
@@ -129,7 +129,7 @@ fn failed<'a>(calls: &mut Calls<'a>, from: &Cluster, to: &Cluster) -> Hit<'a> {
     })
 }
 
-/// Whether a cluster imports a service that another one serves.
+/// Whether `importer` imports a service that `exporter` serves.
 fn imports(scene: &Scene<'_>, importer: &Cluster, exporter: &Cluster) -> bool {
     let state = scene.facts.state;
     state.services_of(exporter.id).any(|service| {

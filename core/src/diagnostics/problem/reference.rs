@@ -1,28 +1,29 @@
-//! What docs/problems.md says of each code. It is built in: whoever is woken by a problem may have no copy of the documentation.
+//! The documentation of each problem code, from docs/problems.md. It is embedded, because an on-call engineer may have no
+//! copy of the docs.
 
 use super::Code;
 
 const PAGE: &str = include_str!("../../../../docs/problems.md");
 
-/// A part of what is said of a code.
+/// One block of a code's documentation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// A paragraph. Commands and names stand between backticks.
+    /// A paragraph of text. Commands and names are in backticks.
     Text(String),
-    /// A point of a list, written likewise.
+    /// A list item, formatted like a paragraph.
     Item(String),
-    /// What a command prints, with its line breaks.
+    /// Command output, with its line breaks.
     Example(String),
 }
 
 impl Code {
-    /// The code of this name.
+    /// Looks up a problem code by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Code> {
         Code::ALL.iter().copied().find(|code| code.as_str() == name)
     }
 
-    /// What it means, with an example, and how to solve it.
+    /// The code's meaning, an example, and the fix.
     #[must_use]
     pub fn explained(self) -> Vec<Part> {
         let after = PAGE.split_once(&format!("\n### {self}\n")).map_or("", |(_, after)| after);
@@ -34,7 +35,7 @@ fn parts(section: &str) -> Vec<Part> {
     let mut parts = Vec::new();
     for (place, piece) in section.split("```").enumerate() {
         if place % 2 == 1 {
-            // The rest of the first line says of what kind the example is.
+            // The rest of the first line is the code fence's language tag.
             let example = piece.split_once('\n').map_or("", |(_, example)| example);
             parts.push(Part::Example(example.trim_end().to_owned()));
             continue;
@@ -49,7 +50,7 @@ fn parts(section: &str) -> Vec<Part> {
     parts
 }
 
-/// A text without line breaks, emphasis and links. Where a link led to another page, that page is named.
+/// Strips line breaks, emphasis and links. A link to another page is replaced by that page's name.
 fn plain(text: &str) -> String {
     let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ").replace("**", "");
     let (mut plain, mut rest) = (String::with_capacity(text.len()), text.as_str());

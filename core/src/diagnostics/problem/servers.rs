@@ -1,4 +1,4 @@
-//! What is wrong with the servers: whether a majority runs, their disks and their clocks.
+//! Problems with the servers: quorum, disks and clocks.
 
 use super::context::Scene;
 use super::formatting::{list, told};
@@ -9,14 +9,14 @@ use crate::state::Lease;
 use crate::time::{Millis, spoken};
 use std::collections::BTreeSet;
 
-/// For how long nothing may be heard of a server that says something every second.
+/// A server, which sends a message every second, counts as silent after this long.
 const UNHEARD_MS: u64 = 3_000;
-/// A clock that is kept is nearer to the others', with the way of a message between them.
+/// A synchronized clock is within this of the others, including network delay.
 const CLOCK_OFF_MS: u64 = 10_000;
-/// Certificates are valid from a minute before they are made. A server whose clock is further off may refuse those of the others,
-/// and then it hears none of them.
+/// Certificates are backdated by a minute. A server with more clock skew may reject the other servers' certificates and lose
+/// contact with all of them.
 const ASTRAY_MS: u64 = 60_000;
-/// A tenth of a large disk is far more than a server fills soon.
+/// A disk with this much free space is never low: a tenth of a large disk is far more than a server needs soon.
 const ENOUGH_FREE: u64 = 10 << 30;
 
 pub(super) fn find(scene: &Scene<'_>) -> Vec<Problem> {
@@ -32,7 +32,7 @@ pub(super) fn find(scene: &Scene<'_>) -> Vec<Problem> {
         () if facts.has_leader || (up.len() >= majority && up.len() - full < majority) => {
             silent.iter().map(|id| unreachable(scene, *id, up.len() > majority)).collect()
         }
-        // That clock is the cause. Whether the others run is seen from them.
+        // The clock skew is the cause. Only the other servers can show whether they run.
         () if astray && up.len() < majority => Vec::new(),
         () => vec![no_majority(facts, &silent, all.len())],
     };
@@ -50,7 +50,8 @@ fn health<'a>(facts: &'a Facts<'_>, id: ServerId) -> Option<&'a Health> {
 }
 
 impl Server {
-    /// Whether it neither answers nor is heard of. One of an older version is heard, and says nothing of itself.
+    /// Whether the server neither responds nor sends messages. A server of an older version sends messages but no health
+    /// report.
     pub(crate) fn is_silent(&self) -> bool {
         self.health.is_none() && self.heard_ms.is_none_or(|ms| ms > UNHEARD_MS)
     }
@@ -60,7 +61,7 @@ fn is_silent(facts: &Facts<'_>, id: ServerId) -> bool {
     facts.servers.get(&id).is_some_and(Server::is_silent)
 }
 
-/// A server as people find it: by its id and its address.
+/// Names a server for users, by id and address.
 fn named(facts: &Facts<'_>, id: ServerId) -> String {
     match facts.state.servers.get(&id) {
         Some(server) if !server.address.is_empty() => format!("server {id} ({})", told(&server.address)),
@@ -68,7 +69,7 @@ fn named(facts: &Facts<'_>, id: ServerId) -> String {
     }
 }
 
-/// How bad it is when a server takes no part.
+/// The severity of a server being out of service.
 fn severity(facts: &Facts<'_>) -> Severity {
     if facts.has_leader { Severity::Warning } else { Severity::Error }
 }
@@ -102,14 +103,15 @@ fn unreachable(scene: &Scene<'_>, id: ServerId, spare: bool) -> Problem {
     }
 }
 
-/// The clusters whose agents reach no server, except those whose leases had lapsed before `since`.
+/// The clusters whose agents are connected to no server, except those whose leases expired before `since`.
 fn disconnected_since<'a>(scene: &Scene<'a>, since: Option<Millis>) -> Vec<&'a ClusterName> {
     let facts = scene.facts;
     let disconnected = facts.state.clusters.values().filter(|cluster| match cluster.lease {
         Lease::Never => false,
         Lease::Lapsed { since: lapsed } => since.is_none_or(|since| lapsed >= since),
         Lease::Live { .. } => {
-            // A follower's `heard_ms` is outdated once the agent has moved on. A newer summary shows that it has.
+            // A follower's `last_seen_ms` is stale once the agent has moved to another server. A newer summary shows that it
+            // has.
             let is_unheard = facts.clusters.get(&cluster.id).is_some_and(|seen| {
                 let summary_at = seen.summary.as_ref().map(|(_, age)| scene.ago(*age));
                 seen.heard_ms.is_some_and(|ms| ms > UNHEARD_MS) && summary_at <= since
@@ -122,7 +124,7 @@ fn disconnected_since<'a>(scene: &Scene<'a>, since: Option<Millis>) -> Vec<&'a C
 
 fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {
     let lost = !silent.is_empty() && all.saturating_sub(silent.len()) <= all / 2;
-    // One that was heard a moment ago and does not answer now may have just stopped.
+    // A server that was seen a moment ago and does not respond now may have just stopped.
     let answering = facts.servers.values().filter(|server| server.health.is_some()).count();
     let (message, next_step) = if lost {
         let names = list(silent.iter().map(|id| named(facts, *id)));
@@ -194,12 +196,12 @@ fn disk(facts: &Facts<'_>, id: ServerId, health: &Health) -> Option<Problem> {
     Some(Problem { code, severity, subject, since: None, affects, message, next_step })
 }
 
-/// Whether a clock is off by more than so much.
+/// Whether the clock offset exceeds `max` milliseconds.
 fn is_off(clock_ms: Option<i64>, most: u64) -> bool {
     clock_ms.is_some_and(|ms| ms.unsigned_abs() > most)
 }
 
-/// What is wrong with a clock, and by how much; `None` for one that is kept.
+/// Describes the size and direction of a clock offset. `None` if it is within tolerance.
 pub(super) fn off(clock_ms: Option<i64>) -> Option<String> {
     let ms = clock_ms.filter(|_| is_off(clock_ms, CLOCK_OFF_MS))?;
     let side = if ms > 0 { "ahead of" } else { "behind" };
@@ -239,8 +241,8 @@ fn pages(facts: &Facts<'_>, id: ServerId, why: &str) -> Problem {
     }
 }
 
-/// By how much the agents' clocks are ahead of the servers', where more agents than there are servers agree that these are wrong.
-/// A server that is alone can not tell by itself.
+/// The agents' common clock offset from the servers, if more agents agree on it than there are servers. A single server
+/// cannot detect its own skew.
 pub(super) fn common_offset(scene: &Scene<'_>) -> Option<i64> {
     let mut clocks: Vec<i64> = scene.heard().filter_map(|(_, seen)| seen.clock_ms).collect();
     clocks.sort_unstable();

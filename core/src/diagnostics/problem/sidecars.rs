@@ -1,6 +1,7 @@
-//! Sidecars that take no connections, though their pods are endpoints. Gateways tell of them, and in one network the callers do.
+//! Problems with sidecars that accept no connections although their pods are endpoints. Gateways report them, or the callers
+//! within one network.
 //!
-//! Also pods whose sidecar is missing, bypassed or disconnected, as their agent reports them.
+//! Also reports pods whose sidecar is missing, bypassed or disconnected, according to their agent.
 
 use super::calls::{Calls, ORDINARY, Told};
 use super::context::Scene;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Pods as `namespace/name`, with their clusters.
 pub(super) type Pods<'a> = BTreeSet<(&'a ClusterName, &'a str)>;
 
-/// The problems, and the pods that they name.
+/// Returns the sidecar problems and the affected pods.
 pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem>, Pods<'a>) {
     let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<Told<'a>>> = BTreeMap::new();
     for call in calls.left().filter(|call| call.failure.reason == Reason::PlaceUnreachable) {
@@ -21,12 +22,12 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
             groups.entry((&call.failure.service, cluster)).or_default().push(call);
         }
     }
-    // A single handshake may be late at a sidecar that works.
+    // A single handshake timeout does not prove that a sidecar is down.
     let is_dead = |group: &[Told<'_>], counts: fn(&Told<'_>) -> bool| {
         let failed = group.iter().filter(|call| counts(call)).map(|call| call.failure.count);
         failed.fold(0, u64::saturating_add) >= ORDINARY || group.iter().any(|call| is_missed(scene, call))
     };
-    // What failed before a sidecar died does not count again when that sidecar is back.
+    // Failures from before a sidecar died must not count again when it is back.
     groups.retain(|_, group| is_dead(group, |_| true));
     groups.values().flatten().for_each(|call| calls.replace_by(call));
     groups.retain(|_, group| is_dead(group, |call| call.lasts));
@@ -52,7 +53,7 @@ pub(super) fn find<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> (Vec<Problem
     (groups.into_iter().map(problem).collect(), pods)
 }
 
-/// One problem for each fault that an agent reports. `unreachable` pods have a problem already.
+/// Returns one problem for each sidecar fault that an agent reports. Skips `unreachable` pods, which already have a problem.
 pub(super) fn find_faults(scene: &Scene<'_>, unreachable: &Pods<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in scene.summaries() {
@@ -103,7 +104,7 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
     }
 }
 
-/// Whether the agent that names the called pod also misses its sidecar.
+/// Whether the agent that reports the called pod has also lost its sidecar's connection.
 fn is_missed(scene: &Scene<'_>, call: &Told<'_>) -> bool {
     let Some(pod) = call.pod() else { return false };
     let own = scene.summaries().filter(|(cluster, ..)| cluster.name == *call.by);

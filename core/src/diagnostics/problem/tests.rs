@@ -1,4 +1,4 @@
-//! What operators are told. Every failure gives one problem, which names the part and the cause.
+//! Tests of problem diagnosis. Every failure yields one problem that names the component and the cause.
 
 mod arbitrary;
 mod causes;
@@ -17,7 +17,7 @@ use crate::testing::{World, endpoint, gateway, http, key, name, put, put_endpoin
 const NOW: Millis = Millis(1_000_000_000);
 const FAR: Millis = Millis(1 << 40);
 
-/// A federation of three servers and three clusters. All is well until a test changes something.
+/// A healthy federation of three servers and three clusters, for tests to break.
 struct Bench {
     world: World,
     has_leader: bool,
@@ -29,7 +29,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// West exports shop/cart, through a gateway. East and north import it.
+    /// A fixture in which `west` exports shop/cart through a gateway, and `east` and `north` import it.
     fn shop() -> Self {
         let mut world = World::of(&["east", "west", "north"]);
         world.put(
@@ -93,26 +93,26 @@ impl Bench {
         self.servers.get_mut(&ServerId(server)).unwrap().health.as_mut().unwrap()
     }
 
-    /// A server stopped this many milliseconds ago.
+    /// Marks a server as stopped `ms` milliseconds ago.
     fn stop(&mut self, server: u64, ms: u64) {
         self.servers.insert(ServerId(server), Server { heard_ms: Some(ms), health: None });
     }
 
-    /// A cluster is one of Kubernetes.
+    /// Marks a cluster as a Kubernetes cluster.
     fn on_kubernetes(&mut self, cluster: &str) {
         let id = self.world.id(cluster);
         let cluster = self.world.state.clusters.get_mut(&id).unwrap();
         Arc::make_mut(cluster).uid = Some("0a-1b".parse().unwrap());
     }
 
-    /// Callers of a cluster did not get to a service of another one.
+    /// Records failed calls from one cluster to a service of another.
     fn miss(&mut self, (from, to): (&str, Option<&str>), service: &str, reason: Reason, count: u64) {
         let failure = failure(service, (Side::Calling, to), reason, count);
         self.summary(from).failures.push(failure);
     }
 }
 
-/// Since when what `failure` makes fails, as a summary tells it that came two seconds ago.
+/// The start time of the failures that `failure` builds, in a summary that is two seconds old.
 const BEGAN: Millis = Millis(NOW.0 - 32_000);
 
 fn failure(service: &str, (side, cluster): (Side, Option<&str>), reason: Reason, count: u64) -> Failure {
@@ -150,7 +150,7 @@ fn service(service: &str, cluster: Option<&str>) -> Subject {
     Subject::Service(key(service), cluster.map(name))
 }
 
-/// A problem, by what it is and by what it says: whom it affects, the message and the next step.
+/// Builds an expected problem. The texts are `affects`, `message` and `next_step`.
 fn problem(
     (code, severity): (Code, Severity),
     subject: Subject,

@@ -1,5 +1,5 @@
-//! Failed calls that no other problem explains. The production computation says why a call finds no place; of all else the proxies
-//! themselves say it.
+//! Failed calls that no other problem explains. The view computation explains calls without a candidate; the proxies explain
+//! the rest.
 
 use super::calls::{Calls, Hit, ORDINARY, Told};
 use super::context::Scene;
@@ -9,12 +9,12 @@ use crate::diagnostics::summary::{Reason, Side};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long the called side may take to tell why it refused: agents tell that about every ten seconds.
+/// How long to wait for the called side to report why it refused. Agents report about every ten seconds.
 const FAR_END_MS: u64 = 15_000;
-/// How many explanations are computed at most.
+/// Maximum number of explanations to compute.
 const EXPLAINED: usize = 50;
 
-/// Calls of one service that fail for one reason, to one cluster.
+/// Groups failed calls by service, failure reason and target cluster.
 type Kind<'a> = (&'a ServiceKey, Reason, Option<&'a ClusterName>);
 
 pub(super) fn find(scene: &Scene<'_>, calls: &Calls<'_>) -> Vec<Problem> {
@@ -26,7 +26,7 @@ pub(super) fn find(scene: &Scene<'_>, calls: &Calls<'_>) -> Vec<Problem> {
     let mut kinds: BTreeMap<Kind<'_>, Vec<Told<'_>>> = BTreeMap::new();
     for call in calls.left() {
         let (failure, to) = (call.failure, call.called());
-        // What callers see of it is what the called side tells.
+        // Prefer the called side's reason to the callers' generic one.
         let told = to.and_then(|to| known.get(&(&failure.service, to)).copied());
         let reason = told.filter(|_| failure.side == Side::Calling && failure.reason == Reason::FarEnd);
         kinds.entry((&failure.service, reason.unwrap_or(failure.reason), to)).or_default().push(call);
@@ -36,7 +36,7 @@ pub(super) fn find(scene: &Scene<'_>, calls: &Calls<'_>) -> Vec<Problem> {
     for (kind, calls) in kinds {
         let mut hit = Hit::default();
         calls.iter().for_each(|call| hit.add(call));
-        // The other side tells its reason a little later.
+        // The called side reports its reason a little later.
         let is_new = kind.1 == Reason::FarEnd && hit.since.is_some_and(|since| since > scene.ago(FAR_END_MS));
         if hit.lasts && !is_new && (hit.count() >= ORDINARY || kind.1 == Reason::NowhereToGo) {
             problems.push(problem(scene, kind, &calls, &hit, &mut explanations));
@@ -59,14 +59,14 @@ fn problem(
         scene.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
     });
     let why = computed.unwrap_or_else(|| {
-        // Callers that are refused know only the name of a TLS alert.
+        // A rejected caller knows only the name of the TLS alert.
         let knowing = calls.iter().filter(|call| call.failure.reason == reason);
         let said: BTreeSet<&str> = knowing.map(|call| call.failure.said.as_str()).collect();
         let said = list(said.into_iter().filter(|said| !said.is_empty()).map(told));
         if said.is_empty() { in_words(reason).to_owned() } else { said }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
-    // The called side tells so of the certificates of callers.
+    // The called side uses the same reason for bad caller certificates.
     let is_refused =
         |call: &Told<'_>| (call.failure.side, call.failure.reason) == (Side::Calling, Reason::Certificate);
     let expected = match to {
@@ -90,7 +90,8 @@ fn problem(
     }
 }
 
-/// Whom callers expect at the sidecars of a cluster. A sidecar with the token of another ServiceAccount shows another identity.
+/// The identities that callers expect from a cluster's sidecars. A sidecar with another ServiceAccount's token presents a
+/// different one.
 fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> String {
     let sidecars = scene.endpoints(service, cluster).filter(|endpoint| endpoint.inbound_port.is_some());
     let stated: BTreeSet<_> = sidecars.filter_map(|endpoint| endpoint.spiffe_id.as_ref()).collect();
@@ -100,7 +101,7 @@ fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> S
     }
 }
 
-/// A reason for which a proxy gave no sentence.
+/// The text for a reason if the proxy sent none.
 fn in_words(reason: Reason) -> &'static str {
     match reason {
         Reason::ApplicationRefused => "the application refuses connections",

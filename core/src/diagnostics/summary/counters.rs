@@ -1,29 +1,29 @@
-//! Counts of connections and of what failed, within bounds however many services and clusters there are.
+//! Bounded counters of connections and failures, for any number of services and clusters.
 
 use super::{Failure, Reason, Side, Traffic, WAITED_US, short};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The most services that are named.
+/// Maximum number of services counted individually.
 const SERVICES: usize = 200;
-/// The most pairs of service and cluster.
+/// Maximum number of (service, cluster) pairs.
 const PAIRS: usize = 500;
-/// The most failures that are told apart.
+/// Maximum number of distinct failures tracked.
 const FAILURES: usize = 200;
-/// What belongs to the last minute, in milliseconds.
+/// The sliding window of failure counts.
 const MINUTE: u64 = 60_000;
-/// Failures of so many milliseconds are counted together.
+/// The width of one bucket in the sliding window.
 const STEP: u64 = 5_000;
 
 impl Traffic {
-    /// None yet.
+    /// Creates zeroed counters.
     #[must_use]
     pub fn none(service: Option<ServiceKey>, side: Side, cluster: Option<ClusterName>) -> Self {
         let waited = [0; WAITED_US.len() + 1];
         Traffic { service, side, cluster, connections: 0, failures: 0, sent: 0, received: 0, waited }
     }
 
-    /// Counts a caller that waited for so many microseconds until it was connected.
+    /// Records a connect latency in microseconds.
     pub fn waited(&mut self, us: u64) {
         let at = WAITED_US.partition_point(|bound| *bound < us);
         if let Some(count) = self.waited.get_mut(at) {
@@ -31,7 +31,7 @@ impl Traffic {
         }
     }
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Traffic) {
         let ours = [&mut self.connections, &mut self.failures, &mut self.sent, &mut self.received];
         let theirs = [other.connections, other.failures, other.sent, other.received];
@@ -42,7 +42,7 @@ impl Traffic {
     }
 }
 
-/// Connections by service and cluster. Those of further services are one sum.
+/// Connection counts by service and cluster. Services beyond the limit share one sum.
 #[derive(Debug, Clone, Default)]
 pub struct Tally {
     services: BTreeSet<ServiceKey>,
@@ -51,7 +51,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Adds connections.
+    /// Adds connection stats to the tally.
     pub fn add(&mut self, traffic: &Traffic) {
         let Traffic { service, side, cluster, .. } = traffic;
         if let Some(service) = service {
@@ -69,7 +69,7 @@ impl Tally {
         self.rest.entry(*side).or_insert_with(|| Traffic::none(None, *side, None)).add(traffic);
     }
 
-    /// All of them, the sums of the others last.
+    /// All counts, with the overflow sums last.
     pub fn iter(&self) -> impl Iterator<Item = &Traffic> {
         self.pairs.values().chain(self.rest.values())
     }
@@ -89,17 +89,17 @@ struct Going {
     said: String,
     first: u64,
     last: u64,
-    /// How many there were in each step of the last minute, by its begin.
+    /// The failure count of each bucket in the window, by start time.
     steps: VecDeque<(u64, u64)>,
 }
 
-/// What fails, and since when. A failure is over when it did not happen for a minute. Time is any number of milliseconds that only
-/// grows.
+/// Tracks recent failures and their start times. A failure ends after a minute without a recurrence. Times are monotonic
+/// milliseconds.
 #[derive(Debug, Clone, Default)]
 pub struct Failures(BTreeMap<Key, Going>);
 
 impl Failures {
-    /// Adds what was told now. Says whether it is something that did not fail before.
+    /// Records a reported failure. Returns whether it is new.
     pub fn add(&mut self, failure: &Failure, now: u64) -> bool {
         self.forget(now);
         let key = Key {
@@ -111,7 +111,7 @@ impl Failures {
         };
         let is_new = !self.0.contains_key(&key);
         if is_new && self.0.len() >= FAILURES {
-            // What was seen longest ago makes room.
+            // Evict the least recently seen failure.
             let oldest = self.0.iter().min_by_key(|(_, going)| going.last).map(|(key, _)| key.clone());
             self.0.retain(|key, _| oldest.as_ref() != Some(key));
         }
@@ -129,7 +129,7 @@ impl Failures {
         is_new
     }
 
-    /// What failed in the last minute.
+    /// The failures of the last minute.
     pub fn told(&mut self, now: u64) -> Vec<Failure> {
         self.forget(now);
         let told = |(key, going): (&Key, &Going)| Failure {

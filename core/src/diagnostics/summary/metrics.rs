@@ -1,25 +1,24 @@
-//! What connections experienced since the process began, as metrics. The proxies and the agent write them by this code, so that
-//! both mean the same.
+//! Cumulative connection metrics since process start. Proxies and the agent share this code, so their metrics mean the same.
 //!
-//! Law: names come from the configuration, and reasons from a fixed list. However many services there are, 200 are named, and the
-//! others are one sum; what was counted never becomes less.
+//! Invariant: label values come from the configuration or from a fixed list of reasons. At most 200 services get their own
+//! label, and the others share one sum. Counters never decrease.
 
 use super::{Failure, Reason, Side, Tally, Traffic, WAITED_US};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The most services that are named.
+/// Maximum number of services with their own label.
 const SERVICES: usize = 200;
-/// The most combinations of service, cluster and reason.
+/// Maximum number of (service, cluster, reason) series.
 const FAILURES: usize = 1_000;
-/// What stands for the services that are not named.
+/// The service label of all services beyond the limit.
 const OTHERS: &str = "_other";
 
-/// A service (`None` for the others), who tells of it, and the cluster at the other end, where that is known.
+/// A service (`None` beyond the limit), the reporting side, and the remote cluster if known.
 type Pair = (Option<ServiceKey>, Side, Option<ClusterName>);
 
-/// The counts.
+/// Cumulative connection and failure counters.
 #[derive(Debug, Clone, Default)]
 pub struct Totals {
     services: BTreeSet<ServiceKey>,
@@ -28,7 +27,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds connections.
+    /// Adds connection stats to the metrics.
     pub fn add(&mut self, traffic: &Traffic) {
         match &traffic.service {
             Some(service) if !self.names(service) => {
@@ -38,7 +37,7 @@ impl Totals {
         }
     }
 
-    /// Adds what failed.
+    /// Adds a failure.
     pub fn failed(&mut self, failure: &Failure) {
         let Failure { service, side, cluster, reason, count, .. } = failure;
         let named = ((Some(service.clone()), *side, cluster.clone()), *reason);
@@ -48,13 +47,13 @@ impl Totals {
         *sum = sum.saturating_add(*count);
     }
 
-    /// Whether a service has a name here. The first ones have.
+    /// Whether a service gets its own label. The first ones seen do.
     fn names(&mut self, service: &ServiceKey) -> bool {
         self.services.contains(service)
             || self.services.len() < SERVICES && self.services.insert(service.clone())
     }
 
-    /// All of them in the OpenMetrics format, without its end. Their names begin with the prefix, such as `sealane_proxy`.
+    /// Renders all metrics as OpenMetrics, without the EOF marker. Names start with `prefix`, such as `sealane_proxy`.
     #[must_use]
     pub fn text(&self, prefix: &str) -> String {
         let each =
@@ -82,14 +81,14 @@ impl Totals {
                 "Failures by reason: a connection can fail at several places",
                 reasons,
             ),
-            // Without a sum: what several proxies count is only added up by its buckets.
+            // No `_sum` series: counts from several proxies are aggregated by bucket only.
             family(&name("wait_seconds"), HISTOGRAM, "How long callers waited to be connected", waited),
         ]
         .concat()
     }
 }
 
-/// The kind of a metric, and how the names of its samples end.
+/// A metric type and the suffix of its sample names.
 type Kind = (&'static str, &'static str);
 const COUNTER: Kind = ("counter", "_total");
 const HISTOGRAM: Kind = ("histogram", "_bucket");
@@ -99,7 +98,7 @@ fn family(name: &str, (kind, end): Kind, help: &str, samples: impl Iterator<Item
     format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{}", samples.collect::<String>())
 }
 
-/// Names have no quotation marks, so nothing here needs an escape.
+/// Formats the labels. Names contain no quotes, so nothing needs escaping.
 fn labels(service: Option<&ServiceKey>, side: Side, cluster: Option<&ClusterName>) -> String {
     let service = service.map_or_else(|| OTHERS.to_owned(), ToString::to_string);
     let direction = match side {
@@ -110,7 +109,7 @@ fn labels(service: Option<&ServiceKey>, side: Side, cluster: Option<&ClusterName
     format!("cluster=\"{cluster}\",service=\"{service}\",direction=\"{direction}\"")
 }
 
-/// Each bucket counts those before it, too.
+/// Builds the cumulative histogram buckets.
 fn buckets(labels: &str, traffic: &Traffic) -> Vec<(String, u64)> {
     let bounds = WAITED_US.iter().map(|us| Duration::from_micros(*us).as_secs_f64().to_string());
     let bounds = bounds.chain(["+Inf".to_owned()]);
@@ -121,7 +120,7 @@ fn buckets(labels: &str, traffic: &Traffic) -> Vec<(String, u64)> {
     bounds.zip(counts).map(|(bound, count)| (format!("{labels},le=\"{bound}\""), count)).collect()
 }
 
-/// A reason, as metrics name it.
+/// The metric label value of a failure reason.
 const fn word(reason: Reason) -> &'static str {
     match reason {
         Reason::ApplicationRefused => "application_refused",

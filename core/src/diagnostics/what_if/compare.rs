@@ -1,4 +1,4 @@
-//! Which callers would go elsewhere.
+//! Compares a simulated state with the real one, to find the callers whose traffic would move.
 
 use super::Supposed;
 use crate::apply::events::ClusterFact;
@@ -10,38 +10,38 @@ use crate::state::State;
 use crate::view::ViewKey;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What would be different.
+/// The result of a what-if comparison.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Difference {
-    /// The callers that would go elsewhere: first those that would lose a service, then by service and cluster.
+    /// The traffic shifts: lost services first, then by service and cluster.
     pub shifts: Vec<Shift>,
-    /// How many imports may differ too, and were not looked at.
+    /// The number of possibly affected imports that were not checked.
     pub left: usize,
 }
 
-/// The callers of a service in one cluster, which would go elsewhere.
+/// A change in where one cluster's callers of a service would go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shift {
-    /// Where the callers are.
+    /// The callers' cluster.
     pub importer: ClusterName,
-    /// Whom they call.
+    /// The called service.
     pub service: ServiceKey,
-    /// The clusters that they go to first as things are; none where they can not call the service.
+    /// The currently preferred clusters. Empty if the service is unreachable.
     pub before: BTreeSet<ClusterName>,
-    /// The clusters that they would go to first.
+    /// The preferred clusters in the simulation.
     pub after: BTreeSet<ClusterName>,
 }
 
 impl Shift {
-    /// Whether they would lose the service.
+    /// Whether the callers would lose the service.
     #[must_use]
     pub fn loses(&self) -> bool {
         self.after.is_empty()
     }
 }
 
-/// What is different in a supposed state. At most so many imports are looked at, those of services with the fewest exporters left
-/// first. Callers in clusters that are supposed to be down do not count.
+/// Compares a simulated state with the real one. Checks at most `max` imports, starting with the services that have the
+/// fewest exporters left. Callers in clusters assumed to be down are ignored.
 #[must_use]
 pub fn compare(state: &State, supposed: &Supposed, most: usize) -> Difference {
     let mut services: Vec<(usize, ServiceKey, BTreeSet<ClusterId>)> = imports(state, supposed)
@@ -70,7 +70,8 @@ fn imports(state: &State, supposed: &Supposed) -> BTreeMap<ServiceKey, BTreeSet<
             imports.entry(service).or_default().insert(id);
         }
     }
-    // Some clients leave their cluster through its own gateways. Its view does not say so, so nothing else names these imports.
+    // Some clients leave their cluster through its own gateways. The view does not show that, so `affected` misses these
+    // imports.
     let doors = events.clusters.iter().filter(|(_, facts)| facts.contains(&ClusterFact::Gateways));
     for cluster in doors.filter_map(|(id, _)| after.clusters.get(id)) {
         for service in cluster.interest.iter().flat_map(|namespace| after.services_in(namespace)) {
@@ -83,7 +84,7 @@ fn imports(state: &State, supposed: &Supposed) -> BTreeMap<ServiceKey, BTreeSet<
     imports
 }
 
-/// How many clusters would still have a ready endpoint of a service.
+/// The number of clusters that would still have a ready endpoint of a service.
 fn serving(supposed: &Supposed, service: &ServiceKey) -> usize {
     let shards = supposed.state.shards_of(service).filter(|(id, _)| !supposed.down.contains(id));
     shards.filter(|(_, shard)| shard.endpoints.values().any(|endpoint| endpoint.ready)).count()

@@ -1,4 +1,4 @@
-//! Facts that can be supposed of a cluster, as the changes that its agent would write.
+//! What-if assumptions about a cluster, translated to the catalog changes that its agent would write.
 
 use super::Unfit;
 use crate::command::CatalogChange;
@@ -11,23 +11,23 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// How many endpoints one change may have.
+/// Maximum number of endpoints in one change.
 const CHUNK: usize = 100;
-/// How many addresses a refusal names.
+/// Maximum number of addresses listed in an error.
 const SHOWN: usize = 10;
-/// Where sidecars take connections for their pods.
+/// The port at which sidecars accept inbound connections.
 const INBOUND: u16 = 15_008;
 
-/// Which gateways or endpoints are meant.
+/// Selects gateways or endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Which {
-    /// All of them.
+    /// All gateways or endpoints.
     All,
-    /// Those at these addresses.
+    /// The ones at these addresses.
     At(BTreeSet<String>),
 }
 
-/// Something that could be so of one cluster.
+/// An assumption about one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fact {
     /// Gateways are not ready.
@@ -36,11 +36,11 @@ pub enum Fact {
     EndpointsNotReady(ServiceKey, Which),
     /// The cluster does not export a service.
     NotExported(ServiceKey),
-    /// It exports a service, or exports it like this. A service that it did not export before has one ready pod with a sidecar.
+    /// The cluster exports a service with these properties. A new export gets one ready pod with a sidecar.
     Exported(ServiceKey, Export),
 }
 
-/// What the agent of a cluster would write if a fact were so.
+/// The catalog changes that the cluster's agent would write if the assumption were true.
 pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<Vec<CatalogChange>, Unfit> {
     let shard = |service: &ServiceKey| {
         state
@@ -54,7 +54,7 @@ pub(super) fn changes(state: &State, cluster: &Cluster, fact: &Fact) -> Result<V
             let known = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
             check(&cluster.name, "gateway", which, &known)?;
             for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
-                // With weight 0 it would count as draining.
+                // With weight 0, the gateway would count as draining.
                 (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
             }
             Ok(vec![CatalogChange::PutGateways { gateways }])
@@ -88,7 +88,7 @@ impl Which {
     }
 }
 
-/// Whether there is everything that is meant.
+/// Checks that every selected address exists.
 fn check(
     cluster: &ClusterName,
     what: &'static str,
@@ -124,7 +124,7 @@ fn not_ready(
     Ok(chunks.collect())
 }
 
-/// The pod that a new export is supposed to have. Its address is one for documentation, and is shown to nobody.
+/// The endpoint assumed for a new export. It has a documentation address, which is never shown.
 fn assumed(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint {
     let ports = export.spec.iter().flat_map(|spec| &spec.ports);
     let account = ServiceAccount::parse("default").ok();

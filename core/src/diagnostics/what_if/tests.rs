@@ -11,7 +11,7 @@ fn export(world: &mut World, cluster: &str, service: &str) {
     world.put(cluster, vec![put(service, http()), put_endpoints(service, vec![endpoint(cluster, 1)])]);
 }
 
-/// Each shift as `importer service before -> after`.
+/// Formats each traffic shift as `importer service before -> after`.
 fn told(state: &State, supposed: &Supposed) -> Vec<String> {
     let list = |names: &BTreeSet<_>| names.iter().map(ToString::to_string).collect::<Vec<String>>().join(",");
     let difference = compare(state, supposed, usize::MAX);
@@ -23,7 +23,7 @@ fn told(state: &State, supposed: &Supposed) -> Vec<String> {
     difference.shifts.iter().map(one).collect()
 }
 
-/// All in one network: `east` and `west` export the cart, `west` alone the till; `north` only calls.
+/// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.
 fn shop() -> World {
     let mut world = World::of(&["east", "west", "north"]);
     for cluster in ["east", "west", "north"] {
@@ -106,7 +106,7 @@ fn what_is_not_there_can_not_fail() {
     assert!(refused.to_string().starts_with("cluster east does not export shop/till"), "{refused}");
 }
 
-/// The shifts, by looking at every import of every cluster.
+/// The shifts, found by checking every import of every cluster.
 fn all(state: &State, supposed: &Supposed) -> BTreeSet<(String, ServiceKey)> {
     let (now, then) = (Computation::new(state), supposed.computation());
     let services: BTreeSet<ServiceKey> =
@@ -136,7 +136,7 @@ proptest! {
         let state = &world.state;
         let mut supposed = Supposed::new(state);
         prop_assert_eq!(compare(state, &supposed, usize::MAX), super::Difference::default());
-        // What is no member, or never connected, can not fail.
+        // Non-members and clusters that never connected cannot fail, so ignore the errors.
         let _ = supposed.suppose(&name(CLUSTERS[gateways]), &Fact::GatewaysNotReady(Which::All));
         let _ = supposed.take_down(&[name(CLUSTERS[down])].into());
         let difference = compare(state, &supposed, usize::MAX);

@@ -1,29 +1,29 @@
-//! Where the callers of a service go first.
+//! Traffic policies: which endpoints the callers of a service prefer.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The annotation of a ServiceExport by which its owner chooses. It travels among the exported annotations, which agents keep
-/// free of this prefix otherwise: so every release carries it, and nobody else can set it.
+/// The ServiceExport annotation that sets the traffic policy. It travels in the exported annotations, from which agents
+/// strip all other keys with this prefix. So every release carries it, and only the service's owner can set it.
 pub const TRAFFIC: &str = "sealane.dev/traffic";
 
-/// Where the callers of a service go first.
+/// Which endpoints the callers of a service prefer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Traffic {
-    /// To their own cluster; to others when nobody serves there.
+    /// Prefer the caller's own cluster, and fail over to others.
     #[default]
     Local,
-    /// Evenly to all clusters: each ready endpoint gets the same share.
+    /// Spread over all clusters: each ready endpoint gets the same share.
     Spread,
-    /// To the endpoints of their own zone, whichever cluster has them; to all when there are none.
+    /// Prefer the caller's zone in any cluster, and fail over to all endpoints.
     Zone,
 }
 
 impl Traffic {
-    /// All of them.
+    /// All policies.
     pub const ALL: [Traffic; 3] = [Traffic::Local, Traffic::Spread, Traffic::Zone];
 
-    /// The name, as people write it.
+    /// The name used in the annotation.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -33,19 +33,19 @@ impl Traffic {
         }
     }
 
-    /// By its name.
+    /// Parses a policy name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Traffic::ALL.into_iter().find(|traffic| traffic.as_str() == name)
     }
 
-    /// What the owner of a service chose, by the annotations of its oldest export; `None` leaves it to each calling cluster.
+    /// The policy in the annotations of a service's oldest export. `None` leaves the choice to each calling cluster.
     #[must_use]
     pub fn chosen(annotations: &BTreeMap<String, String>) -> Option<Self> {
         annotations.get(TRAFFIC).and_then(|name| Traffic::parse(name))
     }
 
-    /// When a place has its turn, by its tier and by whether it is in the caller's own zone.
+    /// The failover priority of a candidate, from its tier and whether it is in the caller's zone.
     #[must_use]
     pub fn turn(self, tier: Tier, near: bool) -> Turn {
         match (self, tier) {
@@ -63,21 +63,21 @@ impl fmt::Display for Traffic {
     }
 }
 
-/// The turn of a place: connections go evenly to those of the first turn that has a working one.
+/// The failover priority of a candidate. Connections are balanced over the best priority that has a working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Turn {
-    /// Where callers go first.
+    /// The preferred candidates.
     First,
-    /// Where they go when that fails.
+    /// The failover candidates.
     Next,
-    /// Where they go while nothing is ready: to pods that end and still answer.
+    /// Terminating pods that still serve, used while nothing is ready.
     Draining,
-    /// Behind a lane that is down: a last resort, instead of nothing.
+    /// Candidates behind a lane that is down, used as a last resort.
     Last,
 }
 
 impl Turn {
-    /// The turn of the same place when it drains.
+    /// The priority of the same candidate while it drains.
     #[must_use]
     pub fn of_draining(self) -> Self {
         self.max(Turn::Draining)
@@ -87,11 +87,11 @@ impl Turn {
 /// The tier of a candidate: connections go to the lowest tier that has a working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tier {
-    /// In the importer's own cluster.
+    /// The candidate is in the importer's own cluster.
     Local,
-    /// In another cluster.
+    /// The candidate is in another cluster.
     Remote,
-    /// In another cluster whose lane this importer sees down: a last resort, instead of nothing.
+    /// In another cluster whose lane from this importer is down. Used only as a last resort.
     Avoided,
 }
 
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn callers_go_where_the_owner_chose() {
         use Turn::{First, Last, Next};
-        // Local, then remote; each far and near.
+        // Local tier, then remote tier; each in another zone and in the same zone.
         let table = [
             (Traffic::Local, [First, First, Next, Next]),
             (Traffic::Spread, [First, First, First, First]),

@@ -1,25 +1,25 @@
-//! Whether a Service can be exported, and what its export says.
+//! Decides whether a Service can be exported, and builds its export spec.
 
 use super::{ExportSpec, InternalTrafficPolicy, Invalid, IpFamily, Port, ServiceType, SessionAffinity};
 use std::collections::BTreeMap;
 
-/// The type of a Service, as far as exporting goes.
+/// The Service types that matter for exporting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ServiceKind {
     /// `ClusterIP` (the default) with an address.
     ClusterIp,
     /// `ClusterIP` with `clusterIP: None`.
     Headless,
-    /// `NodePort`.
+    /// A Service of type `NodePort`.
     NodePort,
-    /// `LoadBalancer`.
+    /// A Service of type `LoadBalancer`.
     LoadBalancer,
     /// `ExternalName`, or a type that this version does not know.
     ExternalName,
 }
 
 impl ServiceKind {
-    /// From `spec.type` and `spec.clusterIP`, as Kubernetes writes them.
+    /// Derives the kind from a Service's `spec.type` and `spec.clusterIP`.
     #[must_use]
     pub fn of(service_type: Option<&str>, cluster_ip: Option<&str>) -> Self {
         match (service_type.unwrap_or("ClusterIP"), cluster_ip) {
@@ -32,30 +32,30 @@ impl ServiceKind {
     }
 }
 
-/// The facts of a Service that its export passes on.
+/// The properties of a Service that its export carries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceFacts {
-    /// Its type.
+    /// The Service's type.
     pub kind: ServiceKind,
-    /// Its ports, in order.
+    /// The Service's ports, in order.
     pub ports: Vec<Port>,
-    /// Session affinity.
+    /// The Service's `sessionAffinity`.
     pub session_affinity: SessionAffinity,
-    /// `sessionAffinityConfig.clientIP.timeoutSeconds`.
+    /// The Service's `sessionAffinityConfig.clientIP.timeoutSeconds`.
     pub session_affinity_timeout_s: Option<u32>,
-    /// Internal traffic policy.
+    /// The Service's `internalTrafficPolicy`.
     pub internal_traffic_policy: InternalTrafficPolicy,
-    /// `trafficDistribution`.
+    /// The Service's `trafficDistribution`.
     pub traffic_distribution: Option<String>,
-    /// The families of its endpoints, in the Service's order.
+    /// The IP families of the endpoints, in the Service's order.
     pub ip_families: Vec<IpFamily>,
 }
 
-/// What a ServiceExport exports: the Service of its name (`None` when there is none), with the labels and annotations
-/// of the ServiceExport's own spec.
+/// Builds the export of a ServiceExport from the Service of the same name (`None` if missing) and the labels and annotations
+/// in the ServiceExport's spec.
 ///
 /// # Errors
-/// When it exports nothing; the error is the reason of the condition `Valid`.
+/// Fails if there is nothing to export. The error is the reason of the `Valid` condition.
 pub fn export_of(
     service: Option<&ServiceFacts>,
     labels: BTreeMap<String, String>,

@@ -1,8 +1,7 @@
-//! What the loop does while the log finds no space on the disk.
+//! The raft loop's behaviour while the disk is full.
 //!
-//! To the others this server is one with a very slow disk: it promises nothing, and they go on without it. Its state is
-//! there for readers all the time. The batch that found no space is tried again until it is written; then raft learns
-//! what it missed, as after a pause.
+//! To its peers this server looks like one with a very slow disk: it acknowledges nothing, and they continue without it. Its
+//! state stays readable. The failed batch is retried until it is written; then raft catches up, as after a pause.
 
 use super::Driver;
 use crate::error::{ChangeError, ProposeError, ReadError};
@@ -12,22 +11,22 @@ use crate::state_machine::{Fatal, StateMachine};
 use crate::store::log::RaftLog;
 use std::time::{Duration, Instant};
 
-/// The pause before the first new try: what was given up of the restart image may be enough.
+/// The delay before the first retry. Discarding the restart image may already have freed enough.
 const SOON: Duration = Duration::from_millis(100);
-/// The longest pause between tries, each of which may fill a disk for a moment.
+/// The maximum delay between retries, each of which may briefly fill the disk.
 const LATER: Duration = Duration::from_secs(3);
 
-/// What waits while there is no space.
+/// The retry state while the disk is full.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
-    /// When the next try is, and the pause before it.
+    /// The time of the next retry, and the current backoff.
     next: Option<(Instant, Duration)>,
-    /// What raft must hear of once it goes on: of each kind there is one for each peer at most.
+    /// Reports to give raft when it resumes, at most one per kind and peer.
     reports: Vec<Input>,
 }
 
 impl Room {
-    /// What was reported meanwhile.
+    /// Takes the reports queued while the disk was full.
     pub(super) fn take_reports(&mut self) -> Vec<Input> {
         std::mem::take(&mut self.reports)
     }
@@ -41,7 +40,7 @@ impl Room {
 }
 
 impl<M: StateMachine, L: RaftLog> Driver<M, L> {
-    /// One round without space: nobody gets anything but the state, until the batch can be written.
+    /// Runs one round with a full disk: rejects all work and retries the batch when due. The state stays readable.
     pub(super) fn wait_for_space(
         &mut self,
         work: Work<M::Reply>,
@@ -49,7 +48,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         before: &mut impl FnMut(&Effect) -> Result<(), Fatal>,
     ) -> Result<(), Fatal> {
         self.turn_away(work);
-        // No time passes for raft, which could do nothing in it.
+        // Skip the ticks, because raft cannot act on them.
         (self.last_tick, self.status.ticked) = (now, now);
         let Some((at, pause)) = self.room.next else {
             let why = self.node.waits_for_space().unwrap_or_default();
@@ -79,9 +78,9 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         Ok(())
     }
 
-    /// Whoever asks finds another server. Messages are lost, as on the network; reports are kept.
+    /// Rejects requests, so that callers try another server. Drops messages, as a network might, and keeps reports.
     fn turn_away(&mut self, work: Work<M::Reply>) {
-        // A caller that went away is not an error, here and below.
+        // Ignore send errors, here and below, if a caller has stopped waiting.
         for waiting in work.proposals {
             let _ = waiting.reply.send(Err(ProposeError::Full));
         }

@@ -1,4 +1,4 @@
-//! What carries effects out: the peers, the state machine and its image, the callers, the snapshot files.
+//! Executes raft effects on the transport, the state machine and its restart image, waiting callers, and snapshot files.
 
 use crate::driver::snapshots::Snapshots;
 use crate::error::{ChangeError, ProposeError, ReadError};
@@ -18,14 +18,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A caller that waits.
+/// A caller that waits for a reply.
 pub(super) enum Waiter<R> {
     Propose(ProposeReply<R>),
     Read(oneshot::Sender<Result<u64, ReadError>>),
     Change(oneshot::Sender<Result<u64, ChangeError>>),
 }
 
-/// The hands of the loop.
+/// Executes the effects of the raft loop.
 pub(crate) struct Actor<M: StateMachine> {
     machine: M,
     applied: SnapshotMetadata,
@@ -40,7 +40,7 @@ pub(crate) struct Actor<M: StateMachine> {
     next_token: Token,
 }
 
-/// What an actor starts from.
+/// The constructor arguments of an executor.
 pub(crate) struct Hands<M: StateMachine> {
     pub(crate) machine: M,
     pub(crate) applied: SnapshotMetadata,
@@ -73,22 +73,22 @@ impl<M: StateMachine> Actor<M> {
         }
     }
 
-    /// Takes note of a caller and gives the number that it is known by.
+    /// Registers a waiting caller and returns its token.
     pub(super) fn wait(&mut self, waiter: Waiter<M::Reply>) -> Token {
         self.next_token += 1;
         self.waiters.insert(self.next_token, waiter);
         self.next_token
     }
 
-    /// The disk is full: gives up what can be made anew, and answers who waits. What becomes of their requests is not
-    /// known.
+    /// Handles a full disk: discards the restart image, which can be rebuilt, and answers all waiting callers with an
+    /// unknown outcome.
     pub(super) fn make_room(&mut self) {
         self.image.give_up();
         let waiters = std::mem::take(&mut self.waiters);
         waiters.into_values().for_each(|waiter| respond(waiter, Outcome::Unknown));
     }
 
-    /// Carries one effect out.
+    /// Executes one effect.
     pub(super) fn act(&mut self, effect: Effect) -> Result<(), Fatal> {
         match effect {
             Effect::Send(messages) => messages.into_iter().for_each(|m| self.send(m)),
@@ -140,7 +140,7 @@ impl<M: StateMachine> Actor<M> {
         self.publish(first, replies, false);
         for (token, index, reply) in waiting {
             if let Some(Waiter::Propose(caller)) = self.waiters.remove(&token) {
-                // A caller that went away is not an error.
+                // Ignore the send error if the caller has stopped waiting.
                 let _ = caller.send(Ok((index, reply)));
             }
         }
@@ -152,7 +152,7 @@ impl<M: StateMachine> Actor<M> {
         self.shared.state.store(Arc::new((last, self.machine.clone())));
         self.shared.applied.send_replace(last);
         let round = AppliedRound { first, last, machine: self.machine.clone(), replies, reset };
-        // Nobody has to listen.
+        // It is no error if there is no subscriber.
         let _ = self.shared.rounds.send(Arc::new(round));
     }
 
@@ -173,7 +173,7 @@ impl<M: StateMachine> Actor<M> {
         }
     }
 
-    /// Writes the machine as it is now, from a clone, on a thread of its own.
+    /// Writes a snapshot from a clone of the state machine, on its own thread.
     fn build_snapshot(&self, truncated: Position) {
         let (machine, mut metadata) = (self.machine.clone(), self.applied.clone());
         if self.fault == Some(Fault::SnapshotWithoutConfState) {
@@ -192,7 +192,7 @@ impl<M: StateMachine> Actor<M> {
         }
     }
 
-    /// What must never be done: answers commands by a machine that runs ahead of what is committed.
+    /// Injected fault: answers commands from a state machine that runs ahead of the commit index.
     pub(super) fn answer_early(
         &mut self,
         mut index: u64,
@@ -215,7 +215,7 @@ fn complain(error: &SnapshotError) {
     tracing::warn!(%error, "cannot write a snapshot; the log grows until one is written");
 }
 
-/// The machine that a snapshot holds.
+/// Restores the state machine from a snapshot.
 pub(crate) fn restore<M: StateMachine>(
     snapshots: &dyn Snapshots,
     at: Position,
@@ -234,7 +234,7 @@ pub(crate) fn restore<M: StateMachine>(
 }
 
 fn respond<R>(waiter: Waiter<R>, outcome: Outcome) {
-    // A caller that went away is not an error.
+    // Ignore the send error if the caller has stopped waiting.
     match waiter {
         Waiter::Propose(caller) => drop(caller.send(Err(propose_error(outcome)))),
         Waiter::Read(caller) => drop(caller.send(match outcome {

@@ -1,4 +1,4 @@
-//! Where snapshots rest and how they leave for peers: a directory of files, or a simulated disk.
+//! Snapshot storage and transfer to peers, backed by a directory or by a simulated disk.
 
 use crate::state_machine::Record;
 use crate::store::log::Position;
@@ -9,12 +9,12 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A snapshot's records; whole only if none of them is an error.
+/// A snapshot's records. The snapshot is complete only if none is an error.
 pub type Records = Box<dyn Iterator<Item = Result<Record, SnapshotError>>>;
 
-/// The seam between the consensus and where snapshots rest.
+/// The interface between consensus and snapshot storage.
 pub trait Snapshots: Send + Sync + 'static {
-    /// Writes one, durable and verified, and drops those of no more use; gives the place below which the log may be
+    /// Writes a durable, verified snapshot and prunes obsolete ones. Returns the position up to which the log may be
     /// compacted.
     fn write(
         &self,
@@ -22,9 +22,9 @@ pub trait Snapshots: Send + Sync + 'static {
         records: &mut dyn Iterator<Item = Record>,
         truncated: Position,
     ) -> Result<Position, SnapshotError>;
-    /// Opens one.
+    /// Opens a snapshot.
     fn read(&self, at: Position) -> Result<(Header, Records), SnapshotError>;
-    /// Sends one with its message.
+    /// Sends a snapshot with its raft message.
     fn send(
         &self,
         at: Position,
@@ -32,18 +32,18 @@ pub trait Snapshots: Send + Sync + 'static {
         message: RaftMessage,
         by: &dyn Transport,
     ) -> Result<(), SnapshotError>;
-    /// Does something beside the loop.
+    /// Runs a job outside the raft loop.
     fn aside(&self, job: Box<dyn FnOnce() + Send>) -> Result<(), SnapshotError>;
 }
 
-/// Snapshot files.
+/// A snapshot store backed by files in a directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     dir: PathBuf,
 }
 
 impl Files {
-    /// The files of a directory.
+    /// Uses the snapshot files in `dir`.
     pub(crate) fn new(dir: &Path) -> Self {
         Files { dir: dir.to_owned() }
     }
@@ -78,7 +78,7 @@ impl Snapshots for Files {
         by: &dyn Transport,
     ) -> Result<(), SnapshotError> {
         let path = snapshot::path_of(&self.dir, at);
-        // Open before it leaves the loop: a later snapshot may remove the name.
+        // Open the file before handing it off, because a later snapshot may unlink it.
         let file = File::open(&path).map_err(snapshot::io_error("open", &path))?;
         by.send_snapshot(to, message, file);
         Ok(())

@@ -1,27 +1,27 @@
-//! Followers that were sent a snapshot: how much of the log must stay until they have caught up.
+//! Tracks followers that were sent a snapshot, and how much of the log to retain until they catch up.
 //!
-//! A busy leader would otherwise forget the entries after a snapshot while that is still on its way, and would have to
-//! send the next one, and so on for ever. Pure: ticks and what raft knows of the followers come in, an index comes out.
+//! Without this, a busy leader would compact the entries after a snapshot that is still in flight, and would send snapshots
+//! forever. Pure: ticks and follower progress in, an index out.
 
 use std::collections::BTreeMap;
 
 /// Ticks without progress after which a follower counts as lost: five minutes, for it may have to install a large state.
 const PATIENCE_TICKS: u64 = 12_000;
 
-/// How far a follower has come.
+/// A follower's replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Reached {
-    /// The last entry that it is known to have.
+    /// The last log index that the follower is known to have.
     pub(super) matched: u64,
-    /// Whether its snapshot is still on its way.
+    /// Whether its snapshot is still in flight.
     pub(super) under_way: bool,
 }
 
 #[derive(Debug)]
 struct Follower {
-    /// It has the log up to here, or will have it by its snapshot.
+    /// The index up to which the follower has the log, or will have it from its snapshot.
     has: u64,
-    /// The tick of its last progress.
+    /// The tick at which the follower last made progress.
     since: u64,
 }
 
@@ -30,23 +30,23 @@ struct Follower {
 pub(super) struct CatchingUp(BTreeMap<u64, Follower>);
 
 impl CatchingUp {
-    /// A snapshot of this index leaves for a follower.
+    /// Records that a snapshot at `index` was sent to a follower.
     pub(super) fn sent(&mut self, to: u64, index: u64, now: u64) {
         self.0.insert(to, Follower { has: index, since: now });
     }
 
-    /// The snapshot did not arrive: the next one will be another.
+    /// Records a failed snapshot transfer. The next one may have another index.
     pub(super) fn lost(&mut self, to: u64) {
         self.0.remove(&to);
     }
 
-    /// This server does not lead any more.
+    /// Forgets all followers after losing leadership.
     pub(super) fn forget(&mut self) {
         self.0.clear();
     }
 
-    /// Takes up how far everybody has come; who has its snapshot and the log up to `enough`, or is no member any more, needs
-    /// no care. Says whether somebody left.
+    /// Updates each follower's progress. Drops those that have their snapshot and the log up to `enough`, left the group, or
+    /// timed out. Returns whether any was dropped.
     pub(super) fn look(&mut self, now: u64, enough: u64, reached: impl Fn(u64) -> Option<Reached>) -> bool {
         let before = self.0.len();
         self.0.retain(|server, follower| {
@@ -62,7 +62,7 @@ impl CatchingUp {
         self.0.len() < before
     }
 
-    /// The entries after this index are still needed.
+    /// The log index after which entries must be retained for followers that are catching up.
     pub(super) fn needed_after(&self) -> Option<u64> {
         self.0.values().map(|follower| follower.has).min()
     }

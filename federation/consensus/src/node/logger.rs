@@ -1,9 +1,9 @@
-//! Raft's slog records into tracing.
+//! Forwards raft's slog records to tracing.
 
 use slog::{Drain, KV, Level, OwnedKVList, Record};
 use std::fmt;
 
-/// The logger that raft is given.
+/// Creates the slog logger for raft-rs.
 pub(crate) fn logger() -> slog::Logger {
     slog::Logger::root(Tracing.ignore_res(), slog::o!())
 }
@@ -27,7 +27,7 @@ impl Drain for Tracing {
     type Err = slog::Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), slog::Never> {
-        // Raft calls INFO what happens at every election; the driver says itself what matters to an operator.
+        // Raft logs every election at INFO. Lower it, because the driver logs what operators need.
         let wanted = match record.level() {
             Level::Critical | Level::Error => tracing::enabled!(tracing::Level::ERROR),
             Level::Warning => tracing::enabled!(tracing::Level::WARN),
@@ -38,7 +38,7 @@ impl Drain for Tracing {
             return Ok(());
         }
         let mut fields = Fields::default();
-        // A field that can not be written is left out; there is nowhere to say so.
+        // Skip a field that cannot be formatted; there is nowhere to report that.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = values.serialize(record, &mut fields);
         let (says, fields) = (record.msg().to_string(), fields.0);

@@ -1,14 +1,14 @@
-//! Reads that wait: first for a quorum to confirm the leader, then for the state to come that far.
+//! Pending linearizable reads. Each waits for a quorum to confirm the leader, then for the state to reach the read index.
 //!
-//! Raft drops a read request silently when there is no leader or the leader has not committed in its term, so every
-//! round has a number of its own, is asked again after some ticks, and is given up after many.
+//! Raft silently drops a read request when there is no leader or the leader has not committed in its term. So each round has
+//! its own number, is retried after a few ticks, and eventually expires.
 
 use super::Token;
 use std::collections::BTreeMap;
 
-/// Ticks after which a round is asked again.
+/// Ticks after which a round is retried.
 const RETRY_TICKS: u64 = 8;
-/// Ticks after which a round is given up.
+/// Ticks after which a read expires.
 const EXPIRE_TICKS: u64 = 200;
 
 #[derive(Debug)]
@@ -17,24 +17,25 @@ struct Round {
     asked: u64,
 }
 
-/// The reads in flight.
+/// The pending linearizable reads.
 #[derive(Debug)]
 pub(super) struct Reads {
     server: u64,
     next: u64,
     now: u64,
     rounds: BTreeMap<u64, Round>,
-    /// Confirmed, by the index that they wait for.
+    /// Quorum-confirmed reads, keyed by the read index that they wait for.
     confirmed: BTreeMap<u64, Vec<Token>>,
 }
 
 impl Reads {
-    /// `first` must differ in every run of a server: a leader that still holds a number answers it as of then.
+    /// `first` must differ in every run of a server, because a leader that still holds a round number answers it with the
+    /// old index.
     pub(super) fn new(server: u64, first: u64) -> Self {
         Reads { server, next: first, now: 0, rounds: BTreeMap::new(), confirmed: BTreeMap::new() }
     }
 
-    /// Opens a round and gives the context to ask with.
+    /// Opens a round and returns its read-index context.
     pub(super) fn open(&mut self, tokens: Vec<Token>) -> Vec<u8> {
         let tokens = tokens.into_iter().map(|t| (t, self.now)).collect();
         self.round(tokens)
@@ -46,7 +47,7 @@ impl Reads {
         [self.server.to_be_bytes(), self.next.to_be_bytes()].concat()
     }
 
-    /// Counts a tick; gives the reads that expired, and the context of a round to ask again.
+    /// Advances one tick. Returns the expired reads, and the context of a round to retry.
     pub(super) fn tick(&mut self) -> (Vec<Token>, Option<Vec<u8>>) {
         self.now += 1;
         let now = self.now;
@@ -58,7 +59,7 @@ impl Reads {
         (expired.into_iter().map(|(t, _)| t).collect(), again)
     }
 
-    /// A quorum confirmed the round of this context.
+    /// Records that a quorum confirmed the read round identified by `context`.
     pub(super) fn confirm(&mut self, context: &[u8], index: u64) {
         let Some((server, number)) = context.split_first_chunk::<8>() else { return };
         let Ok(number) = <[u8; 8]>::try_from(number) else { return };
@@ -70,7 +71,7 @@ impl Reads {
         }
     }
 
-    /// The confirmed reads that the state at `applied` answers, with the index each was confirmed at.
+    /// Removes and returns the confirmed reads that can be served at index `applied`, each with its read index.
     pub(super) fn ready(&mut self, applied: u64) -> Vec<(Token, u64)> {
         let later = self.confirmed.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed, later);

@@ -1,11 +1,11 @@
-//! What raft reads: the log, the configuration, and the latest snapshot file.
+//! The `Storage` implementation for raft-rs: the log, the membership and the latest snapshot file.
 
 use crate::store::log::{LogError, RaftLog};
 use raft::eraftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
 
-/// A log with what raft wants to know beside it.
+/// Implements raft's `Storage` over the log, the membership and the snapshot metadata.
 pub(crate) struct LogStore<L> {
     pub(crate) log: L,
     /// The configuration at the applied index.
@@ -13,7 +13,7 @@ pub(crate) struct LogStore<L> {
     pub(crate) applied: u64,
     /// The latest verified snapshot file.
     pub(crate) snapshot: Option<SnapshotMetadata>,
-    /// Whether raft asked for a snapshot that no file serves.
+    /// Whether raft requested a snapshot that no existing file satisfies.
     pub(crate) wanted: Cell<bool>,
 }
 
@@ -60,7 +60,8 @@ impl<L: RaftLog> Storage for LogStore<L> {
         Ok(self.log.last().index)
     }
 
-    /// Metadata alone; the file travels on its own. One that lacks the receiver would be ignored there.
+    /// Returns only the metadata; the file is sent separately. The receiver would ignore a snapshot whose membership lacks
+    /// it.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let least = request_index.max(self.log.truncated().index);
         let fit = |m: &&SnapshotMetadata| m.index >= least && m.index > 0 && includes(m.get_conf_state(), to);

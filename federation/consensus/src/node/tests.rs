@@ -1,4 +1,4 @@
-//! The step machine alone, message by message: no disk, no clock, no threads.
+//! Tests of the raft step machine, message by message, without disk, clock or threads.
 
 mod network;
 
@@ -68,7 +68,7 @@ fn a_leader_whose_disk_is_full_is_replaced_and_follows_once_there_is_space() {
     assert_eq!(net.answer(first), None);
     net.set_full(old, false);
     net.ticks(40);
-    // The others had it before their leader could write it.
+    // The followers had the entry before their leader could write it.
     assert_eq!(net.agreed(), [b"a-1", b"b-2"]);
     assert_eq!(net.answer(first), Some(&Outcome::Unknown));
 }
@@ -132,7 +132,7 @@ fn a_read_without_a_leader_expires_and_one_after_it_is_retried() {
     assert_eq!(net.answer(early), None);
     net.until_leader();
     net.ticks(10);
-    // Dropped by raft when it came, answered because it was asked again.
+    // Raft dropped the first request, and the retry was answered.
     assert!(matches!(net.answer(early), Some(Outcome::Read(_))), "{:?}", net.answer(early));
     let leader = net.leader();
     net.cut(leader);
@@ -158,7 +158,7 @@ fn one_change_of_membership_at_a_time() {
     assert!(matches!(net.answer(itself), Some(Outcome::Refused(_))));
 }
 
-/// Compares with what is kept, and says how to keep the new one.
+/// Compares with the golden transcript, and explains how to update it.
 fn insta(found: &str, kept: &str) {
     if std::env::var_os("SEALANE_REWRITE").is_some() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/tests/election_and_write.txt");

@@ -1,4 +1,4 @@
-//! Putting a replica together from what was opened: the same for a real disk and a simulated one.
+//! Assembles a replica from opened storage, real or simulated.
 
 use crate::driver::{Actor, Driver, Hands, Room, Snapshots};
 use crate::fault_injection::Fault;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{broadcast, watch};
 
-/// Rounds that a subscriber may be behind before it is told that it lagged. Each holds a state that shares all but
-/// what changed with the next.
+/// How many rounds a subscriber may fall behind before it gets a lag error. Each round holds a state that shares unchanged
+/// structure with the next.
 const ROUNDS: usize = 256;
 
-/// What a replica is put together from.
+/// The components of a replica.
 pub(crate) struct Parts<M, L> {
     pub(crate) id: ServerId,
     pub(crate) federation: FederationId,
@@ -37,9 +37,9 @@ pub(crate) struct Parts<M, L> {
     /// The latest verified snapshot.
     pub(crate) snapshot: Option<SnapshotMetadata>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
-    /// Where a peer's snapshot is put.
+    /// The directory for snapshots received from peers.
     pub(crate) dir: PathBuf,
-    /// Another in every run.
+    /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
     pub(crate) fault: Option<Fault>,
     pub(crate) lock: Option<File>,
@@ -47,7 +47,7 @@ pub(crate) struct Parts<M, L> {
 }
 
 impl<M: StateMachine, L: RaftLog> Parts<M, L> {
-    /// The loop, not yet running, and the handle on it.
+    /// Builds the driver, not yet running, and the replica handle.
     pub(crate) fn assemble(
         self,
         connect: impl FnOnce(Link) -> Arc<dyn Transport>,

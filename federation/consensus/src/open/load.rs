@@ -1,5 +1,5 @@
-//! Loading what rests: the log as the anchor, and the state from the image, or from a snapshot where there is no
-//! usable image.
+//! Loads stored data. The log is authoritative; the state comes from the restart image, or from a snapshot if the image is
+//! unusable.
 
 use super::{Config, Layout, OpenError, io_error};
 use crate::driver::{Files, restore};
@@ -12,13 +12,13 @@ use raft::eraftpb::SnapshotMetadata;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long another handle in this process may still be closing the image.
+/// How long to wait for another handle in this process to close the image.
 const CLOSING: Duration = Duration::from_secs(10);
 
-/// What is said where there is no space for the image.
+/// The warning when the restart image does not fit on the disk.
 const WITHOUT_IMAGE: &str = "there is no space for the restart image: the server goes on without it";
 
-/// What a replica starts from.
+/// The log and state that a replica loads at startup.
 pub struct Loaded<M> {
     /// The write-ahead log.
     pub log: Wal,
@@ -26,7 +26,7 @@ pub struct Loaded<M> {
     pub machine: M,
     /// The last entry that the state machine has applied.
     pub applied: SnapshotMetadata,
-    /// None where there is no space for it.
+    /// `None` if the disk has no space for it.
     pub(super) image: Option<Image>,
     pub(super) snapshot: Option<SnapshotMetadata>,
 }
@@ -55,12 +55,12 @@ pub fn load<M: StateMachine>(layout: &Layout, config: &Config) -> Result<Loaded<
         let image = fill(image, &state, &machine, &applied)?;
         (machine, applied, image)
     };
-    // Only now: where the log lost its end, the server was refused above, and these may be the best that is left.
+    // Prune last: if the log lost its tail, the start failed above, and these snapshots may be the best data left.
     remove_beyond(&named, log.last().index)?;
     Ok(Loaded { log, machine, applied, image, snapshot })
 }
 
-/// Makes the image of a directory anew, if there is space for it.
+/// Rebuilds the restart image, if there is space for it.
 fn fill<M: StateMachine>(
     image: Option<Image>,
     path: &Path,
@@ -68,7 +68,7 @@ fn fill<M: StateMachine>(
     applied: &SnapshotMetadata,
 ) -> Result<Option<Image>, StateError> {
     let Some(mut image) = image else {
-        // What could not be opened has space that the log may need, and the state is here without it.
+        // Delete the image that could not be opened: the log may need its space, and the state is already loaded.
         image::delete(path);
         return Ok(None);
     };
@@ -83,19 +83,19 @@ fn fill<M: StateMachine>(
     }
 }
 
-/// The places that whole snapshots cover, oldest first.
+/// The positions of all intact snapshots, oldest first.
 fn whole(named: &[Named]) -> Vec<Position> {
     let verified = named.iter().filter_map(|file| snapshot::verify(&file.path).ok());
     verified.map(|header| header.position()).collect()
 }
 
-/// The snapshots that the log goes on from, oldest first.
+/// The snapshots that the log continues from, oldest first.
 fn usable(named: &[Named], log: &Wal) -> Vec<Named> {
     let fits = |file: &&Named| log.term(file.position.index) == Some(file.position.term);
     named.iter().filter(fits).cloned().collect()
 }
 
-/// Removes the snapshots that are beyond the log: they came from a leader and were never taken up.
+/// Removes snapshots beyond the end of the log. They came from a leader and were never installed.
 fn remove_beyond(named: &[Named], last: u64) -> Result<(), OpenError> {
     for file in named.iter().filter(|file| file.position.index > last) {
         crate::store::durable::remove_file(&file.path).map_err(io_error("remove", &file.path))?;
@@ -113,7 +113,7 @@ fn latest(files: &[Named]) -> Option<SnapshotMetadata> {
     })
 }
 
-/// Opens the image, waiting for another handle of this process to let go of it.
+/// Opens the image, waiting for another handle in this process to release it.
 fn open_once(path: &Path) -> Result<Image, StateError> {
     let until = Instant::now() + CLOSING;
     loop {
@@ -130,7 +130,7 @@ fn is_lock(error: &std::io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// Whether the image itself is to blame, and not the disk or a newer build.
+/// Whether the error means a damaged image, as opposed to a disk error or a newer format.
 fn is_damage(error: &StateError) -> bool {
     match error {
         StateError::Sled(sled::Error::Io(_)) | StateError::Format(_) | StateError::TooNew { .. } => false,
@@ -138,20 +138,20 @@ fn is_damage(error: &StateError) -> bool {
     }
 }
 
-/// How a restart image stands to its log.
+/// How a restart image relates to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fit {
-    /// The log goes on from it.
+    /// The log continues from the image.
     Good,
-    /// It is older than the log's beginning.
+    /// The image is older than the start of the log.
     Older,
-    /// It holds what the log lost.
+    /// The image has entries that the log lost.
     Beyond,
-    /// It holds what another entry of the log replaced.
+    /// The log has a different entry at the image's position.
     Replaced,
 }
 
-/// How an image that came as far as `at` stands to a log.
+/// Compares an image at position `at` with a log.
 pub fn fit<L: RaftLog>(at: Position, log: &L) -> Fit {
     if at.index > log.last().index {
         Fit::Beyond
@@ -166,10 +166,10 @@ pub fn fit<L: RaftLog>(at: Position, log: &L) -> Fit {
 
 type Found<M> = Option<(M, SnapshotMetadata)>;
 
-/// The image, and what it holds if that can be used. A damaged one is moved aside for a new one.
+/// Opens the image and loads its content if usable. A damaged image is moved aside and replaced by an empty one.
 fn open_image<M: StateMachine>(path: &Path, log: &Wal, version: u32) -> Result<(Image, Found<M>), OpenError> {
     let opened = open_once(path).and_then(|image| match image.load(version) {
-        // The server was killed while it made the image. That is no damage, and the image is made anew in its place.
+        // The server was killed while building the image. That is not damage; rebuild it in place.
         Err(StateError::Headless) => Ok((image, None)),
         found => Ok((image, found?)),
     });
@@ -192,7 +192,7 @@ fn open_image<M: StateMachine>(path: &Path, log: &Wal, version: u32) -> Result<(
                     return Err(OpenError::LogReplaced { applied: at.index, term: at.term });
                 }
                 Fit::Good => match M::restore(records.into_iter().map(Ok)) {
-                    // Images were not always marked by what they need.
+                    // Check the restored machine too, because older images do not record their required version.
                     Ok(machine) if machine.min_version() > version => {
                         return Err(StateError::TooNew { needs: machine.min_version(), version }.into());
                     }

@@ -1,4 +1,4 @@
-//! Real replicas with real disks in one process, over a network that can be cut.
+//! Tests of real replicas with real disks in one process, over a network that can be partitioned.
 
 pub(crate) mod cluster;
 mod membership;
@@ -56,7 +56,7 @@ async fn many_proposals_at_once_are_one_round_after_another_in_one_order() {
     while seen.len() < 500 {
         let round = rounds.recv().await.unwrap();
         if round.last <= before {
-            // Applied between the subscription and the look at the state.
+            // This round was applied between subscribing and reading the state.
             continue;
         }
         assert_eq!(round.first, at + 1);
@@ -133,7 +133,7 @@ async fn a_leader_cut_off_answers_unknown_and_what_it_did_not_commit_is_gone() {
     assert_eq!(stuck, ProposeError::Unknown);
     let new = cluster.leader_except(old.id()).await;
     new.propose(cluster::set("kept", "1")).await.unwrap();
-    // Without a quorum a read is not answered from an old state.
+    // Without a quorum, a read is not served from stale state.
     let stale = old.read_index(Instant::now() + Duration::from_millis(300)).await;
     assert_eq!(stale, Err(ReadError::Expired));
     cluster.net.heal(old.id());
@@ -165,7 +165,7 @@ async fn a_follower_far_behind_is_sent_a_snapshot() {
     cluster.converged().await;
 }
 
-/// The log goes on while a snapshot is on its way, and must still begin where that ends when it has arrived.
+/// The log grows while a snapshot is in flight, and must still continue from that snapshot when it arrives.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_its_way() {
     let cluster = Cluster::found(3).await;
@@ -193,7 +193,7 @@ async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_
         installed += usize::from(round.reset);
     }
     assert_eq!(installed, 1);
-    // What was kept for it is needed no longer.
+    // The log kept for the follower is compacted afterwards.
     status.wait_for(|s| s.first > first).await.unwrap();
 }
 

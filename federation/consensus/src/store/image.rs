@@ -27,59 +27,59 @@ pub(crate) mod write_behind;
 
 const APPLIED: &[u8] = b"a";
 const RECORDS: &[u8] = b"r";
-/// What every build reads.
+/// The format that every build reads.
 const FORMAT: u32 = 1;
-/// With the version of the command set that it needs. Builds that understand none but the first read no such image.
+/// The format that records its required command version. Builds that support only command version 1 cannot read it.
 const VERSIONED: u32 = 2;
-/// How much one batch holds while an image is made anew.
+/// Records per batch while an image is rebuilt.
 const REBUILD_BATCH: usize = 1024;
 
-/// How often, and how far apart, one looks whether sled's file was let go: for five seconds in all.
+/// How often and at what interval to poll for the release of sled's file lock: five seconds in total.
 const LET_GO_TRIES: u32 = 500;
 const LET_GO_PAUSE: Duration = Duration::from_millis(10);
 
-/// How often sled tidies up its file and syncs it, which holds up the syncs of the log. Nobody relies on a synced image, and
-/// the file grows meanwhile.
+/// How often sled's file is compacted and synced, which delays the log's syncs. Nothing relies on a synced image, but the
+/// file grows in between.
 const SYNCED: Duration = Duration::from_secs(60);
 
-/// What an image that was given up is called until it is deleted.
+/// The extension of a discarded image until it is deleted.
 const GIVEN_UP: &str = "given-up";
 
 /// Records that changed; `None` deletes.
 pub type Dirty = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-/// Why the image can not be used.
+/// An error of the restart image.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// sled refused.
+    /// sled returned an error.
     #[error("cannot use the restart image (the folder `state` of the server's storage): {}", said(.0))]
     Sled(#[from] sled::Error),
-    /// sled met what it can not bear, and panicked.
+    /// sled panicked.
     #[error("the restart image is damaged: {0}")]
     Panicked(String),
-    /// It says nowhere how far it has come, but holds records.
+    /// The image has records but no applied index.
     #[error("the restart image has records, but does not say up to which entry of the log")]
     Headless,
-    /// A newer build wrote it.
+    /// A newer version of Sealane wrote the restart image.
     #[error("the restart image has the format {0}, which this version does not know: start a newer version")]
     Format(u32),
-    /// A newer build wrote it, since the federation's version was raised.
+    /// A newer version of Sealane wrote the restart image after the federation's command version was raised.
     #[error(
         "the restart image needs version {needs} of the command set, and this build has {version}: start a newer build"
     )]
     TooNew {
-        /// The version that it needs.
+        /// The required command version.
         needs: u32,
-        /// The one that this build understands.
+        /// The command version of this build.
         version: u32,
     },
-    /// Its head holds what was never written there.
+    /// The image's header cannot be decoded.
     #[error("the head of the restart image cannot be read")]
     Head(#[from] WireError),
 }
 
 impl StateError {
-    /// Whether the disk had no space.
+    /// Whether the disk was full.
     pub fn lacks_space(&self) -> bool {
         matches!(self, StateError::Sled(sled::Error::Io(error)) if durable::is_full(error))
     }
@@ -92,23 +92,23 @@ fn said(error: &sled::Error) -> String {
     }
 }
 
-/// The seam between the consensus and where the image is kept.
+/// The interface between consensus and the restart image.
 pub trait StateStore: Send + 'static {
-    /// Takes up a round of changes, how far they lead, and the version of the command set that the result needs, as one.
+    /// Atomically writes a round's changed records, its applied position, and the required command version.
     fn apply(&mut self, dirty: Dirty, applied: &SnapshotMetadata, min_version: u32)
     -> Result<(), StateError>;
-    /// How far the image has come, and its records; `None` when it is empty. A build of this version reads it.
+    /// Loads the applied position and the records for a build of command version `version`. `None` if the image is empty.
     fn load(&self, version: u32) -> Result<Option<(SnapshotMetadata, Vec<Record>)>, StateError>;
-    /// Replaces all of it.
+    /// Replaces the whole image.
     fn replace(
         &mut self,
         records: &mut dyn Iterator<Item = Record>,
         applied: &SnapshotMetadata,
         min_version: u32,
     ) -> Result<(), StateError>;
-    /// Others need the space that it takes: the server goes on without it.
+    /// Abandons the image to free its disk space. The server continues without it.
     fn give_up(&mut self) {}
-    /// Deletes it. A server that starts without it makes it anew.
+    /// Deletes the image. It is rebuilt at the next start.
     fn discard(self)
     where
         Self: Sized,
@@ -116,16 +116,16 @@ pub trait StateStore: Send + 'static {
     }
 }
 
-/// The image in sled.
+/// The restart image, stored in sled.
 #[derive(Debug)]
 pub struct Image {
     db: sled::Db,
     path: PathBuf,
-    /// When it was synced last.
+    /// The time of the last sync to disk.
     synced: Instant,
 }
 
-/// sled 0.34 panics on some damage.
+/// Turns a panic into an error, because sled 0.34 panics on some kinds of corruption.
 fn guarded<T>(act: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -134,9 +134,9 @@ fn guarded<T>(act: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateErr
     })
 }
 
-/// Waits until no one holds sled's file. The directory's lock keeps other processes away, but sled's own threads, and
-/// a child between fork and exec, hold the file for a moment after it was closed; sled would refuse at once, and an
-/// image that is refused is made anew for nothing.
+/// Waits until sled's file is unlocked. The directory lock keeps other processes away, but sled's own threads, or a child
+/// between fork and exec, hold the file briefly after it is closed. sled would fail at once, and the image would be rebuilt
+/// needlessly.
 fn let_go(db: &Path) -> Result<(), StateError> {
     let file = match File::open(db) {
         Ok(file) => file,
@@ -147,7 +147,7 @@ fn let_go(db: &Path) -> Result<(), StateError> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => std::thread::sleep(LET_GO_PAUSE),
             Err(e) => return Err(sled::Error::Io(e.into()).into()),
-            // Said, and not left to the end of the file: a child of this moment would hold it on.
+            // Unlock explicitly, because a child forked right now would keep the lock after the file is closed.
             Ok(()) => {
                 return flock(&file, FlockOperation::Unlock).map_err(|e| sled::Error::Io(e.into()).into());
             }
@@ -157,12 +157,12 @@ fn let_go(db: &Path) -> Result<(), StateError> {
 }
 
 impl Image {
-    /// Opens or makes the image of a directory.
+    /// Opens or creates the restart image in a directory.
     pub fn open(path: &Path) -> Result<Self, StateError> {
         let_go(&path.join("db"))?;
         guarded(|| {
             let config = sled::Config::new().path(path).cache_capacity(16 << 20);
-            // By whoever writes, and not by a thread of sled's own: an image that is given up must be left alone.
+            // Flush from the writer, not from sled's background thread, which must not touch a discarded image.
             let config = config.flush_every_ms(None);
             Ok(Image { db: config.open()?, path: path.to_owned(), synced: Instant::now() })
         })
@@ -235,7 +235,7 @@ impl StateStore for Image {
         min_version: u32,
     ) -> Result<(), StateError> {
         guarded(|| {
-            // Without its head the image counts as unfinished, so a crash in the middle leaves nothing believable.
+            // Remove the header first, so that a crash midway leaves an image that counts as unfinished.
             self.db.remove(APPLIED)?;
             self.db.clear()?;
             let mut records = records.peekable();
@@ -248,22 +248,22 @@ impl StateStore for Image {
             }
             self.db.flush()?;
             self.db.insert(APPLIED, head(applied, min_version))?;
-            // Until then sled has the head only in this process's memory, where a kill would lose it.
+            // Until this flush the header is only in memory, where a kill would lose it.
             self.db.flush()?;
             Ok(())
         })
     }
 
     fn discard(self) {
-        // Never closed: after a write that failed sled waits for ever to write the rest, and holds up all that use it.
+        // Never close it: after a failed write, sled blocks forever trying to write the rest.
         let image = ManuallyDrop::new(self);
         delete(&image.path);
     }
 }
 
-/// Deletes the image of a directory, if there is one. Its space is free at once, also where it is still open.
+/// Deletes the restart image in a directory, if any. Its disk space is freed immediately, even if it is still open.
 pub(crate) fn delete(path: &Path) {
-    // Under another name first: a crash must not leave a part of it that passes for the whole.
+    // Rename first, so that a crash cannot leave a partial image that looks complete.
     let aside = path.with_extension(GIVEN_UP);
     let deleted = std::fs::rename(path, &aside).and_then(|()| {
         match OpenOptions::new().write(true).truncate(true).open(aside.join("db")) {
@@ -280,14 +280,14 @@ pub(crate) fn delete(path: &Path) {
     }
 }
 
-/// Closes what may not be able to write what it still has: sled panics then.
+/// Drops a value and catches the panic that sled raises if it cannot write its pending data.
 pub(crate) fn close<T>(of: T) {
     if catch_unwind(AssertUnwindSafe(|| drop(of))).is_err() {
         tracing::warn!("the restart image could not be closed in order; the log has what it lacks");
     }
 }
 
-/// Deletes what a crash left of an image that was given up.
+/// Deletes what a crash left of a discarded image.
 pub(crate) fn remove_given_up(path: &Path) -> std::io::Result<()> {
     match std::fs::remove_dir_all(path.with_extension(GIVEN_UP)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -295,7 +295,7 @@ pub(crate) fn remove_given_up(path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Moves a damaged image out of the way, to where it can be looked at.
+/// Moves a damaged image aside for inspection.
 pub(crate) fn move_aside(path: &Path) -> std::io::Result<PathBuf> {
     let aside = (1..).map(|n| path.with_extension(format!("damaged-{n}"))).find(|p| !p.exists());
     let aside = aside.expect("the natural numbers do not end");
@@ -393,7 +393,7 @@ mod tests {
         let path = dir.path().join("state");
         let mut image = Image::open(&path).unwrap();
         std::fs::remove_dir_all(&path).unwrap();
-        // A large value has a file of its own.
+        // sled stores a large value in a separate file.
         let large = vec![(b"a".to_vec(), Some(vec![7; 4 << 20]))];
         image.apply(large, &at(5), 1).unwrap_err();
         image.discard();

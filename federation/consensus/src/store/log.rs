@@ -1,10 +1,9 @@
-//! The durable raft log: its seam, and what its caller may rely on.
+//! The durable raft log: its interface and guarantees.
 //!
-//! A [`RaftLog`] holds the entries after a truncation point, and the hard state. `write` is atomic: after a crash
-//! either the whole batch is there or nothing of it. It is durable once `sync` has returned: only then may anything
-//! that promises it leave the server. The first error ends the log: what an fsync failed to write may be gone from the
-//! page cache too, so nothing after it is believed. Only a lack of space ends nothing: the same may be tried again until
-//! it works ([`LogError::lacks_space`]).
+//! A [`RaftLog`] holds the entries after a truncation point, and the hard state. `write` is atomic: after a crash the batch
+//! is there entirely or not at all. It is durable once `sync` returns, and only then may the server acknowledge it. The
+//! first error stops the log, because data that an fsync failed to write may be gone from the page cache too. A full disk is
+//! the exception: the operation can be retried until it succeeds ([`RaftLogError::is_disk_full`]).
 
 pub(crate) mod frame;
 pub(crate) mod segment;
@@ -17,7 +16,7 @@ use sealane_runtime::error_text::system;
 use std::io;
 use std::path::PathBuf;
 
-/// A place in the log.
+/// An index and its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
     /// The entry's index.
@@ -26,10 +25,10 @@ pub struct Position {
     pub term: u64,
 }
 
-/// What one `write` takes up, in this order.
+/// The content of one `write`, applied in field order.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Batch {
-    /// Forget every entry; the log goes on after this position, which a snapshot file covers.
+    /// Drop every entry. The log continues after this position, which a snapshot file covers.
     pub reset: Option<Position>,
     /// Entries in order; the first may overwrite a suffix.
     pub entries: Vec<Entry>,
@@ -38,17 +37,17 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Whether there is nothing to write.
+    /// Whether the batch has nothing to write.
     pub fn is_empty(&self) -> bool {
         self.reset.is_none() && self.entries.is_empty() && self.hard_state.is_none()
     }
 }
 
-/// The seam between the consensus and a disk, real or simulated.
+/// The interface between consensus and a real or simulated disk.
 pub trait RaftLog: Send + 'static {
     /// The last hard state written.
     fn hard_state(&self) -> HardState;
-    /// The last position that is no longer in the log.
+    /// The truncation point: the last position that was compacted out of the log.
     fn truncated(&self) -> Position;
     /// The last entry, or the truncation point when there is none.
     fn last(&self) -> Position;
@@ -56,31 +55,30 @@ pub trait RaftLog: Send + 'static {
     fn term(&self, index: u64) -> Option<u64>;
     /// The entries `low..high`, at least one and then as many as fit `max_bytes`.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError>;
-    /// Takes a batch up, whole or not at all. It can be read at once, and is not durable yet. The same batch may be taken
-    /// up twice in a row.
+    /// Writes a batch atomically. It is readable at once, but not yet durable. Repeating the same batch is allowed.
     fn write(&mut self, batch: &Batch) -> Result<(), LogError>;
     /// Makes everything written durable.
     fn sync(&mut self) -> Result<(), LogError>;
-    /// Forgets entries up to `index`, which a snapshot file covers, durably.
+    /// Durably drops entries up to `index`, which a snapshot file covers.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
-    /// The size of the entries held.
+    /// The total size of the log's entries, in bytes.
     fn bytes(&self) -> u64;
 }
 
-/// Why the log can not be used.
+/// An error of the raft log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk refused. The replica stops, unless there was no space.
+    /// An I/O error. The replica stops, unless the disk was full.
     #[error("the log could not {doing} {path}: {}", system(.source), path = path.display())]
     Io {
-        /// What was being done.
+        /// The failed operation.
         doing: &'static str,
-        /// To what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's complaint.
+        /// The OS error.
         source: io::Error,
     },
-    /// What is on the disk is not what was written.
+    /// The data on the disk is corrupt.
     #[error(
         "the log is damaged at byte {offset} of {path}: {why}. The server does not start, because entries that it \
          acknowledged may be lost. Let it join again with an empty directory. If this is the last disk of the \
@@ -88,37 +86,37 @@ pub enum LogError {
         path = path.display()
     )]
     Damaged {
-        /// The segment.
+        /// The path of the corrupt segment.
         path: PathBuf,
-        /// Where.
+        /// The byte offset.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         why: String,
     },
-    /// A newer build wrote it.
+    /// A newer version of Sealane wrote the log.
     #[error(
         "{path} has the log format {found}, which this version does not know: start a newer version",
         path = path.display()
     )]
     Format {
-        /// The segment.
+        /// The path of the segment.
         path: PathBuf,
-        /// The format found.
+        /// The format version found in the segment.
         found: u32,
     },
-    /// A record holds what was never written there.
+    /// A record cannot be decoded.
     #[error("the log contains a record that this version does not know")]
     Record(#[from] WireError),
     /// An earlier write failed.
     #[error("the log no longer works because of an earlier error")]
     Stopped,
-    /// The caller asked for what can not be: a defect.
+    /// The caller made an invalid request, which is a bug.
     #[error("the log was asked to {0}: this is a defect in Sealane, please report it")]
     Misuse(String),
 }
 
 impl LogError {
-    /// Whether the disk had no space, so that the same may be tried again.
+    /// Whether the disk was full, so that the operation can be retried.
     pub fn lacks_space(&self) -> bool {
         matches!(self, LogError::Io { source, .. } if durable::is_full(source))
     }

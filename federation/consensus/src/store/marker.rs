@@ -1,7 +1,7 @@
-//! The marker file: whose disk this is.
+//! The marker file, which names the server and federation that own a storage directory.
 //!
-//! Law: a storage directory without a whole marker is not opened. It is what tells a disk that was lost, cloned or
-//! mounted in the wrong place from the one that voted.
+//! Invariant: a storage directory without an intact marker is not opened. The marker distinguishes the disk that voted from
+//! one that was lost, cloned or mounted in the wrong place.
 
 use crate::store::durable;
 use sealane_core::identity::{FederationId, ServerId};
@@ -12,32 +12,32 @@ use std::{fs, io};
 
 const FILE: &str = "marker";
 const HEAD: &str = "sealane-federation storage";
-/// The version of everything in a storage directory.
+/// The format version of everything in a storage directory.
 pub const FORMAT: u32 = 1;
 
-/// Who the disk belongs to.
+/// The owner of a storage directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marker {
-    /// The federation.
+    /// The id of the federation that owns the directory.
     pub federation: FederationId,
-    /// The server whose votes and entries these are.
+    /// The server that owns the directory's votes and log entries.
     pub server: ServerId,
-    /// Made once per disk: a server that lost its disk is another storage and needs another id.
+    /// A random id per disk. A server that lost its disk has new storage and needs a new server id.
     pub storage: [u8; 16],
 }
 
-/// Why a marker can not be used.
+/// An error reading or writing the marker file.
 #[derive(Debug, thiserror::Error)]
 pub enum MarkerError {
-    /// It could not be read or written.
+    /// The marker cannot be read or written.
     #[error("cannot read or write {path}: {}", system(.source), path = path.display())]
     Io {
-        /// The file.
+        /// The path of the marker file.
         path: PathBuf,
-        /// The system's complaint.
+        /// The OS error.
         source: io::Error,
     },
-    /// It is not what was written.
+    /// The marker is corrupt.
     #[error(
         "{path} is damaged ({why}), so the server cannot know whether this disk is its own, and does not start. Restore \
          the file, or let the server join again with an empty directory. If this is the last disk of the federation, \
@@ -45,20 +45,20 @@ pub enum MarkerError {
         path = path.display()
     )]
     Damaged {
-        /// The file.
+        /// The path of the marker file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         why: &'static str,
     },
-    /// A newer build wrote it.
+    /// A newer version of Sealane wrote the marker file.
     #[error(
         "{path} has the format {found}, but this version reads only {FORMAT}: start a newer version",
         path = path.display()
     )]
     Format {
-        /// The file.
+        /// The path of the marker file.
         path: PathBuf,
-        /// The format found.
+        /// The format version found in the marker file.
         found: u32,
     },
 }
@@ -115,7 +115,7 @@ impl Marker {
         })
     }
 
-    /// Writes the marker of `dir`, on the disk when this returns.
+    /// Durably writes the marker of `dir`.
     pub fn store(&self, dir: &Path) -> Result<(), MarkerError> {
         let path = dir.join(FILE);
         durable::write_file(&path, self.text().as_bytes()).map_err(|source| MarkerError::Io { path, source })

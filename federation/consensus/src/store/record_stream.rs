@@ -1,4 +1,4 @@
-//! Records as one stream of bytes that tells when it is damaged: what snapshots and backups are made of.
+//! A checksummed stream of records: the format of snapshots and backups.
 //!
 //! ```text
 //! magic (8 bytes) | chunk(head) | chunk(records)* | u32::MAX | count of records u64 | chunk(more)*
@@ -6,7 +6,7 @@
 //! chunk  = length u32 | crc32c u32 | bytes          records = (key length u32 | value length u32 | key | value)*
 //! ```
 //!
-//! Both ends need little memory: a few chunks, however long the stream is.
+//! Encoder and decoder hold only a few chunks in memory, regardless of the stream's length.
 
 use crate::state_machine::Record;
 use sha2::{Digest, Sha256};
@@ -14,11 +14,11 @@ use std::io::{self, Read, Write};
 
 const END: u32 = u32::MAX;
 const DIGEST: usize = 32;
-/// What a chunk may hold; a single record may be larger by itself.
+/// The target size of a chunk. A single record may exceed it.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 const MAX_CHUNK_BYTES: usize = 16 << 20;
 
-/// Writes a stream.
+/// Writes a checksummed record stream.
 #[derive(Debug)]
 pub struct Encoder<W> {
     out: W,
@@ -28,7 +28,7 @@ pub struct Encoder<W> {
 }
 
 impl<W: Write> Encoder<W> {
-    /// Begins a stream.
+    /// Starts a record stream with its magic bytes and header.
     pub fn begin(out: W, magic: &[u8; 8], head: &[u8]) -> io::Result<Self> {
         let mut encoder = Encoder { out, digest: Sha256::new(), records: Vec::new(), count: 0 };
         encoder.raw(magic)?;
@@ -41,7 +41,7 @@ impl<W: Write> Encoder<W> {
         self.out.write_all(bytes)
     }
 
-    /// Writes one chunk as it is: the head, or what comes after the records.
+    /// Writes one raw chunk: the header, or a trailer after the records.
     pub fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.raw(&(bytes.len() as u32).to_le_bytes())?;
         self.raw(&crc32c::crc32c(bytes).to_le_bytes())?;
@@ -56,7 +56,7 @@ impl<W: Write> Encoder<W> {
         self.chunk(&records)
     }
 
-    /// Adds a record.
+    /// Appends a record to the stream.
     pub fn push(&mut self, (key, value): &Record) -> io::Result<()> {
         self.records.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.records.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -66,7 +66,7 @@ impl<W: Write> Encoder<W> {
         if self.records.len() >= CHUNK_BYTES { self.flush_records() } else { Ok(()) }
     }
 
-    /// Ends the records; gives the digest of everything so far.
+    /// Ends the record section and returns the digest of everything written so far.
     pub fn end_records(&mut self) -> io::Result<[u8; DIGEST]> {
         self.flush_records()?;
         self.raw(&END.to_le_bytes())?;
@@ -74,29 +74,29 @@ impl<W: Write> Encoder<W> {
         Ok(self.digest.clone().finalize().into())
     }
 
-    /// Ends the stream.
+    /// Writes the final digest and flushes the stream.
     pub fn finish(&mut self) -> io::Result<()> {
         let digest = self.digest.finalize_reset();
         self.out.write_all(&digest)?;
         self.out.flush()
     }
 
-    /// What it writes to.
+    /// The underlying writer.
     pub fn out(&self) -> &W {
         &self.out
     }
 }
 
-/// Why a stream can not be read.
+/// An error reading a record stream.
 #[derive(Debug)]
 pub enum Flaw {
-    /// Its source refused.
+    /// Reading failed.
     Io(io::Error),
-    /// It is not what was written.
+    /// The stream is corrupt.
     Damaged(&'static str),
 }
 
-/// Reads a stream, record by record. What it gave is worth something only once [`Decoder::finish`] found everything whole.
+/// Reads a stream record by record. The records are trustworthy only after [`RecordStreamDecoder::finish`] succeeds.
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: R,
@@ -107,7 +107,7 @@ pub struct Decoder<R> {
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads the beginning. What begins otherwise is refused as `foreign` says.
+    /// Reads the magic and the header. A wrong magic fails with the message `foreign`.
     pub fn begin(input: R, magic: &[u8; 8], foreign: &'static str) -> Result<Self, Flaw> {
         let mut decoder = Decoder { input, digest: Sha256::new(), chunk: Vec::new(), at: 0, count: 0 };
         if decoder.array::<8>()? != *magic {
@@ -120,7 +120,7 @@ impl<R: Read> Decoder<R> {
         Ok(decoder)
     }
 
-    /// The head, until the first record is read.
+    /// The header, available until the first record is read.
     pub fn head(&self) -> &[u8] {
         &self.chunk
     }
@@ -140,7 +140,7 @@ impl<R: Read> Decoder<R> {
         Ok(bytes)
     }
 
-    /// Reads the next chunk; false at the end of the records, whose number it checks.
+    /// Reads the next chunk. At the end of the records, checks their count and returns false.
     fn next_chunk(&mut self) -> Result<bool, Flaw> {
         let length = u32::from_le_bytes(self.array()?);
         if length == END {
@@ -184,7 +184,7 @@ impl<R: Read> Decoder<R> {
         self.digest.clone().finalize().into()
     }
 
-    /// A chunk that comes after the records.
+    /// Reads a trailer chunk after the records.
     pub fn more(&mut self) -> Result<&[u8], Flaw> {
         match self.next_chunk()? {
             true => Ok(&self.chunk),
@@ -192,7 +192,7 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// Checks that this is the end, and that everything before it is as it was written.
+    /// Verifies the final checksum and the end of the input.
     pub fn finish(&mut self) -> Result<(), Flaw> {
         let digest = self.digest.finalize_reset();
         let mut found = [0; DIGEST];

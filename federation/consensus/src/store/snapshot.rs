@@ -1,9 +1,9 @@
-//! Snapshot files: the whole state at one index, outside sled, streamed, checked before it is believed.
+//! Snapshot files: the whole state at one index, stored outside sled, streamed, and verified before use.
 //!
 //! A file is one [`stream`](super::record_stream), which begins with "SLSNAP1\n".
 //!
-//! Law: a file under its final name was whole and synced when it got it; it is verified again before every use. The
-//! two latest are kept, and the log is never compacted above the older one.
+//! Invariant: a file gets its final name only when complete and synced, and is verified again before every use. The two
+//! latest are kept, and the log is never compacted above the older one.
 
 mod read;
 mod write;
@@ -26,19 +26,19 @@ const MAGIC: &[u8; 8] = b"SLSNAP1\n";
 const FORMAT: u32 = 1;
 const EXTENSION: &str = "snap";
 
-/// What a snapshot file covers.
+/// The header of a snapshot file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Header {
-    /// Index, term and configuration.
+    /// The snapshot's raft index, term and membership.
     pub metadata: SnapshotMetadata,
-    /// The lowest version of the command set that reads it.
+    /// The lowest command version that can read the snapshot.
     pub min_version: u32,
-    /// The federation.
+    /// The id of the federation that the snapshot belongs to.
     pub federation: FederationId,
 }
 
 impl Header {
-    /// The place in the log that it covers.
+    /// The last log position that the snapshot covers.
     pub fn position(&self) -> Position {
         Position { index: self.metadata.index, term: self.metadata.term }
     }
@@ -62,48 +62,48 @@ impl Header {
     }
 }
 
-/// A file found by its name, not yet verified.
+/// A snapshot file found by its name and not yet verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Named {
-    /// What the name says that it covers.
+    /// The position in the file name.
     pub position: Position,
-    /// The file.
+    /// The path of the snapshot file.
     pub path: PathBuf,
 }
 
-/// Why a snapshot can not be used.
+/// An error reading or writing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk refused.
+    /// An I/O error.
     #[error("could not {doing} snapshot {path}: {}", system(.source), path = path.display())]
     Io {
-        /// What was being done.
+        /// The failed operation.
         doing: &'static str,
-        /// To what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's complaint.
+        /// The OS error.
         source: io::Error,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error("snapshot {path} is damaged: {why}", path = path.display())]
     Damaged {
-        /// The file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption.
         why: &'static str,
     },
-    /// A newer build wrote it.
+    /// A newer version of Sealane wrote the snapshot.
     #[error(
         "snapshot {path} has the format {found}, which this version does not know: start a newer version",
         path = path.display()
     )]
     Format {
-        /// The file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// The format found.
+        /// The format version found in the snapshot.
         found: u32,
     },
-    /// Its head holds what was never written there.
+    /// The header cannot be decoded.
     #[error("the head of a snapshot cannot be read")]
     Header(#[from] WireError),
 }
@@ -113,7 +113,7 @@ pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Erro
     move |source| SnapshotError::Io { doing, path, source }
 }
 
-/// Where the snapshot of a position is.
+/// The path of the snapshot at a position.
 pub(crate) fn path_of(dir: &Path, at: Position) -> PathBuf {
     dir.join(format!("{:020}-{:020}.{EXTENSION}", at.index, at.term))
 }
@@ -139,8 +139,8 @@ pub fn list(dir: &Path) -> Result<Vec<Named>, SnapshotError> {
     Ok(found)
 }
 
-/// Removes what crashes left unfinished, and makes the names of the others durable: who was killed had no time for it, and
-/// the log is compacted below them.
+/// Removes unfinished files left by crashes, and syncs the directory. A killed process may not have synced the names, and
+/// the log is compacted below these snapshots.
 pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), SnapshotError> {
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();
@@ -151,8 +151,8 @@ pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), SnapshotError> {
     durable::sync_dir(dir).map_err(io_error("sync", dir))
 }
 
-/// Of the snapshots of a log, oldest first: how many of the oldest are of no more use, because the log does not go on
-/// from them or two later ones are there; and the place below which the log may be compacted.
+/// Given snapshots oldest first, returns how many of the oldest to delete and the position up to which the log may be
+/// compacted. A snapshot is obsolete if the log does not continue from it or two later ones exist.
 pub fn retention(found: &[Position], truncated: Position) -> (usize, Position) {
     let useless = found.iter().take_while(|p| p.index < truncated.index).count();
     let drop = useless.max(found.len().saturating_sub(2));
@@ -160,7 +160,7 @@ pub fn retention(found: &[Position], truncated: Position) -> (usize, Position) {
     (drop, covered.copied().unwrap_or(truncated))
 }
 
-/// Keeps what [`retention`] keeps; gives the place below which the log may be compacted.
+/// Deletes snapshots according to [`retention`]. Returns the position up to which the log may be compacted.
 pub(crate) fn prune(dir: &Path, truncated: Position) -> Result<Position, SnapshotError> {
     let found = list(dir)?;
     let (drop, covered) = retention(&found.iter().map(|named| named.position).collect::<Vec<_>>(), truncated);

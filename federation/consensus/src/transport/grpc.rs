@@ -1,7 +1,7 @@
-//! Peers over gRPC: one stream of batches to each, and snapshots on streams of their own.
+//! The raft transport over gRPC: one stream of message batches per peer, and a separate stream per snapshot.
 //!
-//! The server's side is two functions for whoever implements the service; they trust the `peer` they are given, which
-//! must come from the connection's certificate.
+//! The server side is two functions for the service implementation. They trust their `peer` argument, which must come from
+//! the connection's certificate.
 
 use super::{Link, ReceiveError, Receiving, Transport};
 use bytes::Bytes;
@@ -22,32 +22,32 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Messages that wait for a peer; beyond, they are dropped as a network would. Several windows of appends.
+/// Maximum queued messages per peer, enough for several append windows. More are dropped.
 const QUEUE: usize = 1024;
-/// Messages that one batch takes.
+/// Maximum messages per batch.
 const BATCH: usize = 128;
-/// The entries that one batch takes, so that it stays below what a server decodes.
+/// Maximum entry bytes per batch, to stay below the server's decoding limit.
 const BATCH_BYTES: usize = 1 << 20;
-/// Batches on their way into a connection.
+/// Maximum batches buffered per connection.
 const IN_FLIGHT: usize = 4;
 /// The pause before a peer is dialled again.
 const REDIAL: Duration = Duration::from_millis(100);
-/// How long a reason why a peer can not be reached stands for all that come after it.
+/// The minimum interval between warnings about an unreachable peer.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
-/// The piece of a snapshot that one chunk takes.
+/// The size of one snapshot chunk.
 const CHUNK: usize = 128 << 10;
-/// What all snapshots together take of the network, in bytes a second.
+/// The rate limit of snapshot transfers, in bytes per second.
 const SNAPSHOT_RATE: u64 = 64 << 20;
-/// Snapshots sent at a time; more would only share the same rate.
+/// Maximum concurrent snapshot transfers. More would only share the same rate.
 const SNAPSHOTS: usize = 2;
-/// How long one chunk, and in the end the verification, may take.
+/// Timeouts for one chunk, and for the receiver's final verification.
 const CHUNK_PATIENCE: Duration = Duration::from_secs(30);
 const VERIFY_PATIENCE: Duration = Duration::from_secs(300);
 
-/// Gives the channel to a server, if its address is known.
+/// Returns the gRPC channel to a server, if its address is known.
 pub type Dial = Arc<dyn Fn(ServerId) -> Option<Channel> + Send + Sync>;
 
-/// Sends to peers over gRPC. Its tasks end with it.
+/// Sends raft messages to peers over gRPC. Dropping the transport stops its tasks.
 pub struct GrpcTransport {
     link: Link,
     dial: Dial,
@@ -110,7 +110,7 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// Keeps a stream to one peer; what comes while there is none is dropped.
+/// Maintains a stream to one peer. Messages queued while it is down are dropped.
 async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::Receiver<RaftMessage>) {
     let mut told = Told::default();
     while let Some(first) = messages.recv().await {
@@ -130,17 +130,17 @@ async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::
         }
         link.unreachable(to);
         sleep(REDIAL).await;
-        // What waited through the pause is stale: raft sends anew what still matters.
+        // Drop messages queued during the delay. Raft resends what still matters.
         while messages.try_recv().is_ok() {}
     }
 }
 
-/// Why a peer can not be reached, as it was last logged: the same is not said ten times a second.
+/// The last logged reason why a peer is unreachable, to avoid logging it ten times a second.
 #[derive(Debug, Default)]
 struct Told(Option<(String, Instant)>);
 
 impl Told {
-    /// Whether people should hear why a stream ended that began then.
+    /// Whether to log why a stream that started at `began` ended.
     fn is_news(&mut self, reason: &str, began: Instant, now: Instant) -> bool {
         let known = self
             .0
@@ -153,7 +153,7 @@ impl Told {
     }
 }
 
-/// Turns queued messages into batches, in order, for as long as the stream takes them.
+/// Batches queued messages, in order, until the stream closes.
 async fn pump(
     link: &Link,
     first: RaftMessage,
@@ -195,7 +195,7 @@ async fn send_snapshot(
     let begin = SnapshotBegin { federation, message: Some(message), size };
     let feed = async {
         feed(chunks, begin, file).await?;
-        // The answer comes once the receiver has verified all of it.
+        // The receiver replies only after it has verified the whole snapshot.
         sleep(VERIFY_PATIENCE).await;
         Err(Status::deadline_exceeded("the receiver did not check the snapshot in time"))
     };
@@ -211,7 +211,7 @@ async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: F
         let sent = timeout(CHUNK_PATIENCE, chunks.send(SnapshotChunk { kind: Some(kind) })).await;
         match sent {
             Ok(Ok(())) => Ok(()),
-            // The call's own end says why.
+            // The RPC's own result carries the error.
             Ok(Err(_)) => std::future::pending().await,
             Err(_) => Err(Status::deadline_exceeded("the receiver stopped reading the snapshot")),
         }
@@ -283,7 +283,7 @@ pub async fn serve_snapshot(
             break;
         }
     }
-    // An empty piece ends it; a closed channel alone means that the sender went away.
+    // An empty chunk marks the end. A closed channel without it means that the sender disconnected.
     let _ = pieces.send(Bytes::new()).await;
     match writing.await {
         Ok(Ok(())) => Ok(SnapshotAck {}),

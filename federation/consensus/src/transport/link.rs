@@ -1,4 +1,4 @@
-//! A replica's side of the way: where messages of peers come in, and where the transport reports what it lost.
+//! The replica's side of the transport: it receives peers' messages and the transport's loss reports.
 
 use crate::inbox::Inbox;
 use crate::node::Input;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What a link needs of an inbox, whatever the machine's replies.
+/// The part of an inbox that a link needs, independent of the state machine's reply type.
 trait Door: Send + Sync {
     fn message(&self, message: Message) -> bool;
     fn report(&self, input: Input);
@@ -33,7 +33,7 @@ impl<R: Send> Door for Inbox<R> {
     }
 }
 
-/// Where a replica's peers reach it. Cheap to clone.
+/// The entry point through which peers reach a replica. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     id: ServerId,
@@ -46,40 +46,40 @@ pub struct Link {
 /// Why a peer's message or snapshot is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// It says that it is from another than its certificate does.
+    /// The message's sender differs from the connection's certificate.
     #[error("server {peer} sent a message from server {from}")]
     Forged {
-        /// Whose connection it came on.
+        /// The authenticated peer.
         peer: ServerId,
-        /// Whom it says that it is from.
+        /// The sender that the message claims.
         from: u64,
     },
-    /// It is for another server.
+    /// The message is for another server.
     #[error("a message for server {to} came to server {here}")]
     Misdirected {
-        /// Whom it is for.
+        /// The addressee.
         to: u64,
-        /// Where it came.
+        /// This server.
         here: ServerId,
     },
-    /// It is of another federation.
+    /// The message is from another federation.
     #[error("server {0} belongs to another federation")]
     Foreign(ServerId),
-    /// It holds what no peer sends.
+    /// The message is invalid.
     #[error("server {peer} sent a message that is not valid: {source}")]
     Malformed {
-        /// Who sent it.
+        /// The sender.
         peer: ServerId,
-        /// What is wrong.
+        /// The reason why the message is invalid.
         source: WireError,
     },
     /// A snapshot is being received already.
     #[error("this server is already receiving another snapshot")]
     Busy,
-    /// The snapshot is not whole, or could not be kept.
+    /// The snapshot is incomplete, or could not be stored.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The replica takes nothing more.
+    /// The replica has stopped.
     #[error("the replica is not taking messages")]
     Stopped,
 }
@@ -94,12 +94,12 @@ impl Link {
         Link { id, federation, snapshots, door: inbox, receiving: Arc::new(Semaphore::new(1)) }
     }
 
-    /// This server.
+    /// This server's id.
     pub fn id(&self) -> ServerId {
         self.id
     }
 
-    /// The federation, which every batch and snapshot names.
+    /// The federation id, which every batch and snapshot carries.
     pub fn federation(&self) -> FederationId {
         self.federation
     }
@@ -122,7 +122,7 @@ impl Link {
         wire::message_from_wire(message).map_err(|source| ReceiveError::Malformed { peer, source })
     }
 
-    /// Takes messages that came on an authenticated connection of `peer`.
+    /// Delivers messages from an authenticated connection of `peer`.
     pub fn deliver(
         &self,
         peer: ServerId,
@@ -132,11 +132,11 @@ impl Link {
         for message in messages {
             let message = self.check(peer, federation, message)?;
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                // It comes with its file or not at all.
+                // A snapshot message must arrive with its file.
                 return Err(ReceiveError::Malformed { peer, source: WireError::Unknown("message type") });
             }
             if !self.door.message(message) {
-                // A peer must look for a replica that ended elsewhere, and not go on talking to what is left of it.
+                // Fail the stream, so that the peer reconnects instead of sending to a stopped replica.
                 if self.door.is_closed() {
                     return Err(ReceiveError::Stopped);
                 }
@@ -146,7 +146,7 @@ impl Link {
         Ok(())
     }
 
-    /// Begins to take a snapshot. One at a time: a second one would only compete for the same disk.
+    /// Starts receiving a snapshot. Only one at a time, because a second would compete for the same disk.
     pub fn receive(
         &self,
         peer: ServerId,
@@ -165,7 +165,7 @@ impl Link {
         Ok(Receiving { link: self.clone(), message, incoming, _permit: permit })
     }
 
-    /// A snapshot came whole and rests where it should: lets raft know of it.
+    /// Tells raft about a snapshot that is already complete and stored.
     pub(crate) fn installed(
         &self,
         peer: ServerId,
@@ -176,18 +176,18 @@ impl Link {
         if self.door.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }
     }
 
-    /// A message to this peer was lost.
+    /// Reports that a message to this peer was lost.
     pub fn unreachable(&self, peer: ServerId) {
         self.door.report(Input::Unreachable(peer.0));
     }
 
-    /// A snapshot was delivered to this peer, or was not.
+    /// Reports whether a snapshot was delivered to this peer.
     pub fn snapshot_sent(&self, peer: ServerId, delivered: bool) {
         self.door.report(Input::SnapshotSent(peer.0, delivered));
     }
 }
 
-/// A snapshot on its way in. Its methods write to the disk: not for an async thread.
+/// Receives one snapshot. Its methods block on disk I/O, so do not call them on an async thread.
 pub struct Receiving {
     link: Link,
     message: Message,
@@ -196,12 +196,12 @@ pub struct Receiving {
 }
 
 impl Receiving {
-    /// Takes the next bytes of the file.
+    /// Appends the next bytes of the file.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
         Ok(self.incoming.push(bytes)?)
     }
 
-    /// Verifies the file and lets raft know of it.
+    /// Verifies the received snapshot file and notifies raft.
     pub fn finish(self) -> Result<(), ReceiveError> {
         let Receiving { link, message, incoming, _permit } = self;
         let (header, path) = incoming.finish(link.federation)?;

@@ -1,9 +1,9 @@
-//! What holds of every message that another server may send. Property tests and the fuzz target `raft_message` ask it.
+//! Round-trip check for any message from a peer. Used by property tests and the fuzz target `raft_message`.
 
 use super::{decode, message_from_wire, message_to_wire};
 use sealane_proto::peer::v1 as pb;
 
-/// Panics where a message that is taken would not travel on as it is.
+/// Panics if an accepted message does not survive a round trip unchanged.
 pub(crate) fn check(bytes: &[u8]) {
     let Ok(message) = decode::<pb::RaftMessage>("message", bytes) else { return };
     let Ok(taken) = message_from_wire(message) else { return };

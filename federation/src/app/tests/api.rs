@@ -1,11 +1,11 @@
-//! The real answers of every route, held against the OpenAPI document that the server serves.
+//! Validates the real responses of every route against the server's OpenAPI document.
 
 use super::harness::{Bench, Session, eventually, subscribe};
 use sealane_proto::federation::v1 as pb;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Checks a value against a schema of the subset that the document uses; what a schema does not name is refused.
+/// Validates values against the schema subset that the document uses. Unknown properties are rejected.
 struct Schemas<'a>(&'a Value);
 
 impl Schemas<'_> {
@@ -83,7 +83,7 @@ impl Schemas<'_> {
         Ok(())
     }
 
-    /// The schema of an answer.
+    /// The schema of a response.
     fn answer(&self, path: &str, status: u16) -> &Value {
         let responses = &self.0["paths"][path]["get"]["responses"];
         let one = responses.get(status.to_string()).unwrap_or(&responses["4XX"]);
@@ -119,7 +119,7 @@ async fn every_answer_is_as_the_document_says() {
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart", "shop/pay"]).await;
-    // Another agent under west's identity: it is refused, and west's session names it.
+    // A second agent with west's identity is rejected, and west's session reports that agent.
     let mut other = Session::open(&bench, 1, &west, 3, 9).await.unwrap();
     other.answer().await.unwrap_err();
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
@@ -165,7 +165,7 @@ async fn every_answer_is_as_the_document_says() {
             ("/api/v1/metrics", "/api/v1/metrics", 200),
             ("/api/v1/log", "/api/v1/log?lines=5", 200),
             ("/api/v1/log", "/api/v1/log?lines=many", 400),
-            // A stream has no end.
+            // The event stream never ends, so only its error is checked.
             ("/api/v1/events", "/api/v1/events?after=yesterday", 400),
             ("/api/v1/history", "/api/v1/history", 200),
             ("/api/v1/history", "/api/v1/history?since=2h&cluster=east&service=shop/cart&limit=5", 200),
@@ -173,7 +173,7 @@ async fn every_answer_is_as_the_document_says() {
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=west", 200),
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=north", 404),
             ("/api/v1/what-if", "/api/v1/what-if", 400),
-            // A backup itself is no JSON.
+            // A backup is not JSON, so only its error is checked.
             ("/api/v1/backup", "/api/v1/backup?consistent=perhaps", 400),
         ],
     )

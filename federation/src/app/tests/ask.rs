@@ -1,4 +1,4 @@
-//! Who may put a question to a cluster, and what becomes of one that nobody can answer.
+//! Tests of who may query a cluster's agent, and of queries that no agent can answer.
 
 use super::harness::Bench;
 use crate::identity::pki::reader_leaf;
@@ -8,7 +8,7 @@ use sealane_trust::tls::Identity;
 
 const LOGS: &str = r#"{"logs":{"program":"agent","lines":5}}"#;
 
-/// Somebody who may only read.
+/// An identity with read-only access.
 fn reader(bench: &Bench) -> Identity {
     let issuer = &bench.servers[&1].serving.pki.issuer;
     let key = PrivateKey::generate().unwrap();
@@ -34,7 +34,7 @@ async fn only_administrators_ask_clusters_and_read_logs() {
 
     assert_eq!(refused("/api/v1/ask/north", &bench.admin, LOGS).await.0, 404);
     assert_eq!(refused("/api/v1/ask/east", &bench.admin, r#"{"shell":"ls"}"#).await.0, 400);
-    // It has joined, and its agent is not connected.
+    // The cluster has joined, but its agent is not connected.
     let (status, error) = refused("/api/v1/ask/east", &bench.admin, LOGS).await;
     assert_eq!((status, error.code), (503, ErrorCode::Unavailable), "{}", error.message);
     assert_eq!(bench.get(1, "/api/v1/log?lines=5").await.0, 200);

@@ -1,4 +1,4 @@
-//! News, as a browser hears of them.
+//! Tests of the server-sent event stream, as a browser receives it.
 
 use super::harness::{Bench, PATIENCE};
 use http_body_util::BodyExt;
@@ -8,7 +8,7 @@ use sealane_core::time::Revision;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-/// A stream of events, as it is read.
+/// Reads a server-sent event stream.
 struct Heard {
     body: Incoming,
     text: String,
@@ -36,7 +36,7 @@ impl Heard {
         }
     }
 
-    /// The data of the next event of this name.
+    /// Waits for the next event called `name` and returns its data.
     async fn of<T: DeserializeOwned>(&mut self, name: &str) -> T {
         loop {
             let event = self.next().await.expect("the stream goes on");

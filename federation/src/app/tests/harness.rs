@@ -1,4 +1,4 @@
-//! Servers, and clients of every kind.
+//! Test fixture: servers, and clients of every kind.
 
 use crate::app::{Directory, Listeners, Running, init, join, start};
 use crate::args::{Addresses, InitArgs, JoinArgs};
@@ -44,10 +44,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// How long anything may take in a test on a busy machine.
+/// The timeout for any step of a test, generous enough for a busy machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Polls until something holds.
+/// Polls until `probe` returns a value.
 pub(super) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut probe: impl FnMut() -> F,
@@ -62,7 +62,7 @@ pub(super) async fn eventually<T, F: Future<Output = Option<T>>>(
     }
 }
 
-/// The key of an administrator's command that is issued now.
+/// A new idempotency key for an admin command.
 pub(super) fn admin_key() -> Vec<u8> {
     let unique = sealane_trust::random::<10>().unwrap();
     sealane_core::command::admin_key(sealane_trust::clock::now(), unique).to_vec()
@@ -88,7 +88,7 @@ fn addresses(listeners: &Listeners) -> Addresses {
 }
 
 impl Bench {
-    /// One server.
+    /// Starts a federation with one server.
     pub(super) async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listeners = listeners().await;
@@ -114,7 +114,7 @@ impl Bench {
         self.grow_after(Duration::ZERO).await
     }
 
-    /// The same, by a token that waits for so long before it is used.
+    /// Like `add_server`, but waits `pause` before using the token.
     pub(super) async fn grow_after(&mut self, pause: Duration) -> u64 {
         let id = self.admit(pause).await;
         let mut status = self.replica(id).status();
@@ -134,7 +134,7 @@ impl Bench {
         id.0
     }
 
-    /// What a new server joins by, with a token that waits for so long before it is used.
+    /// Prepares the join arguments for a new server, waiting `pause` after creating its token.
     pub(super) async fn invite(&self, pause: Duration) -> (JoinArgs, Listeners) {
         let token = self.token(1, None).await;
         tokio::time::sleep(pause).await;
@@ -148,7 +148,7 @@ impl Bench {
         (JoinArgs { dir: home, token_file: file, addresses }, listeners)
     }
 
-    /// Starts a server again from its directory, on other ports but for the same addresses where they are free.
+    /// Restarts a server from its directory, on its previous addresses if they are free and on other ports otherwise.
     pub(super) async fn restart(&mut self, id: u64, home: PathBuf) {
         let directory = Directory::load(&home).unwrap();
         let bind = async |address: &str| {
@@ -167,7 +167,7 @@ impl Bench {
         &self.servers[&server].serving.replica
     }
 
-    /// The leader, once there is one.
+    /// Waits for a leader and returns its id.
     pub(super) async fn leader(&self) -> u64 {
         eventually("a leader is elected", || async {
             let leads = |r: &Running| r.serving.replica.status().borrow().is_leader();
@@ -176,7 +176,7 @@ impl Bench {
         .await
     }
 
-    /// Any server that follows.
+    /// The id of any follower.
     pub(super) async fn follower(&self) -> u64 {
         let leader = self.leader().await;
         *self.servers.keys().find(|id| **id != leader).unwrap()
@@ -188,7 +188,7 @@ impl Bench {
         }
     }
 
-    /// A channel to one server under an identity, or under none.
+    /// Opens a gRPC channel to a server, with or without a client identity.
     pub(super) fn channel(&self, server: u64, identity: Option<&Identity>) -> Channel {
         let policy = Arc::new(FederationPeers::servers(self.bundle.clone()));
         let tls = client_config(identity, policy, &[ALPN_H2]);
@@ -199,7 +199,7 @@ impl Bench {
         AdminClient::new(self.channel(server, Some(&self.admin)))
     }
 
-    /// A token for a cluster, or for a server.
+    /// Creates a join token for a cluster or a server.
     pub(super) async fn token(&self, server: u64, cluster: Option<&str>) -> JoinToken {
         use pb::create_token_request::Scope;
         let kind = if cluster.is_some() { TokenKind::Cluster } else { TokenKind::Server };
@@ -221,7 +221,7 @@ impl Bench {
         token
     }
 
-    /// Uses a token with a key.
+    /// Redeems a join token with the given private key.
     pub(super) async fn enroll(
         &self,
         server: u64,
@@ -237,7 +237,7 @@ impl Bench {
         EnrollClient::new(channel).join(request).await.map(tonic::Response::into_inner)
     }
 
-    /// A new member.
+    /// Joins a new cluster to the federation.
     pub(super) async fn member(&self, server: u64, name: &str) -> Member {
         let token = self.token(server, Some(name)).await;
         let key = PrivateKey::generate().unwrap();
@@ -260,7 +260,7 @@ impl Bench {
         whole(response).await
     }
 
-    /// The same with headers, as the administrator; the body is read by who asks.
+    /// An administrator's `GET` with headers. The caller reads the body.
     pub(super) async fn get_with(
         &self,
         server: u64,
@@ -331,7 +331,7 @@ impl Member {
         Member { name: name.to_owned(), id: ClusterId(joined.id), identity }
     }
 
-    /// An open session at a server.
+    /// Opens an export session on a server.
     pub(super) async fn session(&self, bench: &Bench, server: u64, session: u8) -> Result<Session, Status> {
         let mut opened = Session::open(bench, server, self, session, 1).await?;
         match opened.answer().await? {
@@ -340,7 +340,7 @@ impl Member {
         }
     }
 
-    /// A session that published its interest and some services, and synced.
+    /// Opens a session, publishes the cluster's interest and `services`, and syncs.
     pub(super) async fn publish(
         &self,
         bench: &Bench,
@@ -460,7 +460,7 @@ impl Session {
     }
 
     pub(super) async fn send(&self, kind: pb::export_request::Kind) {
-        // A stream that ended is found out by the answer.
+        // A closed stream shows up when the reply is read.
         let _ = self.requests.send(pb::ExportRequest { kind: Some(kind) }).await;
     }
 
@@ -499,7 +499,7 @@ impl Session {
     }
 }
 
-/// A watch stream, with what it was sent so far.
+/// A watch stream and the items received so far.
 pub(super) struct Watching {
     pub(super) requests: mpsc::Sender<pb::WatchRequest>,
     replies: Streaming<pb::WatchReply>,
@@ -532,7 +532,7 @@ impl Watching {
         Ok(reply.ok_or_else(|| Status::cancelled("the stream ended"))?.kind.unwrap())
     }
 
-    /// Takes one reply into the held items; gives it.
+    /// Applies the next reply to the items, and returns it.
     pub(super) async fn step(&mut self) -> Result<pb::watch_reply::Kind, Status> {
         let reply = self.reply().await?;
         match &reply {
@@ -554,7 +554,7 @@ impl Watching {
         Ok(reply)
     }
 
-    /// Goes on until the first `Synced`; says whether it was a full one.
+    /// Reads until the first `Synced`. Returns whether it was a full sync.
     pub(super) async fn synced(&mut self) -> bool {
         loop {
             if let pb::watch_reply::Kind::Synced(synced) = self.step().await.unwrap() {
@@ -563,7 +563,7 @@ impl Watching {
         }
     }
 
-    /// Goes on until the items satisfy.
+    /// Reads until the condition holds.
     pub(super) async fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let end = Instant::now() + PATIENCE;
         while !holds(self) {
@@ -580,7 +580,7 @@ impl Watching {
         }
     }
 
-    /// Digests of what it holds.
+    /// Digests of the received items.
     pub(super) fn held(&self) -> Vec<pb::ItemDigest> {
         let one = |(key, item): (&sealane_core::view::ViewKey, _)| pb::ItemDigest {
             key: Some(key.to_wire()),

@@ -1,4 +1,4 @@
-//! What was, what would be, and what clusters really hold.
+//! Tests of the history, what-if, and the views that clusters actually hold.
 
 use super::harness::{Bench, Member, Session, endpoints, eventually, subscribe};
 use sealane_api::{Explanation, History, HistoryEntry, WhatIf};
@@ -62,7 +62,7 @@ async fn the_history_tells_who_changed_what_and_the_server_that_knows_most_answe
     let all: History = get(&bench, 1, "/api/v1/history").await;
     let codes: Vec<&str> = all.entries.iter().map(|entry| entry.code.as_str()).collect();
     assert!(["token-created", "cluster-joined"].iter().all(|code| codes.contains(code)), "{all:#?}");
-    // A server that comes later was sent the state, or applied the whole log: either way the answer is whole.
+    // A later server gets a snapshot or replays the whole log. Either way the response is complete.
     let later = bench.grow().await;
     let passed_on = eventually("the new server passes on what is known", || async {
         exported(&get::<History>(&bench, later, path).await)

@@ -1,4 +1,4 @@
-//! Joining by tokens of an issuer, with real servers, and an issuer that serves its keys over real TLS.
+//! Tests of joining with OIDC tokens, using real servers and an issuer that serves its keys over TLS.
 
 use super::harness::{Bench, Member, admin_key, eventually};
 use data_encoding::BASE64URL_NOPAD;
@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 
 const SUBJECT: &str = "system:serviceaccount:sealane-system:sealane-agent";
 
-/// One key of an issuer.
+/// A signing key of the test OIDC issuer.
 struct Signer {
     pair: EcdsaKeyPair,
     kid: &'static str,
@@ -50,7 +50,7 @@ impl Signer {
     }
 }
 
-/// What a token says that is made now; each is another one.
+/// Claims for a fresh, unique token.
 fn claims(bench: &Bench, issuer: &str) -> Value {
     static SERIAL: AtomicUsize = AtomicUsize::new(0);
     let (now, serial) = (clock::now().0 / 1000, SERIAL.fetch_add(1, Ordering::Relaxed));
@@ -71,7 +71,7 @@ impl Bench {
         self.admin(server).add_cluster(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Joins by a token. All of these tests come from one address, which may join only so often: then once more.
+    /// Joins with a token. Retries if rate-limited, because all these tests join from one address.
     async fn enter(
         &self,
         server: u64,
@@ -111,7 +111,7 @@ async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
     let federation = bench.servers[&1].serving.federation;
     assert_eq!((added.federation, added.trust_domain.as_str()), (federation.0.to_vec(), "east.fed.test"));
     assert_eq!(added.root_hash, bench.servers[&1].serving.pki.root_hash().0);
-    // The second server may not have heard of it: it looks.
+    // The second server may not have applied the admission yet, so it must catch up.
     let (first, again) = (PrivateKey::generate().unwrap(), PrivateKey::generate().unwrap());
     let token = signer.sign(&claims(&bench, "https://east"));
     let joined = bench.enter(second, &token, &first, Some("uid-1")).await.unwrap();
@@ -208,11 +208,11 @@ async fn a_token_is_refused_by_what_is_wrong_with_it() {
     bench.stop().await;
 }
 
-/// An issuer on the web.
+/// An OIDC issuer served over HTTPS.
 struct Web {
     url: String,
     authority: Vec<u8>,
-    /// What it says its keys are; `None` while it is away.
+    /// The served JWKS. `None` while the issuer is down.
     jwks: Arc<Mutex<Option<Value>>>,
     asked: Arc<AtomicUsize>,
 }
@@ -280,19 +280,19 @@ async fn the_keys_of_an_issuer_are_fetched_and_followed() {
     let began = Instant::now();
     let most = || 1 + usize::try_from(began.elapsed().as_secs() / 10).unwrap();
     let token = |signer: &Signer| signer.sign(&claims(&bench, &web.url));
-    // Whoever comes at the same time waits for the same answer.
+    // Concurrent joins share one fetch.
     let (one, two) = (token(&old), token(&old));
     let both = tokio::join!(bench.enter(1, &one, &key, None), bench.enter(1, &two, &key, None));
     both.0.unwrap();
     both.1.unwrap();
     assert_eq!(web.asked.load(Ordering::Relaxed), 1);
-    // A key that nobody has does not make it be asked all the time, but once in ten seconds.
+    // An unknown key id triggers at most one fetch in ten seconds.
     for _ in 0..20 {
         let refused = bench.enter(1, &token(&Signer::new("none")), &key, None).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     assert!(web.asked.load(Ordering::Relaxed) <= most());
-    // What is known holds while it is away, and the next key is found once it may be asked again.
+    // Cached keys stay valid while the issuer is down, and a new key is found at the next allowed fetch.
     *web.jwks.lock().unwrap() = None;
     bench.enter(1, &token(&old), &key, None).await.unwrap();
     *web.jwks.lock().unwrap() = Some(new.jwks());
@@ -325,7 +325,7 @@ async fn the_version_is_raised_when_every_server_understands_it() {
     bench.grow().await;
     let raised = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap().into_inner();
     assert_eq!(raised.version, sealane_core::command::VERSION);
-    // A server that does not answer may be of any version.
+    // The version of a server that does not respond is unknown.
     let stopped = bench.servers.remove(&2).unwrap();
     stopped.stop().await;
     let refused = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Lists in parts, filters, answers that still hold, and parameters that nobody knows.
+//! Tests of pagination, filters, ETags and unknown parameters.
 
 use super::harness::Bench;
 use sealane_api::{Clusters, Services};

@@ -82,7 +82,7 @@ async fn a_removed_cluster_is_told_and_its_old_certificate_never_works_again() {
     };
     let expected = (bench.servers[&1].serving.federation.0.to_vec(), east.id.0, "east".to_owned());
     assert_eq!(goodbye(&told), expected);
-    // Who was away is told when it comes back, however long after.
+    // A cluster that was offline gets the error when it reconnects, however late.
     tokio::time::sleep(2 * FAREWELL).await;
     let told = match east.watch(&bench, 1, subscribe(&bench)).await {
         Err(status) => status,
@@ -90,7 +90,7 @@ async fn a_removed_cluster_is_told_and_its_old_certificate_never_works_again() {
     };
     assert_eq!(goodbye(&told), expected);
     assert!(session.write(2, &[]).await.is_err());
-    // The name is given again, to another cluster.
+    // Another cluster reuses the name.
     let again = bench.member(1, "east").await;
     assert_ne!(again.id, east.id);
     assert!(Session::open(&bench, 1, &east, 7, 1).await.is_err());
@@ -161,7 +161,7 @@ async fn an_expired_certificate_opens_renew_and_nothing_else() {
     let bench = Bench::new().await;
     let east = bench.member(1, "east").await;
     let now = sealane_trust::clock::now();
-    // Not longer ago than the federation is backdated: a chain is verified as of when its leaf expired.
+    // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let key = PrivateKey::generate().unwrap();
     let name = east.name.parse().unwrap();

@@ -1,4 +1,4 @@
-//! The pages of a real server: for whom, and that none of them is missing.
+//! Tests that a real server serves every web page, and only to authorized users.
 
 use super::harness::Bench;
 use sealane_proto::federation::v1 as pb;

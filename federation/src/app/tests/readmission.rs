@@ -1,4 +1,4 @@
-//! Members that come back by a join token.
+//! Tests of readmitting members with a join token.
 
 use super::harness::{Bench, Member, Session, eventually, subscribe};
 use sealane_core::time::Millis;
@@ -14,7 +14,7 @@ use sealane_trust::signed_statement::Signed;
 use sealane_trust::tls::Identity;
 use tonic::{Code, Status};
 
-/// Shows a token, and a key that signed for it.
+/// Sends a readmission request with a token and the previous key's signature.
 pub(super) async fn readmit(
     bench: &Bench,
     token: &JoinToken,
@@ -32,10 +32,10 @@ pub(super) async fn readmit(
     EnrollClient::new(bench.channel(1, None)).readmit(request).await.map(tonic::Response::into_inner)
 }
 
-/// What a member's agent has kept, with a certificate that has expired.
+/// A member's stored identity, with an expired certificate.
 fn expired(bench: &Bench, member: &Member) -> Identity {
     let now = clock::now();
-    // Not longer ago than the federation is backdated: a chain is verified as of when its leaf expired.
+    // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let (key, name) = (PrivateKey::generate().unwrap(), member.name.parse().unwrap());
     let pki = &bench.servers[&1].serving.pki;
@@ -53,11 +53,11 @@ async fn a_member_comes_back_by_a_token_and_its_former_keys_end() {
     let first = readmit(&bench, &token, &former, &key).await.unwrap();
     let again = Member::of("east", first, &key);
     assert_eq!((again.id, again.identity.current().generation), (east.id, 1));
-    // Its answer was lost.
+    // Retry, as after a lost reply.
     let second = readmit(&bench, &token, &former, &key).await.unwrap();
     assert_eq!(Member::of("east", second, &key).identity.current().generation, 1);
 
-    // What it had before, which has not expired, is worth nothing any more.
+    // The previous certificate is rejected although it has not expired.
     let refused = east.watch(&bench, 1, subscribe(&bench)).await.err().unwrap();
     assert!(refused.message().contains("an old copy of the identity of cluster east"), "{refused}");
     let csr = Csr::create(&PrivateKey::generate().unwrap()).unwrap().der().to_vec();
@@ -86,13 +86,13 @@ async fn a_token_for_a_member_takes_nobody_over() {
     let bench = Bench::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let (token, key) = (bench.token(1, Some("east")).await, PrivateKey::generate().unwrap());
-    // A thief has the token alone.
+    // An attacker has the token but not the agent's key.
     let thief = bench.enroll(1, &token, &key).await.unwrap_err();
     assert!(thief.message().contains("admits cluster east again"), "{thief}");
-    // Another cluster was given it by mistake.
+    // Another cluster received the token by mistake.
     let mistaken = readmit(&bench, &token, &west.identity, &key).await.unwrap_err();
     assert!(mistaken.message().contains("has the identity of another cluster"), "{mistaken}");
-    // A chain without its key, taken from a connection.
+    // A certificate chain captured from a connection, without its private key.
     let csr = Csr::create(&key).unwrap().der().to_vec();
     let chain: Vec<Vec<u8>> = east.identity.chain().iter().map(|c| c.to_vec()).collect();
     let signed = Signed::new(&west.identity, READMIT, [&token.secret_hash()[..], &csr].concat()).unwrap();
@@ -100,11 +100,11 @@ async fn a_token_for_a_member_takes_nobody_over() {
         pb::ReadmitRequest { secret: token.secret().to_vec(), csr, signature: signed.signature, chain };
     let forged = EnrollClient::new(bench.channel(1, None)).readmit(forged).await.unwrap_err();
     assert!(forged.message().contains("the signature does not match"), "{forged}");
-    // The agent has the key alone.
+    // The agent has its key but no valid readmission token.
     let unknown = bench.token(1, Some("new")).await;
     let alone = readmit(&bench, &unknown, &east.identity, &key).await.unwrap_err();
     assert!(alone.message().contains("is not for a cluster that is a member already"), "{alone}");
-    // None of it used the token up, or did anything to the member.
+    // None of these attempts consumed the token or affected the member.
     east.session(&bench, 1, 1).await.unwrap();
     readmit(&bench, &token, &east.identity, &key).await.unwrap();
     bench.stop().await;

@@ -19,7 +19,7 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
     for running in std::mem::take(&mut bench.servers).into_values() {
         running.stop().await;
     }
-    // Then the log alone says who joined, and their keys must count as they did.
+    // Without the restart image only the log records who joined, and their keys must stay valid.
     let image = Directory::load(&survivor).unwrap().storage().join("state");
     eventually("the restart image is gone", || async { std::fs::remove_dir_all(&image).ok() }).await;
     recover(RecoverArgs { dir: survivor.clone(), force_new_cluster: true }).await.unwrap();
@@ -36,8 +36,8 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
         .await;
     let meta = bench.replica(1).state().1.state.meta.clone();
     assert_eq!(meta.next_server, meta.revision.generation, "no lost server's id is given again");
-    // Who was told more by a server that is lost keeps that until everybody has said again what he exports. Then he is given
-    // everything anew, instead of waiting for that revision to come again.
+    // An agent with a newer view from a lost server keeps it until all clusters have republished. It then gets a full resync
+    // instead of waiting for that revision to recur.
     let told = bench.replica(1).state().1.revision();
     let lost = Revision { generation: told.generation - 1, index: told.index + 1_000 };
     let token = pb::ResumeToken { revision: Some(lost.to_wire()), ..watching.token.clone() };

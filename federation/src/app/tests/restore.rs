@@ -1,4 +1,4 @@
-//! A federation that was lost, from a backup.
+//! Tests of restoring a lost federation from a backup.
 
 use super::harness::{Bench, Member, admin_key, export, subscribe};
 use super::readmission::readmit;
@@ -22,7 +22,7 @@ async fn backup(bench: &Bench) -> Backup {
     Backup::read(&bytes[..]).unwrap()
 }
 
-/// How the first server of this bench would be restored.
+/// The arguments to restore the fixture's first server.
 fn args(bench: &Bench, dir: &str, root_key: Option<PathBuf>) -> RestoreArgs {
     let identity = Directory::load(&bench.dir.path().join("1")).unwrap().identity;
     RestoreArgs {
@@ -38,7 +38,7 @@ fn root_key(home: &Path) -> PathBuf {
     home.join("pki").join("root.key")
 }
 
-/// Loses the only server with all that it had, and restores the federation; gives the new server's id.
+/// Destroys the only server and restores the federation. Returns the new server's id.
 async fn lose_and_restore(bench: &mut Bench, backup: Backup) -> u64 {
     let home = bench.dir.path().join("1");
     let kept = bench.dir.path().join("kept.key");
@@ -74,7 +74,7 @@ async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
     let after = bench.replica(server).state().1.revision();
     assert!(after > before && after.generation > before.generation, "{after} follows {before}");
 
-    // East keeps what it was told last, until west has said again what it exports.
+    // East keeps its last view until west has republished its exports.
     let resume = pb::Subscribe { resume: Some(told), ..subscribe(&bench) };
     let mut early = east.watch(&bench, server, resume.clone()).await.unwrap();
     let refused = early.step().await.unwrap_err();
@@ -91,7 +91,7 @@ async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
     bench.stop().await;
 }
 
-/// The restored servers know neither that `shop` was a member nor that it was removed because somebody stole its key.
+/// The restored servers do not know that `shop` was a member, or that it was removed because its key was stolen.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_joins_anew_after_a_restore_ends_the_keys_that_had_its_id() {
     let mut bench = Bench::new().await;
@@ -158,7 +158,7 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     let resume = watching.token.clone();
 
     let server = lose_and_restore(&mut bench, backup).await;
-    // It gets an id that the checkpoint does not have.
+    // The new cluster gets an id that the checkpoint does not have.
     bench.member(server, "late").await;
     let facts = || {
         let state = bench.replica(server).state().1.state.clone();

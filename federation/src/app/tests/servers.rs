@@ -36,7 +36,7 @@ async fn a_join_that_was_interrupted_after_it_was_admitted_goes_on_in_its_direct
     let server = || Directory::load(&dir).map(|directory| directory.identity.server);
     join(args.clone()).await.unwrap();
     let admitted = server().unwrap();
-    // As it is just before the last step.
+    // Recreate the state just before the last step of `join`.
     std::fs::remove_file(dir.join("server.json")).unwrap();
     assert!(join(args.clone()).await.is_err(), "this storage may be one that a server ran on");
     std::fs::write(dir.join("pki/joining"), "").unwrap();
@@ -86,7 +86,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
     }
     assert!(longest < Duration::from_secs(5), "writes resumed after {longest:?}");
     stopping.await.unwrap();
-    // Acknowledged is what the leader applied; its followers may be a moment behind.
+    // A write is acknowledged once the leader applied it. Followers may lag briefly.
     bench.replica(follower).read_index(Instant::now() + PATIENCE).await.unwrap();
     let state = bench.replica(follower).state();
     let shard = state.1.state.shard(&cart(), east.id).unwrap().clone();
@@ -100,7 +100,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
     bench.stop().await;
 }
 
-/// A leader that was lost without a word: its connection stands, and nobody reads from it.
+/// The leader fails silently: its connection stays open, but nothing reads from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_on_its_way_to_a_silent_leader_goes_to_the_next_one_as_soon_as_there_is_one() {
     let bench = three().await;
@@ -123,7 +123,7 @@ async fn a_write_on_its_way_to_a_silent_leader_goes_to_the_next_one_as_soon_as_t
     let (_passed_on, _) = listener.accept().await.unwrap();
     let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + PATIENCE);
     elected.await.unwrap();
-    // Half of what it would take to give the silent one up.
+    // Half of the timeout for the silent leader.
     let written = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
     assert_eq!(written.expect("it waits for the silent one").unwrap().unwrap().reply, Reply::Done);
     bench.stop().await;
@@ -174,7 +174,7 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
     watching.synced().await;
     let revision = watching.token.revision;
     let (first, second) = ("a.yaml is cut off", "b.yaml is cut off");
-    // The server that leads again was not the leader when the second report came.
+    // The re-elected server was not the leader when the second report arrived.
     for (leads, error, is_new) in [(leader, first, true), (other, second, true), (leader, second, false)] {
         let now = bench.leader().await;
         if now != leads {
@@ -203,7 +203,7 @@ async fn who_leads_again_tells_what_agents_said_meanwhile() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_whose_token_waited_is_taken_in() {
     let mut bench = Bench::new().await;
-    // Longer than what is revoked takes to be refused: being admitted must count as soon as it happens.
+    // Longer than the revocation delay: an admission must take effect immediately.
     bench.grow_after(Duration::from_secs(3)).await;
     bench.stop().await;
 }
@@ -227,7 +227,7 @@ async fn a_server_is_removed_through_a_follower_and_does_not_come_back() {
     bench.stop().await;
 }
 
-/// The server ends and says why, instead of calling itself ready or standing for election for ever.
+/// Asserts that the server stops with a reason, instead of reporting ready or campaigning forever.
 async fn learns_of_its_removal(bench: &mut Bench, gone: u64) {
     let mut removed = bench.servers.remove(&gone).unwrap();
     let why = tokio::time::timeout(PATIENCE, removed.stopped()).await.expect("it goes on");
@@ -240,7 +240,7 @@ async fn a_server_that_was_away_during_its_removal_learns_of_it_from_the_others(
     let mut bench = three().await;
     let (leader, gone) = (bench.leader().await, bench.follower().await);
     bench.servers.remove(&gone).unwrap().stop().await;
-    // Without either of the two that are left nobody could lead any more, and the leader may not know yet who is gone.
+    // Removing either remaining server would lose the quorum, and the leader may not know yet which server is down.
     for needed in [leader, 6 - leader - gone] {
         let request = pb::RemoveServerRequest { key: vec![6; 16], id: needed };
         let refused = bench.admin(leader).remove_server(request).await.unwrap_err();
@@ -248,7 +248,7 @@ async fn a_server_that_was_away_during_its_removal_learns_of_it_from_the_others(
     }
     let request = pb::RemoveServerRequest { key: vec![5; 16], id: gone };
     bench.admin(leader).remove_server(request).await.unwrap();
-    // Its own log says that it votes, and nobody sends it anything.
+    // Its own log still lists it as a voter, and it receives no messages.
     let home = bench.dir.path().join(gone.to_string());
     bench.restart(gone, home).await;
     learns_of_its_removal(&mut bench, gone).await;
@@ -261,7 +261,7 @@ async fn a_removal_that_its_leader_left_half_done_is_completed() {
     let (leader, gone) = (bench.leader().await, bench.follower().await);
     let half = bench.replica(leader).remove_server(ServerId(gone), Instant::now() + PATIENCE);
     half.await.unwrap();
-    // It asks to be taken in, and is still recorded.
+    // The server requests voter status while its record still exists.
     learns_of_its_removal(&mut bench, gone).await;
     eventually("its record is gone", || async {
         let state = bench.replica(leader).state();
@@ -291,7 +291,7 @@ async fn a_server_that_is_removed_while_it_joins_is_out_for_good() {
     bench.stop().await;
 }
 
-/// What the leader answers to commands that a follower passes on.
+/// Forwards commands from a follower, and returns the leader's replies.
 async fn pass_on(bench: &Bench, follower: u64, commands: Vec<Forward>) -> BTreeMap<u64, Kind> {
     let leader = ServerId(bench.leader().await);
     let mut peer = PeerClient::new(bench.servers[&follower].serving.peers.channel(leader).unwrap());
@@ -305,7 +305,7 @@ async fn pass_on(bench: &Bench, follower: u64, commands: Vec<Forward>) -> BTreeM
     decided
 }
 
-/// A server's record of itself, as a command of so many milliseconds from now.
+/// A `PutServer` command with a timestamp `ahead` milliseconds in the future.
 fn put(server: u64, ahead: u64) -> bytes::Bytes {
     let (address, status_address) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let action = Action::PutServer { id: ServerId(server), address, status_address };

@@ -147,7 +147,7 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
     let session = bench.replica(1).state().1.state.clusters[&east.id].session.clone().unwrap();
     assert_eq!(session.refused.map(|(instance, _)| instance.0), Some([2; 16]));
     holder.write(1, &[]).await.unwrap();
-    // What a dead agent leaves is a stream that ended: a new process of it gets in before the lease is over.
+    // A dead agent's stream ends, so a new process gets in before the lease expires.
     drop(holder);
     let began = std::time::Instant::now();
     loop {
@@ -231,7 +231,7 @@ async fn a_heartbeat_of_a_session_that_was_replaced_is_no_sign_of_life() {
 async fn a_cluster_is_told_who_does_not_have_its_roots_yet() {
     let bench = Bench::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
-    // It has nothing to do with either of them.
+    // North neither imports from nor exports to either cluster.
     let _stranger = bench.member(1, "north").await;
     let _east = east.publish(&bench, 1, 1, &[]).await;
     let watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();

@@ -1,4 +1,4 @@
-//! What agents sum up, questions to them, and how servers find each other out.
+//! Tests of agent summaries, queries to agents, and health checks between servers.
 
 use super::harness::{Bench, Watching, eventually, subscribe};
 use crate::summaries::AskError;
@@ -25,7 +25,7 @@ async fn three() -> Bench {
     bench
 }
 
-/// Of an agent that tells of its proxies, and answers questions.
+/// Subscribes as an agent that sends summaries and answers queries.
 fn telling(bench: &Bench) -> pb::Subscribe {
     let mut subscribe = subscribe(bench);
     subscribe.hello.as_mut().unwrap().features.push(hello::SUMMARIES.to_owned());
@@ -101,7 +101,7 @@ async fn a_question_reaches_an_agent_through_the_server_that_it_is_connected_to(
     let (leader, follower) = (bench.leader().await, bench.follower().await);
     let (east, west) = (bench.member(follower, "east").await, bench.member(follower, "west").await);
     let mut watching = east.watch(&bench, follower, telling(&bench)).await.unwrap();
-    // An older agent, which would not understand a question.
+    // An older agent, which does not support queries.
     let _older = west.watch(&bench, follower, subscribe(&bench)).await.unwrap();
     for server in [leader, follower] {
         let summaries = &bench.servers[&server].serving.summaries;
@@ -137,7 +137,7 @@ async fn servers_tell_each_other_the_time_without_a_certificate_that_fits() {
     let address = bench.servers[&2].address;
     let target = Target { host: address.ip().to_string(), port: address.port(), tls: true };
     let stream = Egress::default().connect(&target, None).await.unwrap();
-    // Before an installation not even a root is known.
+    // Before installation, the client does not have a root certificate yet.
     let to_strangers = time_at(stream, &target.host).await.unwrap();
     for told in [peers.time_of(ServerId(2)).await.unwrap(), to_strangers] {
         let now = clock::now();

@@ -1,4 +1,4 @@
-//! One look at an issuer: its discovery document, then its keys.
+//! Fetches an issuer's OIDC discovery document, then its keys.
 
 use super::Source;
 use sealane_core::state::IssuerKey;
@@ -9,40 +9,40 @@ use sealane_trust::{CertificateDer, rustls, tls};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long connecting may take.
+/// The timeout for connecting to an OIDC issuer.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long one document may take.
+/// Timeout for fetching one document.
 const DOCUMENT: Duration = Duration::from_secs(4);
-/// Where OpenID providers say what they are.
+/// The path of the OIDC discovery document.
 const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 
-/// Keys can not be fetched.
+/// An error fetching an issuer's signing keys.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    /// There is nothing to verify the issuer by.
+    /// No usable CA certificates are available to verify the issuer.
     #[error("the issuer's certificate cannot be verified (add the cluster again with --oidc-ca): {0}")]
     Roots(String),
     /// The forward proxy can not be used.
     #[error(transparent)]
     Proxy(ProxyError),
-    /// The forward proxy speaks TLS, and the issuer has authorities of its own.
+    /// The forward proxy uses TLS, and the issuer has its own CAs.
     #[error(
         "{0} has certificates of its own (--oidc-ca), and is not asked through a proxy whose address begins with https://: \
          name it in NO_PROXY, or use a proxy at http://"
     )]
     SecuredProxy(String),
-    /// It did not answer, or not as it should.
+    /// The request failed or got a bad response.
     #[error("GET {url}: {why}")]
     Get {
-        /// Of what.
+        /// The requested URL.
         url: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// It says something else.
+    /// The discovery document is invalid or does not match the issuer.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// Its keys can not be used.
+    /// The JWKS is unusable.
     #[error(transparent)]
     Jwks(#[from] JwksError),
 }

@@ -28,14 +28,14 @@ fn an_issuer_is_asked_when_its_keys_are_old_or_lack_one_and_seldom() {
         ("a", 0, "use"),
         ("a", 299, "use"),
         ("a", 300, "ask"),
-        // A key that is not known: at once after a pause, however often it is named.
+        // An unknown key triggers a fetch only after the minimum interval, however often it is requested.
         ("b", 9, "use"),
         ("b", 10, "ask"),
     ];
     for (kid, seconds, expected) in table {
         assert_eq!(said(&known.step(has(kid), at(seconds))), expected, "{kid} after {seconds} s");
     }
-    // The issuer does not answer: what is known holds for an hour.
+    // While the issuer is unreachable, cached keys stay valid for an hour.
     let silent = |asked| Entry { asked: Some(at(asked)), ..known.clone() };
     assert_eq!(said(&silent(3_595).step(has("a"), at(3_599))), "use");
     assert_eq!(said(&silent(3_595).step(has("a"), at(3_600))), "give up");

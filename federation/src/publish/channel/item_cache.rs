@@ -1,6 +1,6 @@
-//! Items as they are sent: one copy for all views that have the same.
+//! Interns encoded view items, so that all views with the same item share one copy.
 //!
-//! Every cluster knows every other one by name, so most of what many views hold is what the others hold as well.
+//! Every view lists every other cluster, so views have most items in common.
 
 use bytes::Bytes;
 use sealane_core::view::{ViewItem, ViewKey};
@@ -8,23 +8,23 @@ use sealane_proto::Wire;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
-/// The SHA-256 of an item as it is sent.
+/// The SHA-256 of an encoded item.
 pub type Digest = [u8; 32];
 
-/// How many encodings are known before those that nobody holds any more are first looked for.
+/// The table size at which unreferenced encodings are first swept.
 const SWEEP: usize = 1_024;
 
-/// An item as it is sent.
+/// An encoded view item with its digest.
 #[derive(Debug)]
 pub struct Encoded {
     pub(super) bytes: Bytes,
     pub(super) digest: Digest,
 }
 
-/// How many values of one item are compared with before another is encoded.
+/// Maximum number of distinct values per key that one batch caches.
 const VALUES: usize = 8;
 
-/// What is encoded together: most importers of a service are told the same of it, which is encoded once.
+/// Caches encodings within one update. Most importers of a service get the same item, which is then encoded once.
 #[derive(Debug)]
 pub struct Round<'a> {
     encodings: &'a mut Encodings,
@@ -32,12 +32,12 @@ pub struct Round<'a> {
 }
 
 impl<'a> Round<'a> {
-    /// Nothing yet.
+    /// Starts an empty batch.
     pub fn new(encodings: &'a mut Encodings) -> Self {
         Round { encodings, made: BTreeMap::new() }
     }
 
-    /// The one copy of the encoding of an item of some view.
+    /// Returns the shared encoding of an item.
     pub fn of(&mut self, key: &ViewKey, item: ViewItem) -> Arc<Encoded> {
         let made = self.made.entry(key.clone()).or_default();
         if let Some((_, encoded)) = made.iter().find(|(known, _)| *known == item) {
@@ -50,14 +50,14 @@ impl<'a> Round<'a> {
         encoded
     }
 
-    /// How many items were encoded.
+    /// The number of view items that were encoded.
     #[cfg(test)]
     pub(super) fn encoded(&self) -> usize {
         self.made.values().map(Vec::len).sum()
     }
 }
 
-/// The encodings that some view holds, by their digests.
+/// The encodings in use, by digest.
 #[derive(Debug)]
 pub struct Encodings {
     known: HashMap<Digest, Weak<Encoded>>,
@@ -71,7 +71,7 @@ impl Default for Encodings {
 }
 
 impl Encodings {
-    /// The one copy of an item's encoding.
+    /// Returns the shared encoding of an item.
     pub fn of(&mut self, item: &ViewItem) -> Arc<Encoded> {
         let bytes = Bytes::from(item.encode());
         let digest = sealane_proto::digest::encoded_view_item(&bytes);
@@ -87,7 +87,7 @@ impl Encodings {
         new
     }
 
-    /// How many there are, with those that nobody was found to have let go.
+    /// The number of entries, including unswept ones.
     #[cfg(test)]
     pub(super) fn known(&self) -> usize {
         self.known.len()

@@ -11,7 +11,7 @@ fn key(n: u32) -> ViewKey {
     ViewKey::Peer(name(n))
 }
 
-/// An item whose value is told by its id.
+/// An item whose id encodes its value.
 fn item(n: u32, value: u64) -> ViewItem {
     ViewItem::Peer(Arc::new(Peer {
         id: ClusterId(value),
@@ -35,7 +35,7 @@ fn at(index: u64) -> Revision {
     Revision { generation: 1, index }
 }
 
-/// What a client of the stream holds.
+/// The view that a client of the stream holds.
 #[derive(Default, PartialEq, Debug)]
 struct Client {
     items: BTreeMap<ViewKey, ViewItem>,

@@ -1,4 +1,4 @@
-//! Against a leader that says what each test has it say.
+//! Tests against a leader with scripted replies.
 
 use super::*;
 use sealane_core::reply::CatalogError;
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 type Heard = Streaming<pb::ForwardBatch>;
 type Answers = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
 
-/// Hands every stream of commands to the test.
+/// A mock leader that passes each stream of forwarded commands to the test.
 struct Leader(mpsc::Sender<(Heard, Answers)>);
 
 #[tonic::async_trait]
@@ -42,7 +42,7 @@ impl Peer for Leader {
     }
 }
 
-/// A forwarder, and what the leader gets of it.
+/// A forwarder, and the streams that the leader receives from it.
 async fn bench() -> (Arc<Forwarder>, mpsc::Receiver<(Heard, Answers)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -58,7 +58,7 @@ fn write(forwarder: &Arc<Forwarder>, command: impl Into<Bytes>) -> tokio::task::
     tokio::spawn(async move { forwarder.forward(ServerId(1), command).await })
 }
 
-/// Reads until so many commands have come.
+/// Reads until `count` commands have arrived.
 async fn take(heard: &mut Heard, count: usize) -> Vec<pb::Forward> {
     let mut commands = Vec::new();
     while commands.len() < count {
@@ -68,7 +68,7 @@ async fn take(heard: &mut Heard, count: usize) -> Vec<pb::Forward> {
     commands
 }
 
-/// The index says which command it was.
+/// A committed outcome. The index identifies the command.
 fn committed(number: u64, index: u64) -> pb::Forwarded {
     let reply = Reply::Catalog(Err(CatalogError::Fenced)).encode().into();
     pb::Forwarded { number, kind: Some(Kind::Committed(pb::Committed { index, reply })) }
@@ -77,7 +77,7 @@ fn committed(number: u64, index: u64) -> pb::Forwarded {
 #[tokio::test]
 async fn commands_keep_their_order_and_each_gets_its_own_answer() {
     let (forwarder, mut streams) = bench().await;
-    // Polled once, in this order: their places are taken.
+    // Polling each once, in order, fixes their order.
     let mut writes: Vec<_> =
         (0..300u32).map(|n| Box::pin(forwarder.forward(ServerId(1), n.to_string().into()))).collect();
     for write in &mut writes {
@@ -108,7 +108,7 @@ async fn every_outcome_is_told_as_what_it_is() {
     let first = write(&forwarder, "x");
     let (mut heard, answers) = streams.recv().await.unwrap();
     let number = take(&mut heard, 1).await[0].number;
-    // Nobody waits for that one; it is passed over.
+    // No writer waits for the first outcome, so it is ignored.
     let outcomes = vec![committed(number + 1_000, 1), committed(number, 5)];
     answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
     assert_eq!(first.await.unwrap().unwrap().index, 5);
@@ -129,7 +129,7 @@ async fn what_a_broken_stream_had_sent_is_unknown_and_the_next_command_opens_ano
     take(&mut heard, 1).await;
     drop((heard, answers));
     assert_eq!(sent.await.unwrap(), Err(WriteError::Unknown));
-    // The former stream may not have noticed yet that it ended.
+    // The previous stream may not have noticed yet that it ended.
     for _ in 0..100 {
         let again = write(&forwarder, "again");
         let opened = timeout(Duration::from_millis(200), streams.recv()).await;
@@ -158,7 +158,7 @@ async fn writers_whose_patience_ended_make_room_though_the_leader_never_answers(
     let mut waiting: Vec<_> = (0..UNDER_WAY).map(|_| write(&forwarder, "x")).collect();
     let (mut heard, _answers) = streams.recv().await.unwrap();
     let mut taken = 0;
-    // The queue is shorter than what may be under way: those who found it full come again.
+    // The queue is shorter than the in-flight limit, so writers that find it full retry.
     while taken < UNDER_WAY {
         let batch = timeout(Duration::from_secs(5), heard.message()).await;
         taken += batch.expect("in time").unwrap().unwrap().commands.len();

@@ -1,5 +1,5 @@
-//! What released versions stored is whole, by every path: by the restart image, and by either snapshot with the log after it.
-//! `tests/released` has a directory of each version.
+//! Tests that storage written by released versions loads completely from the restart image, and from either snapshot plus
+//! the log. `tests/released` has a directory per version.
 
 use super::Machine;
 use raft::eraftpb::EntryType;
@@ -69,7 +69,7 @@ fn what_released_versions_stored_is_the_same_by_every_path() {
         let [older, newer] = &files[..] else { panic!("{name} has not two snapshots: {files:?}") };
         let image = directory.join("state");
         let by_log = |until| read(&directory, &[image.clone(), newer.path.clone()], until);
-        // What the version made of its log itself is what this one makes of it.
+        // This build must derive the same records from the log as the released version did.
         let written: Records = Reader::open(&newer.path).unwrap().map(Result::unwrap).collect();
         assert!(written.len() > 10 && older.position < newer.position, "{name}");
         assert!(by_log(Some(newer.position.index)) == written, "{name}: the newer snapshot");

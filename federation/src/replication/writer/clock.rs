@@ -1,9 +1,9 @@
-//! The time that commands carry: what the servers' clocks say together.
+//! The timestamp source for commands: the median of the servers' clocks.
 //!
-//! Law: the state's time never goes back, so one clock that is a day ahead would end every join token and hold every
-//! fence for a day. The leader takes the middle of all clocks, the others take it from the leader, and between two
-//! comparisons the monotonic clock counts: a clock that is set wrong while its server runs changes nothing. No command has a
-//! time before the first comparison, and the leader takes none whose time is far ahead of the middle.
+//! Invariant: the state's time never goes back, so one clock that is a day ahead would expire every join token and hold
+//! every fence for a day. The leader takes the median of all clocks, and followers take the time from the leader. Between
+//! comparisons, time advances by the monotonic clock, so setting a running server's clock has no effect. No command gets a
+//! timestamp before the first comparison, and the leader rejects commands far ahead of the median.
 
 use sealane_core::time::Millis;
 use sealane_trust::clock;
@@ -11,55 +11,56 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a write may wait for the first comparison, which comes some beats after there is a leader.
+/// How long a write waits for the first clock comparison, which happens a few heartbeats after a leader is elected.
 const FIRST: Duration = Duration::from_secs(5);
-/// How far ahead of the middle the time of a command may be. Clocks that were compared a second ago differ by far less.
+/// How far a command's timestamp may be ahead of the median. Clocks that were compared a second ago differ by far less.
 pub(crate) const FAR_MS: u64 = 60_000;
 
-/// What a clock said, and when.
+/// A wall clock time, with the monotonic instant at which it was read.
 pub(crate) type Reading = (Instant, Millis);
 
-/// What a clock that said that says by now.
+/// Advances a clock reading to now by the monotonic clock.
 pub(crate) fn by_now((at, time): Reading) -> Millis {
     time.plus(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The middle of what clocks say. Of two in the middle it is the earlier: the state's time can wait, and not go back.
+/// Returns the median of the clocks. For an even count it returns the earlier middle value, because the state's time can
+/// pause but not go back.
 pub(crate) fn middle(clocks: impl IntoIterator<Item = Millis>) -> Option<Millis> {
     let mut clocks: Vec<Millis> = clocks.into_iter().collect();
     clocks.sort_unstable();
     clocks.get(clocks.len().checked_sub(1)? / 2).copied()
 }
 
-/// The servers' common time.
+/// The clock that the servers agree on.
 #[derive(Debug, Default)]
 pub struct Clock {
     agreed: watch::Sender<Option<Reading>>,
 }
 
 impl Clock {
-    /// Now. Before the first comparison that is what this server's own clock says.
+    /// Returns the agreed time, or this server's own time before the first clock comparison.
     #[must_use]
     pub fn now(&self) -> Millis {
         self.common().unwrap_or_else(clock::now)
     }
 
-    /// Now, if the clocks were compared since the start.
+    /// Returns the agreed time, or `None` before the first clock comparison.
     pub(crate) fn common(&self) -> Option<Millis> {
         self.agreed.borrow().map(by_now)
     }
 
-    /// The clocks were compared, and this is the time.
+    /// Stores the time that a clock comparison produced.
     pub(crate) fn agree(&self, time: Millis) {
         self.agreed.send_replace(Some((Instant::now(), time)));
     }
 
-    /// Whether the clocks were compared since the start.
+    /// Whether the clocks have been compared since this server started.
     pub(crate) fn is_agreed(&self) -> bool {
         self.agreed.borrow().is_some()
     }
 
-    /// Waits for the first comparison, for a while; without one there is no leader either.
+    /// Waits for the first clock comparison, with a timeout. If there is none by then, there is no leader either.
     pub(crate) async fn agreed(&self) {
         if !self.is_agreed() {
             let _ = timeout(FIRST, self.agreed.subscribe().wait_for(Option::is_some)).await;

@@ -1,5 +1,5 @@
-//! Beside what the servers computed: which view the importing cluster really holds, and what proxies saw. Both come from
-//! agents, which may be silent or wrong.
+//! The observed part of an explanation: the view that the importer actually holds, and the failures that proxies saw. Both
+//! come from agents, which may be silent or wrong.
 
 use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 use sealane_core::diagnostics::problem::{Code, LASTING_MS, Overlap, Problem, Seen, Severity, Subject};
@@ -11,8 +11,8 @@ use sealane_core::time::{Millis, Revision};
 use sealane_trust::clock::spoken;
 use std::collections::BTreeMap;
 
-/// The view that a cluster holds, by what its agent applied last. The exports of the service changed at `changed`, and nothing
-/// that the cluster receives did after `settled`.
+/// Describes a cluster's view from its agent's last applied revision. The service's exports last changed at `changed`, and
+/// the cluster's view has not changed since `settled`.
 pub(super) fn held(
     importer: &Cluster,
     applied: Option<Revision>,
@@ -34,7 +34,7 @@ pub(super) fn held(
     };
     let holds = format!("cluster {name} holds revision {held}");
     let (current, message) = match silent {
-        // It is told of every change at once, and of a revision that changes nothing for it only now and then.
+        // An agent gets every change at once, but revisions that do not affect it only occasionally.
         None if held < changed => {
             (None, format!("{holds}, and has not said yet that it has all changes up to revision {changed}"))
         }
@@ -52,7 +52,7 @@ pub(super) fn held(
     HeldView { revision: Some(held.to_string()), current, message }
 }
 
-/// Why calls to some of these exporters fail: they are in the importer's network, and their pods have the same addresses.
+/// Finds exporters in the importer's network whose pod CIDRs overlap with its own.
 pub(super) fn causes<'a>(
     state: &State,
     importer: &Cluster,
@@ -73,8 +73,8 @@ pub(super) fn causes<'a>(
     exporters.filter_map(cause).collect()
 }
 
-/// The problems of pods because of which these calls of a service fail, if they still do. What a gateway tells may be of the
-/// calls of other importers.
+/// The pod problems behind these failed calls, if the failures are ongoing. A gateway's report may cover other importers'
+/// calls.
 pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFailure]) -> Vec<Cause> {
     let fails = |cluster: &str, reason: FailureReason| {
         let there =
@@ -99,8 +99,7 @@ pub(super) fn broken(key: &ServiceKey, problems: &[Problem], failures: &[SeenFai
     problems.iter().filter_map(cause).collect()
 }
 
-/// The problems because of which callers have no way to these exporters of a service: it has no endpoint, or their gateways are
-/// not reached.
+/// The problems that make these exporters unreachable: no endpoints, or unreachable gateways.
 pub(super) fn missing<'a>(
     key: &ServiceKey,
     problems: &[Problem],
@@ -125,8 +124,7 @@ fn cause_in(cluster: &ClusterName, problem: &Problem) -> Cause {
     Cause { cluster: cluster.to_string(), code: code.to_string(), message, next_step }
 }
 
-/// The calls of a service from one cluster that failed lately: as its own proxies saw it, and as those of the called clusters
-/// did.
+/// One cluster's recent failed calls to a service, as seen by its own proxies and by those of the called clusters.
 pub(super) fn failures(
     state: &State,
     key: &ServiceKey,
@@ -145,7 +143,7 @@ pub(super) fn failures(
         };
         all.extend(summary.failures.iter().filter(is_meant).map(|failure| told(cluster, failure, *age)));
     }
-    // What callers saw comes first, and then what is latest.
+    // Sort the callers' reports first, then the most recent.
     all.sort_by_key(|failure| (failure.side == CallSide::Called, failure.last_ms));
     all
 }

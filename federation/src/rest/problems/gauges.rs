@@ -26,7 +26,7 @@ impl Watched {
                 empty.insert(service, 1);
             }
         }
-        // One that says how it fares is there, though all that it knows may take too long.
+        // A server that returned its health is reachable, even if its full report timed out.
         let reachable = collected.servers.iter();
         let reachable =
             reachable.map(|(id, server)| (*id, server.health.is_some() || !collected.silent.contains(id)));

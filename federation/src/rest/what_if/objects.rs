@@ -1,5 +1,5 @@
-//! Services and ServiceExports as people have them in their manifests, as far as others see them. An agent reads the same
-//! fields, and says more about mistakes.
+//! Parses Services and ServiceExports from manifests, as far as they affect other clusters. An agent reads the same fields,
+//! with more detailed errors.
 
 use sealane_core::diagnostics::what_if::Fact;
 use sealane_core::model::service::{
@@ -14,12 +14,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the annotations of ours begin with; no other one of them travels.
+/// The prefix of Sealane's annotations. Exported annotations with it are dropped, except the traffic policy.
 const OURS: &str = "sealane.dev/";
 /// The annotation that names the clusters that may import.
 const IMPORTERS: &str = "sealane.dev/importers";
 
-/// Objects of one cluster.
+/// The Services and ServiceExports assumed for one cluster.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Objects {
     services: BTreeMap<ServiceKey, ServiceFacts>,
@@ -94,7 +94,7 @@ impl Objects {
         self.services.is_empty() && self.exports.is_empty()
     }
 
-    /// Adds an object, or those of a list. Other kinds change nothing for other clusters, so manifests may have them.
+    /// Adds an object, or the items of a `List`. Other kinds are ignored, because they do not affect other clusters.
     pub(super) fn add(&mut self, mut object: Value) -> Result<(), String> {
         let kind = object.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
         match kind.as_str() {
@@ -128,7 +128,7 @@ impl Objects {
         }
     }
 
-    /// What these objects make of a cluster's exports. What they do not say is as it is.
+    /// The assumptions that these objects make about a cluster's exports. Anything they omit keeps its current value.
     pub(super) fn facts(&self, state: &State, cluster: &ClusterName) -> Result<Vec<Fact>, String> {
         let id = state.cluster_named(cluster).map(|cluster| cluster.id);
         let services: BTreeSet<&ServiceKey> = self.services.keys().chain(self.exports.keys()).collect();
@@ -147,7 +147,7 @@ impl Objects {
         Ok(facts)
     }
 
-    /// The export of a service; `None` where nothing exports it.
+    /// The assumed export of a service; `None` if the service is not exported.
     fn export(&self, service: &ServiceKey, known: Option<&Export>) -> Result<Option<Export>, String> {
         let told = self.exports.get(service);
         if told.is_none() && known.is_none() {
@@ -254,7 +254,7 @@ fn port(fields: PortFields) -> Result<Port, String> {
     })
 }
 
-/// The value of a word; the first one where nothing is said.
+/// Parses an enum field. The first entry of `words` is the default.
 fn one_of<T: Copy>(field: &str, given: Option<&str>, words: &[(&str, T)]) -> Result<T, String> {
     let known = words.iter().find(|(word, _)| given.is_none_or(|given| given == *word));
     known.map(|(_, value)| *value).ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! The body of `POST /what-if`: documents that say what is supposed, or objects of one cluster.
+//! Parses the body of `POST /what-if`: assumption documents, or objects of one cluster.
 
 use super::objects::Objects;
 use super::{Wanted, which};
@@ -7,7 +7,7 @@ use sealane_core::diagnostics::what_if::Fact;
 use sealane_core::name::{ClusterName, ServiceKey};
 use serde_json::Value;
 
-/// Reads YAML or JSON. Objects that stand alone are those of `cluster`.
+/// Parses YAML or JSON. Top-level Kubernetes objects belong to `cluster`.
 pub(super) fn wanted(text: &str, cluster: Option<&ClusterName>) -> Result<Wanted, String> {
     let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options())
         .map_err(|error| format!("the body is not valid YAML or JSON: {error}"))?;
@@ -58,7 +58,8 @@ fn suppose(wanted: &mut Wanted, cluster: &ClusterName, supposed: SupposedCluster
     Ok(())
 }
 
-/// Bounds that no honest document meets: aliases may not blow it up. `no` and `y` are texts, as they are in labels.
+/// YAML parser limits that no legitimate document reaches, against alias expansion attacks. `no` and `y` stay strings, as in
+/// labels.
 fn options() -> serde_saphyr::Options {
     let budget = serde_saphyr::budget! {
         max_reader_input_bytes: Some(2 * 1024 * 1024),

@@ -1,4 +1,4 @@
-//! Adding a cluster that joins by tokens of its own issuer.
+//! Adds a cluster that joins with tokens from its own OIDC issuer.
 
 use super::{AdminService, invalid};
 use crate::rpc::{refused, unexpected};

@@ -1,4 +1,4 @@
-//! Raising the federation's command version once every server understands the next one.
+//! Raises the federation's command version once every server supports the next one.
 
 use crate::context::Serving;
 use crate::rpc::{refused, unexpected};
@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-/// How long a server may take to say what it understands.
+/// Timeout for asking a server for its command version.
 const ANSWER: Duration = Duration::from_secs(3);
 
 impl Serving {
-    /// Asks every server, and raises the version when all understand what this one does. Says which version holds.
+    /// Raises the command version if every server supports this server's. Returns the resulting version.
     pub(super) async fn raise_version(&self, admin: ServiceAccount) -> Result<u32, Status> {
         let status = self.replica.status().borrow().clone();
         let recorded = self.replica.state().1.state.servers.keys().copied().collect::<BTreeSet<_>>();
@@ -45,7 +45,7 @@ impl Serving {
         let mut client = ServersClient::new(channel);
         match timeout(ANSWER, client.understands(peers::UnderstandsRequest {})).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().version),
-            // Builds of version 1 are not asked, and do not know the question.
+            // Builds of version 1 do not implement this RPC.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(1),
             _ => Err(Status::unavailable(format!(
                 "server {server} did not answer which command version it understands: start it, or remove it with \

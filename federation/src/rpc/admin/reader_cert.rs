@@ -1,4 +1,4 @@
-//! Certificates of people who may read and change nothing. The state knows nothing of them: a certificate ends by itself.
+//! Issues read-only user certificates. They are not in the state and simply expire.
 
 use super::AdminService;
 use crate::identity::pki::ADMIN_VALIDITY;
@@ -12,7 +12,7 @@ use sealane_trust::issue::Validity;
 use std::time::Duration;
 use tonic::{Request, Status};
 
-/// The shortest time that anybody can use.
+/// The shortest useful certificate TTL.
 const LEAST: Duration = Duration::from_secs(60);
 
 impl AdminService {

@@ -1,4 +1,4 @@
-//! Making join tokens: for a server, for a new cluster, or for a member that is to be admitted again.
+//! Creates join tokens for a server, a new cluster, or a member to readmit.
 
 use super::{AdminService, invalid};
 use crate::rpc::{refused, unexpected};
@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-/// The longest life of a token.
+/// Maximum TTL of a join token.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How long a look at the current state may take.
+/// Timeout for a linearizable read.
 const LOOK: Duration = Duration::from_secs(5);
 
 impl AdminService {
@@ -31,7 +31,7 @@ impl AdminService {
         }
         let hash = field::hash(&request.secret_hash, "secret_hash").map_err(|e| invalid(&e))?;
         let scope = self.scope(request.scope).await?;
-        // The state's time may be ahead of every clock, and it is what a token is judged by.
+        // Token expiry is checked against the log time, which may be ahead of every clock.
         let now = self.serving.writer.clock().now().max(self.serving.state().meta.now);
         let expires = now.plus(request.ttl_s.saturating_mul(1000));
         let action = AdminAction::CreateToken { hash, scope, expires };
@@ -40,7 +40,7 @@ impl AdminService {
             Reply::Refused(refusal) => return Err(refused(&refusal)),
             _ => return Err(unexpected()),
         }
-        // A retry is told of the token that exists.
+        // A retry gets the data of the existing token.
         let kept = self.serving.replica.state().1.state.tokens.get(&hash).cloned();
         let member = kept.as_ref().is_some_and(|token| matches!(token.scope, TokenScope::Member { .. }));
         tracing::info!(%admin, member, "created a join token");
@@ -71,7 +71,7 @@ impl AdminService {
     }
 }
 
-/// For a new cluster.
+/// The token scope for a new cluster.
 fn anew(name: ClusterName, stated: pb::ClusterScope, federation: &TrustDomain) -> Result<TokenScope, Status> {
     let domain = match stated.trust_domain.as_str() {
         "" => format!("{name}.{federation}"),
@@ -82,12 +82,12 @@ fn anew(name: ClusterName, stated: pb::ClusterScope, federation: &TrustDomain) -
     Ok(TokenScope::Cluster { name, trust_domain, exports, imports })
 }
 
-/// Nothing stated is the default.
+/// An empty list means the default grant.
 fn grant(namespaces: Vec<String>, default: fn() -> Grant) -> Grant {
     if namespaces.is_empty() { default() } else { Grant { namespaces } }
 }
 
-/// For a member, which stays what it is.
+/// The token scope for readmitting a member. Its trust domain and grants cannot change.
 fn again(member: &Cluster, stated: &pb::ClusterScope) -> Result<TokenScope, Status> {
     let other = |stated: &[String], has: &Grant| !stated.is_empty() && stated != has.namespaces;
     let differs = (!stated.trust_domain.is_empty() && stated.trust_domain != member.trust_domain.as_str())

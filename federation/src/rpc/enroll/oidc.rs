@@ -1,4 +1,4 @@
-//! Joining by a token of the cluster's own issuer: what it proves.
+//! Verifies the tokens of a cluster's own issuer for joining.
 
 use super::{EnrollService, LOOK, invalid};
 use crate::identity::jwks::Source;
@@ -12,15 +12,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::Status;
 
-/// What a token was found to be.
+/// The result of verifying a token.
 pub(super) struct Shown {
     pub(super) proof: Proof,
-    /// Its name, for whoever looks into what joined by what.
+    /// The token's id, for the audit log.
     pub(super) id: String,
 }
 
 impl EnrollService {
-    /// Verifies a token by the admission of the cluster that it is shown for.
+    /// Verifies a token against the admission of the cluster it is presented for.
     pub(super) async fn verified(&self, from: IpAddr, shown: &pb::ProjectedToken) -> Result<Shown, Status> {
         let name: ClusterName = field::name(&shown.cluster, "projected.cluster").map_err(|e| invalid(&e))?;
         let uid = field::optional_name(shown.uid.as_deref(), "projected.uid").map_err(|e| invalid(&e))?;
@@ -54,7 +54,7 @@ impl EnrollService {
         Ok(Shown { proof, id: claims.id.unwrap_or_default() })
     }
 
-    /// What admits a cluster. One that is not known here may be new, so the look is as of now.
+    /// Looks up a cluster's admission. An unknown one may be new, so a miss is rechecked with a linearizable read.
     async fn admission(&self, name: &ClusterName) -> Result<Arc<Admission>, Status> {
         let known = || self.serving.replica.state().1.state.admissions.get(name).cloned();
         if let Some(admission) = known() {

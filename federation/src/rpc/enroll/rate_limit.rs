@@ -1,22 +1,22 @@
-//! How often strangers may try to join: each source by itself, so that one who tries all day starves nobody else.
+//! Rate limits join attempts per source address, so that one abusive source starves no other.
 
 use sealane_runtime::rate_limit::TokenBucket;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// Joins that one source may try in a burst, and then in a second.
+/// The token bucket's burst size and refill rate per second, for each source.
 const BURST: f64 = 50.0;
 const RATE: f64 = 20.0;
-/// The sources that are kept apart. One that is quiet for some seconds needs no place.
+/// Maximum number of tracked sources. One that is idle for a few seconds needs no entry.
 const SOURCES: usize = 4_096;
 
-/// What each source has left.
+/// A token bucket per source.
 #[derive(Debug, Default)]
 pub(super) struct Rates(BTreeMap<IpAddr, TokenBucket>);
 
 impl Rates {
-    /// Whether a source may try now, which then counts.
+    /// Takes a token from the source's bucket. Returns whether there was one.
     pub(super) fn admit(&mut self, source: IpAddr, now: Instant) -> bool {
         if !self.0.contains_key(&source) {
             self.make_room(now);
@@ -24,7 +24,7 @@ impl Rates {
         self.0.entry(source).or_insert(TokenBucket::new(BURST, RATE, now)).try_acquire(now)
     }
 
-    /// Forgets who is no different from a newcomer; among more sources than that, who is the least so.
+    /// At the limit, evicts all full buckets, then the fullest remaining ones.
     fn make_room(&mut self, now: Instant) {
         if self.0.len() < SOURCES {
             return;

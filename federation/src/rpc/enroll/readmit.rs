@@ -1,7 +1,7 @@
-//! Admitting a member again, whose certificate can not be renewed any more.
+//! Readmits a member whose certificate can no longer be renewed.
 //!
-//! Law: it takes two things, a join token that was made for this member, and a key that its agent had. Whoever stole or was
-//! handed the one without the other gets nothing.
+//! Invariant: readmission needs both a join token made for this member and a previous key of its agent. Either one alone is
+//! useless.
 
 use super::{EnrollService, SEEN, invalid, parse, refused, unexpected};
 use sealane_core::command::{Action, FormerKey};
@@ -53,7 +53,7 @@ impl EnrollService {
         }
     }
 
-    /// Whose key signed.
+    /// Verifies the signature, and returns the cluster and the previous key that made it.
     fn former(&self, signed: &Signed) -> Result<(ClusterName, FormerKey), Status> {
         let refuse = |why: &str| {
             Status::permission_denied(format!("the identity that this agent has kept proves nothing: {why}"))

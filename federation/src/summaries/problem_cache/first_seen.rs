@@ -1,4 +1,4 @@
-//! What only this server's memory knows of a problem: since when it is there, and which one it follows. Pure: time comes in.
+//! Tracks in memory when each problem began and which problem preceded it. Pure: the caller passes the time.
 
 use sealane_core::diagnostics::problem::{Code, Problem, Severity, Subject};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -8,20 +8,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A problem that was gone for so long, which is two looks, is a new one when it comes back.
+/// A problem that was gone this long (two diagnosis runs) counts as new when it returns.
 const PAUSE: Duration = Duration::from_secs(12);
-/// For so long a problem is remembered after its end, so that the next one does not get its time.
+/// How long a resolved problem is remembered, so that the next one does not inherit its start time.
 const FORGET: Duration = Duration::from_secs(300);
-/// For so long after a problem was seen last, agents may still report the calls that failed because of it.
+/// How long after a problem was last seen agents may still report calls that failed because of it.
 const ECHO: Duration = Duration::from_secs(30);
-/// Problems that are remembered. Beyond, they are reported without a time.
+/// Maximum number of tracked problems. Further ones get no start time.
 const MOST: usize = 10_000;
 
-/// The same time is computed anew for each answer, and differs by a few milliseconds. Readers are told the first value, so that an
-/// answer in which nothing changed is the same as before.
+/// A start time is recomputed for each response and varies by a few milliseconds. Within this window the first value is
+/// kept, so that unchanged responses stay identical.
 const SAME_MS: u64 = 1_000;
 
-/// Since when each problem is there.
+/// Tracks when each problem began.
 #[derive(Debug, Default)]
 pub(crate) struct Since(BTreeMap<(Code, Subject), Seen>);
 
@@ -29,16 +29,16 @@ pub(crate) struct Since(BTreeMap<(Code, Subject), Seen>);
 struct Seen {
     first: Instant,
     last: Instant,
-    /// Whether it was missing at a look since then.
+    /// Whether the problem was absent from a later diagnosis.
     is_gone: bool,
-    /// What readers were told.
+    /// The start time reported to clients.
     told: Millis,
-    /// When the problem before it was seen last: callers see no difference between the two, and tell when that one began.
+    /// When the preceding problem was last seen. Callers cannot distinguish the two, and report the earlier one's start.
     not_before: Millis,
 }
 
 impl Since {
-    /// These are all problems of now, apart from those that only one administrator has. All others are gone.
+    /// Records a full diagnosis. Tracked problems that it lacks are resolved, except those of individual administrators.
     pub(crate) fn look(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
         let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
         for ((code, subject), seen) in &mut self.0 {
@@ -66,7 +66,7 @@ impl Since {
         problems.sort_by_key(|problem| Reverse(problem.severity));
     }
 
-    /// Fills in since when these problems are there, where nothing else says it, and keeps to what was told before.
+    /// Fills in missing start times, and keeps reported ones stable.
     pub(crate) fn fill<'a>(
         &mut self,
         at: Instant,
@@ -103,7 +103,7 @@ impl Since {
         }
     }
 
-    /// When the problems of services were seen last that are over now. `calls-fail` is not over, but explained.
+    /// When each resolved service problem was last seen. A `calls-fail` that disappears was explained, not resolved.
     fn over(&self, at: Instant, now: Millis) -> Over {
         let mut over = Over::new();
         for ((code, subject), seen) in &self.0 {
@@ -116,13 +116,13 @@ impl Since {
     }
 }
 
-/// Whether these are unexplained calls that an earlier problem explained until it was seen `last`.
+/// Whether these unexplained calls stem from an earlier problem that was seen until `last`.
 fn is_echo(problem: &Problem, (code, earlier): &(Code, Subject), last: Millis) -> bool {
     let Some((called, there)) = service(&problem.subject).filter(|_| problem.code == Code::CallsFail) else {
         return false;
     };
     let is_on_the_way = match earlier {
-        // It may have been a misspelling of the name that is called.
+        // The refused export may have been a misspelling of the called name.
         Subject::Service(service, _) if *code == Code::ExportRefused => service.namespace == called.namespace,
         Subject::Service(service, _) => service == called,
         Subject::Cluster(cluster) => {
@@ -134,7 +134,8 @@ fn is_echo(problem: &Problem, (code, earlier): &(Code, Subject), last: Millis) -
     is_on_the_way && problem.since.is_some_and(|began| began <= last)
 }
 
-/// Whether its time comes from failed calls. Agents tell of calls that fail less than a minute apart as of one failure.
+/// Whether the problem's start time comes from failed calls. Agents merge calls that fail less than a minute apart into one
+/// failure.
 fn is_dated_by_calls(problem: &Problem) -> bool {
     service(&problem.subject).is_some()
         || matches!(
@@ -143,7 +144,7 @@ fn is_dated_by_calls(problem: &Problem) -> bool {
         )
 }
 
-/// For each service, in which cluster a problem was, and until when.
+/// For each service, the cluster and end time of its resolved problems.
 type Over = BTreeMap<ServiceKey, Vec<(Option<ClusterName>, Millis)>>;
 
 fn service(subject: &Subject) -> Option<(&ServiceKey, &Option<ClusterName>)> {
@@ -153,7 +154,7 @@ fn service(subject: &Subject) -> Option<(&ServiceKey, &Option<ClusterName>)> {
     }
 }
 
-/// What the clock said `then`, if it says `now` at `at`.
+/// The wall-clock time of `then`, given that it is `now` at `at`.
 fn time_of(then: Instant, at: Instant, now: Millis) -> Millis {
     Millis(now.0.saturating_sub(clock::millis(at.saturating_duration_since(then))))
 }

@@ -1,4 +1,4 @@
-//! One cluster: its problems, its agent, its ways to others, and what it calls.
+//! The page of one cluster: its problems, agent, connectivity and traffic.
 
 use super::{overview, problems};
 use crate::api_client::{Asking, Refusal};
@@ -13,14 +13,14 @@ use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::cmp::Reverse;
 
-/// What the page is made of.
+/// The API responses that the cluster page is rendered from.
 pub(crate) struct Answers {
     pub(crate) cluster: Cluster,
     pub(crate) problems: Result<Problems, Refusal>,
     pub(crate) traffic: Result<Traffic, Refusal>,
 }
 
-/// `/ui/clusters/{name}`.
+/// Serves `/ui/clusters/{name}`.
 pub(crate) async fn page(asking: Asking, Path(name): Path<String>) -> Result<Page, Refusal> {
     let (one, traffic) = (
         format!("clusters/{}", encoded(&name)),
@@ -112,7 +112,7 @@ fn agent(it: &Cluster, now: Millis) -> Markup {
     }
 }
 
-/// Its gateways, and what probes say of it and by it.
+/// Renders the cluster's gateways and the results of probes to and from it.
 fn ways(it: &Cluster, now: Millis) -> Markup {
     let mut lanes: Vec<_> = it.lanes.iter().collect();
     lanes.sort_by_key(|lane| Reverse(lane.verdict == LaneVerdict::Down));

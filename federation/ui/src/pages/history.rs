@@ -1,4 +1,4 @@
-//! What changed, when, and by whom.
+//! The history page: what changed, when, and by whom.
 
 use super::problems::{subject, unanswered};
 use crate::api_client::{Asking, Refusal};
@@ -11,12 +11,12 @@ use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde::Deserialize;
 
-/// How far back the page looks when nobody says it.
+/// The default time range of the history page.
 const SINCE: &str = "1h";
-/// The entries that one page shows, the newest first.
+/// The maximum number of entries on the page, newest first.
 const MOST: usize = 1_000;
 
-/// What is asked for.
+/// The query parameters of the history page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
     since: Option<String>,
@@ -24,7 +24,7 @@ pub(crate) struct Asked {
     service: Option<String>,
 }
 
-/// `/ui/history`.
+/// Serves `/ui/history`.
 pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let since = Some(typed(asked.since.as_ref())).filter(|since| !since.is_empty()).unwrap_or(SINCE);
     let (cluster, service) = (typed(asked.cluster.as_ref()), typed(asked.service.as_ref()));

@@ -1,4 +1,4 @@
-//! The first page: what is wrong, then every cluster with its lanes and traffic, the worst first.
+//! The start page: the top problems, then every cluster with its lanes and traffic, worst first.
 
 pub(crate) mod topology_map;
 
@@ -19,21 +19,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topology_map::Picture;
 
-/// The problems that this page shows; the others have a page of their own.
+/// The maximum number of problems on the start page. The problems page lists all.
 const FIRST: usize = 5;
-/// The lanes that its tables show.
+/// The maximum number of rows in each lane table.
 const LANES: usize = 200;
 
-/// What is asked for.
+/// The query parameters of the start page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
-    /// A text that names, zones or states hold.
+    /// Text to search for in cluster names, zones and states.
     q: Option<String>,
-    /// Only this region; `-` for clusters without one.
+    /// The region to filter by; `-` selects clusters without a region.
     region: Option<String>,
 }
 
-/// What the page is made of.
+/// The API responses that the start page is rendered from.
 pub(crate) struct Answers {
     pub(crate) clusters: Arc<Clusters>,
     pub(crate) traffic: Result<Arc<Traffic>, Refusal>,
@@ -41,7 +41,7 @@ pub(crate) struct Answers {
     pub(crate) servers: Result<Servers, Refusal>,
 }
 
-/// `/ui/`.
+/// Serves `/ui/`.
 pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let (clusters, traffic, problems, servers) = tokio::join!(
         asking.clusters(),
@@ -55,7 +55,7 @@ pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<P
     Ok(Page { title: "Clusters".to_owned(), place: Place::Map, freshness, content })
 }
 
-/// A cluster with what is known beside it.
+/// A cluster with its health, problem count and traffic totals.
 pub(crate) struct Row<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) health: Health,
@@ -66,7 +66,7 @@ pub(crate) struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    /// All of them, the worst first.
+    /// Builds a row for each cluster, worst first.
     fn all(clusters: &'a Clusters, pairs: &[Pair], problems: Option<&Problems>) -> Vec<Self> {
         let mut calls: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for pair in pairs {
@@ -98,12 +98,12 @@ impl<'a> Row<'a> {
         rows
     }
 
-    /// Its region; empty where it says none.
+    /// The cluster's region; empty if it has none.
     pub(crate) fn region(&self) -> &'a str {
         self.cluster.locality.region.as_deref().unwrap_or_default()
     }
 
-    /// What is to say of it in a few words.
+    /// Returns a short status summary of the cluster.
     pub(crate) fn note(&self) -> String {
         let lanes = match self.broken {
             0 => String::new(),
@@ -121,7 +121,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The store's verdict, as a word.
+/// Returns the label of a cluster's standing.
 pub(crate) const fn word(standing: Standing) -> &'static str {
     match standing {
         Standing::Joining => "joining",
@@ -131,7 +131,7 @@ pub(crate) const fn word(standing: Standing) -> &'static str {
     }
 }
 
-/// The store's verdict, as a colour.
+/// Returns the health level, and so the colour, of a cluster's standing.
 pub(crate) const fn standing(standing: Standing) -> Health {
     match standing {
         Standing::Joining => Health::Notice,
@@ -247,7 +247,7 @@ fn line(row: &Row<'_>) -> Markup {
     }
 }
 
-/// The lanes that do not work, and those that carry most: what the map shows as lines.
+/// Renders the failing lanes and the busiest lanes, which the map draws as lines.
 fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
     let down = rows.iter().flat_map(|row| {
         let broken = row.cluster.lanes.iter().filter(|lane| lane.verdict == LaneVerdict::Down);
@@ -280,7 +280,7 @@ fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
     }
 }
 
-/// Who calls whom, as a table.
+/// Renders the traffic between clusters as a table.
 pub(crate) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
     let by_service = pairs.iter().any(|pair| pair.service.is_some());
     html! {

@@ -1,4 +1,4 @@
-//! What a kind of problem means, and how to solve it: a page for each code, from the text that is built in.
+//! One page per problem code, with the built-in explanation and fix.
 
 use crate::api_client::Refusal;
 use crate::components::prose;
@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use sealane_core::diagnostics::problem::{Code, Part};
 
-/// `/ui/problems/CODE`.
+/// Serves `/ui/problems/CODE`.
 pub(crate) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {
     let missing = || Refusal::new(StatusCode::NOT_FOUND, "This server knows no problem of that name.");
     let code = Code::named(&name).ok_or_else(missing)?;

@@ -1,4 +1,4 @@
-//! What is wrong, worst first: on a page of its own, and on the pages of what has it.
+//! Renders problems, worst first: on the problems page, and on the pages of clusters and services.
 
 use crate::api_client::{Asking, Refusal};
 use crate::components::{Health, cluster, count, encoded, instant, lacking, mark, prose, service, typed};
@@ -11,14 +11,14 @@ use sealane_trust::clock;
 use serde::Deserialize;
 use std::cmp::Reverse;
 
-/// What is asked for.
+/// The query parameters of the problems page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
     q: Option<String>,
     severity: Option<String>,
 }
 
-/// `/ui/problems`.
+/// Serves `/ui/problems`.
 pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let found: Problems = asking.ask("problems").await?;
     let content = render(&found, &asked, clock::now());
@@ -56,7 +56,7 @@ pub(crate) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
     }
 }
 
-/// The problems of one thing, or that nobody knows them.
+/// Renders the problems of one subject, or a note if they could not be fetched.
 pub(crate) fn of(
     found: &Result<Problems, Refusal>,
     is_meant: impl Fn(&ProblemSubject) -> bool,
@@ -74,7 +74,7 @@ pub(crate) fn of(
     }
 }
 
-/// Says whose word is missing.
+/// Renders a note that lists the servers that did not respond.
 pub(crate) fn unanswered(servers: &[u64]) -> Markup {
     let names: Vec<String> = servers.iter().map(ToString::to_string).collect();
     html! {
@@ -86,7 +86,7 @@ pub(crate) fn unanswered(servers: &[u64]) -> Markup {
     }
 }
 
-/// Problems, worst first.
+/// Renders a list of problems, worst first.
 pub(crate) fn list(problems: &[&Problem], now: Millis) -> Markup {
     let mut sorted = problems.to_vec();
     sorted.sort_by_key(|problem| Reverse(problem.severity));
@@ -113,7 +113,7 @@ fn one(problem: &Problem, now: Millis) -> Markup {
     }
 }
 
-/// Whether a problem is a cluster's, or of something in it.
+/// Whether a problem's subject is the cluster or an object in it.
 pub(crate) fn is_in(subject: &ProblemSubject, cluster: &str) -> bool {
     let is_cluster = subject.kind == "cluster" && subject.name == cluster;
     is_cluster || subject.cluster.as_deref() == Some(cluster)
@@ -123,7 +123,7 @@ fn its_subject(it: &ProblemSubject) -> Markup {
     subject(&it.kind, &it.name, it.cluster.as_deref())
 }
 
-/// What has a problem or was changed, with a link to its page.
+/// Renders the subject of a problem or change, with a link to its page.
 pub(crate) fn subject(kind: &str, name: &str, place: Option<&str>) -> Markup {
     html! {
         @match kind {

@@ -1,4 +1,4 @@
-//! One service: its problems, who exports and who calls it, and why the calls of one cluster go where they go.
+//! The page of one service: its problems, exporters and callers, and the routing explanation for one calling cluster.
 
 use super::problems;
 use super::{overview, services};
@@ -15,14 +15,14 @@ use sealane_core::time::Millis;
 use sealane_trust::clock;
 use serde::Deserialize;
 
-/// What is asked for.
+/// The query parameters of the service page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
-    /// The calling cluster whose ways are explained.
+    /// The calling cluster whose routing is explained.
     from: Option<String>,
 }
 
-/// What the page is made of.
+/// The API responses that the service page is rendered from.
 pub(crate) struct Answers {
     pub(crate) service: Service,
     pub(crate) problems: Result<Problems, Refusal>,
@@ -30,7 +30,7 @@ pub(crate) struct Answers {
     pub(crate) explanation: Option<Result<Explanation, Refusal>>,
 }
 
-/// `/ui/services/{namespace}/{name}`.
+/// Serves `/ui/services/{namespace}/{name}`.
 pub(crate) async fn page(
     asking: Asking,
     Path((namespace, name)): Path<(String, String)>,
@@ -64,7 +64,7 @@ pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
     let it = &answers.service;
     let name = format!("{}/{}", it.namespace, it.name);
     let (health, word) = services::trouble(it);
-    // `from` comes from the URL. Only a valid name goes into a command.
+    // `from` comes from the URL, so only a valid cluster name is put into a suggested command.
     let caller = if ClusterName::parse(from).is_ok() { from } else { "CLUSTER" };
     html! {
         p { (mark(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }

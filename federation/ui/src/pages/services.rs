@@ -1,4 +1,4 @@
-//! All services, those with trouble first.
+//! The services page: all services, unhealthy ones first.
 
 use crate::api_client::{Asking, Refusal};
 use crate::components::{Health, cluster, count, mark, query, service, several, typed};
@@ -8,28 +8,28 @@ use maud::{Markup, html};
 use sealane_api::{Service, Services};
 use serde::Deserialize;
 
-/// The services on one page.
+/// The number of services per page.
 const PER_PAGE: usize = 200;
-/// The clusters that a line names.
+/// The maximum number of exporting clusters named in a row.
 const NAMED: usize = 5;
 
-/// What is asked for.
+/// The query parameters of the services page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
     q: Option<String>,
-    /// `trouble` for those that have some.
+    /// `trouble` shows only unhealthy services.
     show: Option<String>,
     page: Option<String>,
 }
 
-/// `/ui/services`.
+/// Serves `/ui/services`.
 pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let services = asking.services().await?;
     let (freshness, content) = (Some(services.freshness.clone()), render(&services, &asked));
     Ok(Page { title: "Services".to_owned(), place: Place::Services, freshness, content })
 }
 
-/// What is wrong with a service, as far as the store knows.
+/// Returns a service's health level and status label, based on the replicated state.
 pub(crate) fn trouble(service: &Service) -> (Health, &'static str) {
     let valid = || service.exports.iter().filter(|export| export.valid);
     match () {

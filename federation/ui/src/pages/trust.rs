@@ -1,4 +1,4 @@
-//! By which roots everybody is verified, and when they end: those that end soon first.
+//! The trust page: the root certificates and their expiry, with those expiring soon first.
 
 use crate::api_client::{Asking, Refusal};
 use crate::components::{Health, cluster, instant, mark};
@@ -9,7 +9,7 @@ use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::cmp::Reverse;
 
-/// `/ui/trust`.
+/// Serves `/ui/trust`.
 pub(crate) async fn page(asking: Asking) -> Result<Page, Refusal> {
     let trust: Trust = asking.ask("trust").await?;
     let (content, freshness) = (render(&trust, clock::now()), Some(trust.freshness));
@@ -83,7 +83,7 @@ fn lines(it: &ClusterRoots, now: Millis) -> Markup {
     }
 }
 
-/// Its two cells.
+/// Renders a root certificate's expiry and fingerprint cells.
 fn root(it: &Root, now: Millis) -> Markup {
     html! {
         td {

@@ -1,4 +1,4 @@
-//! What would happen if clusters were down: who would call elsewhere, and who would lose a service.
+//! The what-if page: which callers would fail over, and which would lose a service, if some clusters were down.
 
 use crate::api_client::{Asking, Refusal};
 use crate::components::{Health, cluster, command, count, mark, query, service, several, typed};
@@ -8,17 +8,17 @@ use maud::{Markup, html};
 use sealane_api::{CallersMoved, WhatIf};
 use serde::Deserialize;
 
-/// The changes that one page shows, losses first.
+/// The maximum number of changes on the page, losses first.
 const MOST: usize = 1_000;
 
-/// What is asked for.
+/// The query parameters of the what-if page.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Asked {
-    /// Clusters, with commas between them.
+    /// Comma-separated names of the clusters assumed to be down.
     cluster_down: Option<String>,
 }
 
-/// `/ui/what-if`.
+/// Serves `/ui/what-if`.
 pub(crate) async fn page(asking: Asking, Query(asked): Query<Asked>) -> Result<Page, Refusal> {
     let names = typed(asked.cluster_down.as_ref()).split([',', ' ']).filter(|name| !name.is_empty());
     let down = names.collect::<Vec<_>>().join(",");
@@ -99,7 +99,7 @@ fn table(found: &WhatIf) -> Markup {
     }
 }
 
-/// The clusters that callers go to.
+/// Renders links to the clusters that calls are routed to.
 fn places(clusters: &[String]) -> Markup {
     html! {
         @if clusters.is_empty() { "nowhere" } @else { (several(clusters.iter().map(|name| cluster(name)))) }

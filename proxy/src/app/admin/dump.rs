@@ -1,4 +1,4 @@
-//! The configuration in use, as `/config` shows it: what a connection made now would be decided by.
+//! The config dump at `/config`: the configuration that applies to new connections.
 
 use crate::authz::peer::Peer;
 use crate::balance::Standing;
@@ -10,7 +10,7 @@ use sealane_core::model::service::{Tier, Turn};
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
 
-/// The whole dump.
+/// The body of `/config`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Config {
     version: u64,
@@ -22,16 +22,16 @@ pub(crate) struct Config {
     outbound: Vec<OutboundShown>,
     inbound: Vec<InboundShown>,
     peers: Vec<PeerShown>,
-    /// Where a gateway listens for pods without a proxy.
+    /// The gateway ports for pods without a proxy.
     doors: Vec<DoorShown>,
     sessions: SessionsShown,
     pipes_in_use: usize,
     pipes_opened: usize,
-    /// How many times a direction was a stream, taken in larger pieces.
+    /// How often a direction of a connection switched to bulk transfer.
     streams: usize,
 }
 
-/// The sessions with other proxies that are open, each with its streams.
+/// The number of open sessions with other proxies, and of their streams.
 #[derive(Debug, Serialize)]
 struct SessionsShown {
     calling: i64,
@@ -46,7 +46,7 @@ struct IdentityShown {
     serial: String,
     not_before_ms: u64,
     not_after_ms: u64,
-    /// Whether that is over: then it is good for its renewal alone.
+    /// Whether `not_after_ms` has passed. An expired certificate can be used only to renew itself.
     expired: bool,
 }
 
@@ -60,7 +60,7 @@ struct OutboundShown {
 #[derive(Debug, Serialize)]
 struct PortShown {
     port: u16,
-    /// In the order of tiers; the first tier with one that is not ejected takes all connections.
+    /// Ordered by tier. All connections go to the first tier with a candidate that is not ejected.
     candidates: Vec<CandidateShown>,
 }
 
@@ -68,7 +68,7 @@ struct PortShown {
 struct CandidateShown {
     cluster: String,
     tier: &'static str,
-    /// Whether it is used only while nothing is ready, because its pods end.
+    /// Whether its pods are terminating. It is then used only while no candidate is ready.
     draining: bool,
     weight: u32,
     path: &'static str,
@@ -80,7 +80,7 @@ struct CandidateShown {
     failures: u32,
     ejected_for_ms: u64,
     unusable: Option<String>,
-    /// Those that are kept with it.
+    /// The pooled sessions to this candidate.
     sessions: Vec<pool::Shown>,
 }
 
@@ -89,7 +89,7 @@ struct DoorShown {
     listen: u16,
     service: String,
     port: u16,
-    /// The only one that connections may go to.
+    /// If set, connections may go only to this endpoint.
     endpoint: Option<String>,
 }
 
@@ -129,7 +129,7 @@ struct PeerShown {
 }
 
 impl Config {
-    /// Of the snapshot in use now.
+    /// Dumps the current snapshot.
     pub(crate) fn of(context: &Context) -> Self {
         let snapshot = context.current.load();
         let svid = context.identity.current();

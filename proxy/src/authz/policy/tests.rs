@@ -62,13 +62,13 @@ fn of_each_list_of_a_rule_one_entry_has_to_fit() {
         Rule { clusters: texts(&["west"]), ..all.clone() },
         Rule { namespaces: texts(&["pay"]), ..all.clone() },
         Rule { ports: vec![80], ..all.clone() },
-        // What no name can be fits nobody.
+        // An invalid name matches no caller.
         Rule { clusters: texts(&[""]), ..Rule::default() },
         Rule { namespaces: texts(&["*"]), ..Rule::default() },
     ] {
         assert!(!names(&rule, &web()), "{rule:?}");
     }
-    // A gateway's word is told from the workload's own proof, but the namespace is the same.
+    // A gateway-attested identity differs from the workload's own, but has the same namespace.
     let by_gateway = subject("sealane/gateway/ns/shop/sa/web");
     assert!(!names(&all, &by_gateway));
     assert!(names(&Rule { identities: texts(&[attested]), ..all }, &by_gateway));
@@ -96,7 +96,7 @@ fn a_star_stands_for_any_run_of_characters() {
     }
 }
 
-/// What a pattern means, said as shortly as possible.
+/// A simple reference implementation of pattern matching.
 fn means(pattern: &[u8], text: &[u8]) -> bool {
     match pattern.split_first() {
         None => text.is_empty(),

@@ -1,17 +1,17 @@
-//! What each port of a gateway leads to, on which it listens for pods without a proxy.
+//! Maps each gateway port, on which a gateway listens for pods without a proxy, to its import.
 //!
-//! Law: a port of which two things are said leads nowhere. So whoever calls while a port is given from one import to another is
-//! refused, and never reaches the wrong one.
+//! Invariant: a port that two imports claim has no target. While a port moves from one import to another, callers are
+//! refused and never reach the wrong import.
 
 use crate::config::snapshot::Door;
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The doors of one import, by port.
+/// The gateway ports of one import, by listen port.
 pub(super) type OfImport = BTreeMap<u16, Arc<Door>>;
 
-/// The doors of all imports.
+/// The gateway ports of all imports.
 #[derive(Debug, Default)]
 pub(super) struct Doors {
     open: OrdMap<u16, Arc<Door>>,
@@ -19,12 +19,12 @@ pub(super) struct Doors {
 }
 
 impl Doors {
-    /// Those that lead somewhere.
+    /// The ports that have exactly one target.
     pub(super) fn open(&self) -> OrdMap<u16, Arc<Door>> {
         self.open.clone()
     }
 
-    /// Puts the doors of an import in the place of its former ones.
+    /// Replaces the previous gateway ports of an import.
     pub(super) fn replace(&mut self, former: Option<&OfImport>, doors: &OfImport) {
         if former.map_or(doors.is_empty(), |former| former == doors) {
             return;

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
 
-/// What an agent does: an import or an export comes, changes or goes.
+/// A change from the agent: an import or export is added, changed or removed.
 #[derive(Debug, Clone)]
 enum Step {
     Import { service: u8, address: u8, candidates: u8 },
@@ -64,7 +64,7 @@ type Told = (
     BTreeMap<SocketAddr, ServiceKey>,
 );
 
-/// What a snapshot comes to.
+/// Summarizes a snapshot for comparison.
 fn told(snapshot: &Snapshot) -> Told {
     let choices = |o: &Outbound| o.ports.values().map(|p| p.choices.len()).sum::<usize>();
     let places = |i: &Inbound| i.ports.values().map(Vec::len).sum::<usize>();
@@ -177,7 +177,7 @@ fn an_endpoint_that_clients_keep_is_asked_for_by_name_and_has_one_mark_by_all_ga
     assert!(free.iter().all(|(via, _)| *via == "gateway") && free[0] != free[1]);
 }
 
-/// The share of each cluster's endpoints in the connections that are first tried there.
+/// Each cluster's share of the first connection attempts.
 fn shares(snapshot: &Snapshot) -> BTreeMap<(&'static str, String), u32> {
     let mut shares = BTreeMap::new();
     let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
@@ -198,7 +198,8 @@ fn every_ready_endpoint_has_the_same_share() {
     let clusters = ["east", "west", "edge"].map(Cluster::new);
     let [east, west, edge] = &clusters;
     let at = |port| SocketAddr::new(LOCALHOST, port);
-    // East has one endpoint with a sidecar; west has one without, for which three gateways stand in; edge has five behind one.
+    // East has one endpoint with a sidecar. West has one without, behind three terminating gateways. Edge has five behind
+    // one gateway.
     let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
     if let Path::Direct { inbound_port, locality, .. } = &mut bare.path {
         (*inbound_port, *locality) = (None, zone("near"));
@@ -284,7 +285,7 @@ fn a_gateway_is_accepted_for_the_part_of_the_calls_that_it_answers_itself() {
         let accepted = |choice: &Choice| choice.dial.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
-    // From a server that does not tell them apart, or where the gateway answers for all.
+    // The server does not report the split, or the gateway terminates for all endpoints.
     assert_eq!(choices(None), [("gateway", 2 * SHARE, 2)]);
     assert_eq!(choices(Some((3, 0))), [("gateway", 2 * SHARE, 1)]);
     let apart = [("gateway", 2 * SHARE * 3 / 4, 1), ("gateway-itself", 2 * SHARE / 4, 2)];

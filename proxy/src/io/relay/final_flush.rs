@@ -1,4 +1,5 @@
-//! The final flush: one side of a connection is dead, and what it sent before still goes to the live side.
+//! The final flush: when one side of a connection is dead, the data that it already sent is still delivered to the live
+//! side.
 //!
 //! A reset discards all that waits in a send queue. So the live side is reset only when it has acknowledged everything, or has
 //! stopped reading. Meanwhile its own data is read and discarded: it may not read before it has written everything.
@@ -11,23 +12,26 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How long the flush of an aborted connection may make no progress. The rest is lost then, as it is without a proxy.
+/// How long the flush of an aborted connection may make no progress. The remaining data is then lost, as it would be without
+/// a proxy.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The kernel has no event for an empty send queue. It is polled, at intervals that double between these two.
+/// The minimum interval for polling the send queue, which doubles up to the maximum. The kernel has no event for an empty
+/// send queue.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the first error of a socket says that its peer had closed in order. Linux reports a reset that follows a FIN as `EPIPE`.
+/// Whether a socket's first error shows that its peer had closed gracefully. Linux reports a reset that follows a FIN as
+/// `EPIPE`.
 ///
-/// A read cannot tell: once a write has taken the error, a reset reads like the end of the stream.
+/// A read cannot detect this: once a write has consumed the error, a reset looks like EOF.
 pub(crate) fn follows_fin(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::BrokenPipe
 }
 
-/// How the dead side ended.
+/// How the dead side of a connection closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Close {
-    /// It finished its data, and missed none. A late reader gets everything, so there is no timeout.
+    /// The dead side sent all its data and missed none. A slow reader still gets everything, so there is no timeout.
     Graceful,
     /// Data was lost in one direction.
     Aborted,
@@ -44,7 +48,7 @@ pub(crate) struct FinalFlush {
 }
 
 impl FinalFlush {
-    /// Begins now.
+    /// Starts the flush now.
     pub(crate) fn new(close: Close) -> Self {
         FinalFlush {
             close,
@@ -60,7 +64,7 @@ impl FinalFlush {
         self.close
     }
 
-    /// Data was lost: the timeout applies from now on.
+    /// Records that data was lost. The timeout applies from now on.
     pub(crate) fn abort(&mut self) {
         if std::mem::replace(&mut self.close, Close::Aborted) == Close::Graceful {
             self.progress_at = Instant::now();

@@ -1,4 +1,4 @@
-//! Pings of a connection outside a session, so that a load balancer's idle timeout does not end it.
+//! Keepalive pings for a connection outside a session, so that a load balancer's idle timeout does not end it.
 //!
 //! TLS has no ping. The caller sends a KeyUpdate instead (RFC 8446, 4.6.3), which no application sees. The TLS library ends a
 //! connection after more than 32 of them without data in between, so the pings stop before that.
@@ -11,23 +11,23 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::time::{Sleep, sleep};
 
-/// The most pings since data was last sent. It leaves room for the library's own KeyUpdate messages.
+/// The maximum number of pings since data was last sent. It leaves room for rustls's own KeyUpdate messages.
 pub(crate) const MAX_PINGS: u8 = 30;
-/// The peer is gone after so many checks without an answer: about two minutes, as with TCP keepalive. An unacknowledged ping
-/// suspends that.
+/// The number of unanswered keepalive checks after which the peer counts as dead: about two minutes, as with TCP keepalive,
+/// which an unacknowledged ping suspends.
 const MAX_UNANSWERED_CHECKS: u8 = 10;
 
-/// What a check calls for.
+/// The action after a keepalive check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Wait,
     Ping,
-    /// No more checks until data is sent.
+    /// Stop the keepalive checks until data is sent.
     Stop,
     GiveUp,
 }
 
-/// What the earlier checks found.
+/// The state from earlier keepalive checks.
 #[derive(Debug, Default)]
 struct IdleState {
     moved: (u64, u64),
@@ -37,7 +37,7 @@ struct IdleState {
 }
 
 impl IdleState {
-    /// Called twice in each [`PING_INTERVAL`], so that no longer time passes without traffic.
+    /// Called twice per [`PING_INTERVAL`], so that the connection is never idle for longer.
     fn check(&mut self, moved: (u64, u64), queue: SendQueue) -> Action {
         if moved != self.moved {
             let pings = if moved.0 == self.moved.0 { self.pings } else { 0 };
@@ -76,7 +76,7 @@ impl Keepalive {
     /// Ready when a ping was queued, which the caller must flush. `moved` counts the bytes so far.
     ///
     /// # Errors
-    /// When the peer has stopped acknowledging.
+    /// Fails if the peer has stopped acknowledging.
     pub(super) fn poll_ping(
         &mut self,
         tls: &mut impl Far,

@@ -12,13 +12,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::net::TcpStream;
 
-/// The most reads that are discarded before the other direction has its turn.
+/// The maximum number of reads discarded before the other direction is polled.
 const DISCARDS_PER_POLL: usize = 16;
 
-/// The application's socket is dead. Passes on what it had sent, which is often the reason: an answer to a request that it did not read.
+/// The application's socket is dead. Forwards the data that it had sent, which often explains the failure: a response to a
+/// request that it did not read.
 ///
 /// # Errors
-/// `broken`, unless the application had closed in order and missed nothing.
+/// Returns `broken`, unless the application closed gracefully and missed no data.
 pub(super) async fn flush_to_peer(
     plain: &mut TcpStream,
     tls: &mut impl Far,
@@ -32,7 +33,7 @@ pub(super) async fn flush_to_peer(
         FinalFlush::new(if has_fin && !down.is_blocked() { Close::Graceful } else { Close::Aborted });
     let (mut is_forwarding, mut is_discarding) = (true, true);
     let mut opening = Opening::none();
-    // A session's own task writes, also the response that accepts the stream.
+    // Yield so that the session's task can write, including the response that accepts the stream.
     tokio::task::yield_now().await;
     poll_fn(|cx| {
         if is_discarding {
@@ -56,15 +57,15 @@ pub(super) async fn flush_to_peer(
     })
     .await
     .unwrap_or_else(|_: io::Error| flush.abort());
-    // Also after a graceful close: the peer has the end of the stream, and must free its side too.
+    // Cut the TLS side even after a graceful close: the peer has the end of the stream, and must free its side too.
     tls.cut();
     if flush.close() == Close::Graceful { Ok(()) } else { Err(broken) }
 }
 
-/// The peer's side is dead. Passes on to the application what had come from there.
+/// The peer's side is dead. Forwards the data already received to the application.
 ///
 /// # Errors
-/// Why it broke, unless the peer had closed in order and missed nothing.
+/// Returns the cause, unless the peer closed gracefully and missed no data.
 pub(super) async fn flush_to_application(
     plain: &mut TcpStream,
     tls: &mut impl Far,
@@ -80,14 +81,14 @@ pub(super) async fn flush_to_application(
         let written = match down.poll(plain, tls, traffic, false, cx) {
             Poll::Ready(Err(Broken { side: Side::Plain, source, .. })) => return Poll::Ready(Err(source)),
             Poll::Ready(Err(read)) => {
-                // It may carry a TLS alert, which says more than a failed write.
+                // Prefer the read error: it may carry a TLS alert, which is more informative than a failed write.
                 broken = read;
                 flush.abort();
                 Poll::Ready(())
             }
             forwarded => forwarded.map(drop),
         };
-        // Until the application has got something, its data may still go to another peer.
+        // Until the application has received a response, its data may still be replayed to another peer.
         if is_discarding && traffic.so_far().1 > 0 {
             let discarded = poll_discard(&mut flush, cx, |cx| {
                 poll_read_lent(plain, PLAIN, cx).map_ok(|read| read.map_or(0, |filled| filled.rest().len()))
@@ -105,7 +106,7 @@ pub(super) async fn flush_to_application(
     Ok(())
 }
 
-/// Discards what the live side sends. `read` says how many bytes it took. Ready at the end of the stream.
+/// Discards what the live side sends. `read` returns the bytes that it consumed. Ready at EOF.
 fn poll_discard(
     flush: &mut FinalFlush,
     cx: &mut Context<'_>,

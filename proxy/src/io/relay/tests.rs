@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
 
-/// A TLS side that says what it is told to, swallows what it hears, and ends when nothing is left to say.
+/// A TLS side that plays back a script, discards what it receives, and ends with the script.
 struct Script(VecDeque<io::Result<Vec<u8>>>, UdpSocket);
 
 impl Far for Script {
@@ -57,7 +57,7 @@ impl AsyncWrite for Script {
     }
 }
 
-/// What the application got, and how the relay ended.
+/// Runs the relay, and returns the bytes that the application received and the relay's result.
 async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Side, bool)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut application = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -82,7 +82,7 @@ async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Side
     (got, result)
 }
 
-/// Records whose bytes tell where they stood.
+/// Records whose bytes encode their position.
 fn records(lengths: &[usize]) -> Vec<io::Result<Vec<u8>>> {
     let record = |(at, length): (usize, &usize)| (0..*length).map(|i| (at * 31 + i) as u8).collect();
     lengths.iter().enumerate().map(record).map(Ok).collect()

@@ -15,19 +15,19 @@ use std::task::{Context, Poll, ready};
 /// Which socket of a direction failed.
 #[derive(Debug)]
 pub(super) enum CopyError {
-    /// Its source.
+    /// The source socket failed.
     Read(io::Error),
-    /// Its sink.
+    /// The sink socket failed.
     Write(io::Error),
 }
 
-/// Copies one direction up to the end of its source. It does not shut its sink down.
+/// A future that copies one direction until its source reaches EOF. It does not shut down the sink.
 pub(super) type CopyFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<(), CopyError>> + Send)>;
 
 /// A socket, and the direction that reads from it.
 pub(super) struct Half<'a> {
     socket: &'a TcpStream,
-    /// `None` once it has ended.
+    /// The copy from this socket; `None` once it has ended.
     copy: Option<CopyFuture<'a>>,
     has_fin: bool,
 }
@@ -46,15 +46,15 @@ impl<'a> Half<'a> {
     }
 
     fn shut_down(&self) {
-        // It fails only for a dead socket, whose error the other direction or the watch finds.
+        // This fails only for a dead socket, whose error the other direction or the dead peer detection finds.
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 }
 
-/// Runs both directions to their ends.
+/// Copies both directions until they end.
 ///
 /// # Errors
-/// When a socket broke, and data was lost.
+/// Fails if a socket broke and data was lost.
 pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Result<()> {
     let mut watch = pin!(Watch::new());
     let dead = poll_fn(|cx| {
@@ -85,7 +85,7 @@ pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Res
     let [near, far] = &mut halves;
     match dead {
         None => [near.socket, far.socket].into_iter().for_each(end_on_drop),
-        // Boxed: few connections need the room for it.
+        // Boxed: few connections need this future's memory.
         Some((at, error)) => {
             let (dead, live) = if at == 0 { (near, far) } else { (far, near) };
             Box::pin(flush(dead, live, traffic, error)).await?;
@@ -94,7 +94,7 @@ pub(super) async fn run(mut halves: [Half<'_>; 2], traffic: &Traffic) -> io::Res
     Ok(())
 }
 
-/// Passes on what the dead socket had received.
+/// Forwards the data that the dead socket had received.
 async fn flush(
     dead: &mut Half<'_>,
     live: &mut Half<'_>,
@@ -121,7 +121,7 @@ async fn flush(
         }
         let written = if dead.copy.is_none() { Poll::Ready(()) } else { Poll::Pending };
         let done = flush.poll_done(written, traffic.so_far(), Some(live.socket.as_fd()), cx);
-        // Last: it may use up the task's budget.
+        // Poll this last, since it may use up the task's budget.
         is_discarding = is_discarding && discarding.as_mut().poll(cx).is_pending();
         done
     })
@@ -129,7 +129,7 @@ async fn flush(
     if flush.close() == Close::Graceful { Ok(()) } else { Err(error) }
 }
 
-/// Reads until the end of the stream, or an error.
+/// Reads and discards data until EOF or an error.
 async fn discard(socket: &TcpStream) {
     let mut source = Source::of(socket);
     while let Ok((_, 1..)) = source.read().await {

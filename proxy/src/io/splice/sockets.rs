@@ -1,8 +1,7 @@
-//! The two ends of a direction: a socket that is read and one that is written, each told of when, and only when, it is waited
-//! for.
+//! The source and sink sockets of one direction. Each is registered with epoll only while it is waited for.
 //!
-//! What tokio's own streams are told of is both at once, and every packet that comes in while the way out is full wakes a
-//! worker for nothing: of a stream's cost at a gateway that was the larger half.
+//! Tokio's own streams register for reading and writing at once. Every packet that arrives while the sink is full then wakes
+//! a worker for nothing, which would be more than half of a bulk transfer's cost at a gateway.
 #![allow(unsafe_code)]
 
 use crate::io::tcp_stream::Lent;
@@ -14,9 +13,9 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 
-/// How long a write waits for room where no descriptor is left to be told of it by.
+/// How often a blocked write is retried when no file descriptor is left to register.
 const UNTOLD: Duration = Duration::from_millis(5);
-/// What a source is told of: bytes, and a mark of urgent data among them, at which every read ends.
+/// The events of a source: data, and the urgent data mark, at which every read ends.
 const BYTES: Interest = Interest::READABLE.add(Interest::PRIORITY);
 
 /// A socket to read from.
@@ -27,23 +26,23 @@ pub(super) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// One that nobody else waits for.
+    /// Wraps a socket that no reactor has registered.
     pub(super) fn of(socket: &'a TcpStream) -> Self {
         Source { socket, told: None }
     }
 
-    /// Waits until there is something to read, as far as the socket's low-water mark says.
+    /// Waits until the socket is readable, according to its low-water mark.
     ///
     /// # Errors
-    /// When it can not be waited for.
+    /// Fails if the socket cannot be registered.
     pub(super) async fn readable(&mut self) -> io::Result<()> {
         self.ready().await.map(drop)
     }
 
-    /// Reads as soon as there is something, into a buffer that is lent then.
+    /// Waits for data, and reads it into a pooled buffer.
     ///
     /// # Errors
-    /// When reading fails.
+    /// Fails on a socket error.
     pub(super) async fn read(&mut self) -> io::Result<(Lent, usize)> {
         let mut socket = self.socket;
         loop {
@@ -51,8 +50,7 @@ impl<'a> Source<'a> {
             let mut buffer = Lent::take();
             match socket.read(&mut buffer) {
                 Ok(n) => {
-                    // A short read took all that there was, or all before a mark: what comes later is told of, and need
-                    // not be looked for.
+                    // A short read drained the socket, unless it stopped at an urgent mark. Later data raises a new event.
                     if n > 0 && n < buffer.len() && !ready.ready().is_priority() {
                         ready.clear_ready();
                     }
@@ -76,7 +74,7 @@ impl<'a> Source<'a> {
         told.ready(BYTES).await
     }
 
-    /// Wants to be told of nothing until it is waited for again, and then of all that there is.
+    /// Deregisters the socket. The next wait registers it again, and sees all queued data.
     pub(super) fn forget(&mut self) {
         self.told = None;
     }
@@ -86,20 +84,20 @@ impl<'a> Source<'a> {
 #[derive(Debug)]
 pub(super) struct Sink<'a> {
     socket: &'a TcpStream,
-    /// From when on it was full once. By another descriptor: the socket may be waited for as a source, too.
+    /// Set once the socket was full. It uses a duplicate descriptor, since the socket may also be registered as a source.
     told: Option<AsyncFd<OwnedFd>>,
 }
 
 impl<'a> Sink<'a> {
-    /// One that nobody else waits for.
+    /// Wraps a socket that no reactor has registered.
     pub(super) fn of(socket: &'a TcpStream) -> Self {
         Sink { socket, told: None }
     }
 
-    /// Writes as soon as there is room.
+    /// Writes as soon as the socket is writable.
     ///
     /// # Errors
-    /// When writing fails.
+    /// Fails on a socket error.
     pub(super) async fn write<T>(
         &mut self,
         mut write: impl FnMut(&TcpStream) -> io::Result<T>,
@@ -116,7 +114,7 @@ impl<'a> Sink<'a> {
                 none => {
                     let other = match rustix::io::fcntl_dupfd_cloexec(self.socket, 0) {
                         Ok(other) => other,
-                        // Whoever has a connection keeps it.
+                        // Running out of descriptors must not break an open connection.
                         Err(Errno::MFILE | Errno::NFILE) => {
                             tokio::time::sleep(UNTOLD).await;
                             match write(self.socket) {
@@ -137,10 +135,10 @@ impl<'a> Sink<'a> {
         }
     }
 
-    /// Writes all of it.
+    /// Writes all bytes.
     ///
     /// # Errors
-    /// When writing fails.
+    /// Fails on a socket error.
     pub(super) async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.write(|mut socket| socket.write(bytes)).await? {

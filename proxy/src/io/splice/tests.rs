@@ -59,7 +59,7 @@ async fn a_stream_is_copied_while_the_kernel_grants_tiny_pipes_alone() {
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
     let connections = Connections::new(Arc::new(Metrics::new()));
     let connection = connections.begin(Direction::Gateway, None, client.peer_addr().unwrap());
-    // What the kernel gives beyond a user's share.
+    // The pipe size that the kernel grants beyond a user's limit.
     let pipes = Pipes::of_size(2, 8 * 1024);
     let passing = pass(&near, &far, connection.traffic(), &pipes, || ());
     let start = std::time::Instant::now();
@@ -74,7 +74,7 @@ async fn a_stream_is_copied_while_the_kernel_grants_tiny_pipes_alone() {
     assert!((1..=2 + start.elapsed().as_secs()).contains(&asked), "{asked} pipes were asked for");
 }
 
-/// A stream of so many bytes from `client` to `server`, which must come whole and in time.
+/// Transfers `bytes` from `client` to `server`, which must arrive intact and in time.
 async fn stream(client: &mut TcpStream, server: &mut TcpStream, bytes: usize) {
     let sent: Vec<u8> = (0..bytes).map(|i| (i >> 7) as u8).collect();
     let mut got = vec![0; bytes];
@@ -100,7 +100,7 @@ async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
     let talking = async {
         for _ in 0..5 {
             stream(&mut client, &mut server, 24 << 20).await;
-            // Below the mark, with nothing behind it.
+            // Below the low-water mark, with no further data.
             for byte in 0..3 {
                 client.write_all(&[byte]).await.unwrap();
                 let mut got = [9];
@@ -109,7 +109,7 @@ async fn what_follows_a_stream_comes_at_once_however_little_it_is() {
             }
         }
         assert!(pipes.streams() > 0, "no direction was ever a stream");
-        // A receiver that stands still in the middle of one, then takes all of it and its end.
+        // A receiver that stalls in the middle of a transfer, then reads the rest and the EOF.
         let sent = vec![7u8; 24 << 20];
         let sending = async {
             client.write_all(&sent).await?;
@@ -148,7 +148,7 @@ async fn a_stream_that_is_broken_off_ends_at_once() {
     assert_eq!(pipes.in_use(), 0);
 }
 
-/// Requests and answers that are too large to be copied, and too small for a stream.
+/// Requests and responses that are too large to be copied, and too small for bulk mode.
 async fn converse() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
@@ -168,7 +168,7 @@ async fn converse() {
     tokio::join!(passing, talking).0.unwrap();
 }
 
-/// Urgent data in front of, between and behind what is copied and what is spliced; the last of it ends the stream.
+/// Urgent data before, between and after copied and spliced data. The last urgent byte ends the stream.
 async fn hurry() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
@@ -207,7 +207,7 @@ async fn hurry() {
     tokio::join!(passing, talking).0.unwrap();
 }
 
-/// In a thread of its own, which is waited for from without: a direction that spins lets no timer of its runtime run.
+/// Runs in a separate thread with an outside timeout, since a spinning direction would block the timers of its own runtime.
 fn comes_to_its_end<F: Future<Output = ()>>(conversation: impl FnOnce() -> F + Send + 'static) {
     let (done, finished) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

@@ -1,5 +1,5 @@
-//! TLS to the application, for probes: as the kubelet does it, which believes any certificate. What is learned is no more than
-//! whether the application answers, and the connection stays in the pod.
+//! TLS for application probes. Like the kubelet, it accepts any certificate. A probe learns only whether the application
+//! responds, and the connection stays in the pod.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -10,10 +10,10 @@ use std::sync::Arc;
 #[derive(Debug)]
 struct Unverified(Arc<CryptoProvider>);
 
-/// A configuration for a client that believes anybody.
+/// A client configuration that verifies no certificate.
 ///
 /// # Errors
-/// When the library lacks what TLS takes.
+/// Fails if the crypto provider supports none of the default TLS versions.
 pub(super) fn config() -> Result<Arc<ClientConfig>, Error> {
     // Applications may speak TLS 1.2, which proxies never do with each other.
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -1,7 +1,7 @@
-//! One probe: what the command line says of it, and how the application is asked.
+//! An application probe: its command-line form and its execution.
 //!
-//! It is written as in the pod's manifest, so that whoever injects the proxy only has to copy it. The answers are judged as the
-//! kubelet does, except that a redirect counts as an answer and is not followed.
+//! The format is that of the pod's manifest, so the injector only has to copy it. Results follow the kubelet's rules, except
+//! that a redirect counts as success and is not followed.
 
 use super::insecure_tls;
 use crate::tls::client::connect;
@@ -23,12 +23,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// The longest that a probe may take, whatever it says: nobody waits for one that long.
+/// Upper bound for a probe's timeout, whatever the probe specifies.
 const LONGEST: Duration = Duration::from_secs(300);
-/// The largest answer of a health service: a flag, and room for what others add to it.
+/// The size limit of a gRPC health response: one status field, and room for extensions.
 const MAX_HEALTH: usize = 1024;
 
-/// A probe of an application.
+/// A Kubernetes health probe of an application container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AppProbe {
     name: String,
@@ -43,7 +43,7 @@ enum How {
     Grpc(Grpc),
 }
 
-/// The parts of a Kubernetes probe that say how to ask. When to ask is the kubelet's business.
+/// The fields of a Kubernetes probe that define its action. Scheduling is left to the kubelet.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Written {
@@ -53,7 +53,7 @@ struct Written {
     timeout_seconds: Option<NonZeroU32>,
 }
 
-// A field that is not known here, such as `host`, may lead elsewhere than to the pod: it is refused.
+// Reject unknown fields: one such as `host` could point away from the pod.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct HttpGet {
@@ -95,21 +95,21 @@ struct Grpc {
     service: Option<String>,
 }
 
-/// Of `grpc.health.v1`.
+/// The request of `grpc.health.v1`.
 #[derive(Clone, PartialEq, Message)]
 struct HealthCheckRequest {
     #[prost(string, tag = "1")]
     service: String,
 }
 
-/// Of `grpc.health.v1`.
+/// The response of `grpc.health.v1`.
 #[derive(Clone, PartialEq, Message)]
 struct HealthCheckResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
 
-/// The status of a service that is well.
+/// The status of a healthy service.
 const SERVING: i32 = 1;
 
 impl FromStr for AppProbe {
@@ -135,22 +135,22 @@ impl FromStr for AppProbe {
                 return Err(format!("the probe {name} must have exactly one of httpGet, tcpSocket and grpc"));
             }
         };
-        // The default of Kubernetes.
+        // The default timeout is 1 s, as in Kubernetes.
         let seconds = written.timeout_seconds.map_or(1, NonZeroU32::get);
         Ok(AppProbe { name: name.to_owned(), how, timeout: Duration::from_secs(seconds.into()).min(LONGEST) })
     }
 }
 
 impl AppProbe {
-    /// Its container and kind.
+    /// The probe's name: its container and kind.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Asks the application at the pod's own address.
+    /// Probes the application at the pod's own address.
     ///
     /// # Errors
-    /// When it is not well, with the reason.
+    /// Fails with the reason if the application is unhealthy.
     pub(crate) async fn ask(&self, pod: IpAddr) -> Result<(), String> {
         let asked = async {
             match &self.how {
@@ -170,7 +170,7 @@ async fn reach(pod: IpAddr, port: NonZeroU16) -> Result<tokio::net::TcpStream, S
 }
 
 impl HttpGet {
-    /// The request. A header of the probe takes the place of ours.
+    /// Builds the request. The probe's headers override the defaults.
     fn request(&self, pod: IpAddr) -> Result<Request<Empty<Bytes>>, http::Error> {
         let slash = if self.path.starts_with('/') { "" } else { "/" };
         let mut request = Request::get(format!("{slash}{}", self.path)).body(Empty::new())?;
@@ -242,21 +242,21 @@ impl Grpc {
     }
 }
 
-/// A message as gRPC sends it: not compressed, after its length.
+/// Frames a gRPC message: uncompressed, with a length prefix.
 fn framed(message: &HealthCheckRequest) -> Bytes {
     let message = message.encode_to_vec();
-    // A command line is shorter than that.
+    // The message comes from the command line, so its length fits.
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0u8][..], &length, &message].concat().into()
 }
 
-/// The status in an answer; `None` where there is none, as when the service is not known.
+/// The status in a response; `None` if there is none, as for an unknown service.
 fn health(answer: &[u8]) -> Option<i32> {
     let (_, message) = answer.split_at_checked(5)?;
     HealthCheckResponse::decode(message).ok().map(|response| response.status)
 }
 
-/// An answer. The connection does the work for it, and may end before the answer was picked up.
+/// Awaits a response while driving its connection, which may end before the response is read.
 async fn driven<T>(
     answer: impl Future<Output = Result<T, String>>,
     connection: impl Future<Output = hyper::Result<()>>,
@@ -265,7 +265,7 @@ async fn driven<T>(
     let mut connection = pin!(connection);
     tokio::select! {
         answer = &mut answer => answer,
-        // Many applications break off after their answer, without a word of TLS: the answer counts.
+        // Many applications close after their response without a TLS close_notify. The response still counts.
         ended = &mut connection => match (answer.await, ended) {
             (Err(_), Err(error)) => Err(causes(&error)),
             (answer, _) => answer,

@@ -6,7 +6,7 @@ use sealane_trust::tls::{ClientAuth, server_config};
 use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Reads a request's head and answers with a status. Gives what was asked.
+/// Reads the request headers, responds with a status, and returns the request.
 async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -18,7 +18,7 @@ async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) -
     String::from_utf8(head).unwrap()
 }
 
-/// What the proxy says of a probe, asked as the kubelet asks.
+/// The proxy's response to a probe request like the kubelet's.
 async fn asked(probe: &str) -> (u16, String) {
     let (listener, address) = listener().await;
     let serving = tokio::spawn(serve(vec![probe.parse().unwrap()], listener));
@@ -85,7 +85,7 @@ async fn a_port_is_well_while_somebody_listens() {
     assert_eq!((status, why.starts_with(&format!("cannot connect to {dead}: "))), (503, true), "{why}");
 }
 
-/// A health service that answers with these bytes of a message.
+/// Starts a gRPC health service that responds with the encoded `message`.
 async fn health_service(message: &'static [u8]) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -98,7 +98,7 @@ async fn health_service(message: &'static [u8]) -> SocketAddr {
             Ok::<_, Infallible>(response.body(Full::new(Bytes::from_static(message))).unwrap())
         });
         let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        // The proxy leaves as soon as it has its answer.
+        // The proxy disconnects as soon as it has the response.
         let _ = served.serve_connection(TokioIo::new(stream), service).await;
     });
     address

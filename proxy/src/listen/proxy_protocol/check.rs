@@ -1,10 +1,9 @@
-//! What holds of every header that a load balancer may send. Property tests and the fuzz target `proxy_header` ask it.
+//! Invariants of the PROXY protocol parser, for property tests and the fuzz target `proxy_header`.
 
 use super::{HEAD, MAX_REST, SIGNATURE, Whose, kind, whose};
 use std::net::{IpAddr, SocketAddr};
 
-/// Panics where the parser asks for more than it may hold, refuses what it asked for, or names a client that it would not read
-/// back.
+/// Panics if the parser exceeds its length limit, rejects a complete payload, or returns a client that does not round-trip.
 pub(crate) fn check(bytes: &[u8]) {
     let Some((head, rest)) = bytes.split_first_chunk::<HEAD>() else { return };
     let Ok((_, length)) = kind(head) else { return };
@@ -16,14 +15,14 @@ pub(crate) fn check(bytes: &[u8]) {
     }
 }
 
-/// What a whole header says; `None` while there is only a part of it, and for what is none.
+/// Parses a complete header; `None` if it is incomplete or invalid.
 pub(super) fn read(bytes: &[u8]) -> Option<Whose> {
     let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
     let (kind, length) = kind(head).ok()?;
     whose(kind, rest.get(..length)?).ok()
 }
 
-/// The header for a client, as a load balancer writes it.
+/// Builds the PROXY protocol header that a load balancer sends for a client.
 pub(super) fn header(client: SocketAddr) -> Vec<u8> {
     let (family, address) = match client.ip() {
         IpAddr::V4(address) => ([0x21u8, 0x11, 0, 12], address.octets().to_vec()),

@@ -1,7 +1,7 @@
-//! The life of a connection at a door: a pod without a proxy calls an import.
+//! Handles a connection at a gateway port, where a pod without a proxy calls an import.
 //!
-//! Its address says which pod that is, because the agent says whom addresses belong to. The gateway then calls as a sidecar
-//! does, under a certificate that names the pod's workload. Whoever is not known calls nobody.
+//! The source address identifies the pod, by the agent's address mapping. The gateway then calls as a sidecar does, with a
+//! delegated certificate for the pod's workload. Unknown sources are rejected.
 
 use crate::balance::picker;
 use crate::config::snapshot::{Choice, Door, Outbound};
@@ -24,29 +24,30 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a source that nobody knows may wait: the API server hears of a new pod's address a second or two after the pod has
-/// begun, and the pod may call at once.
+/// How long a connection from an unknown source waits to be identified. The API server learns a new pod's address a second
+/// or two after the pod starts, and the pod may call at once.
 const NEW: Duration = Duration::from_secs(5);
-/// How long a stranger has to show that it only asks whether somebody listens: an agent's reset follows its connection at once.
+/// How long to wait for an unknown source's reset, which marks an agent's port check. An agent resets right after it
+/// connects.
 const RING: Duration = Duration::from_millis(250);
-/// How often the log names one source that nobody knows.
+/// The minimum interval between warnings about one unknown source.
 const WARNED: Duration = Duration::from_secs(60);
-/// The most sources that the log names in that time: more say nothing new.
+/// The maximum number of sources warned about per interval.
 const MOST_WARNED: usize = 256;
 
-/// What all doors of a gateway share.
+/// The state that all gateway ports share.
 pub(crate) struct Porter {
-    /// What every stage shares.
+    /// The shared proxy state.
     pub(crate) context: Arc<Context>,
-    /// The bounds of connections from pods: one of them must not take the place of all.
+    /// Limits connections from pods, so that one pod cannot starve the others.
     pub(crate) gate: Arc<Gate>,
-    /// The certificates to call under.
+    /// The delegated certificates for outbound calls.
     pub(crate) behalves: Arc<Behalves>,
     warned: Mutex<Warned>,
 }
 
 impl Porter {
-    /// One that has let nobody in yet.
+    /// Creates the shared state.
     pub(crate) fn new(context: Arc<Context>, gate: Arc<Gate>, behalves: Arc<Behalves>) -> Arc<Self> {
         Arc::new(Porter { context, gate, behalves, warned: Mutex::default() })
     }
@@ -64,13 +65,14 @@ impl Porter {
         }
     }
 
-    /// Has the agent told of a call that is not led on. Nobody else can tell people why: the caller sees a connection that ends.
+    /// Reports a rejected call to the agent. This is the only way for users to learn the reason: the caller just sees a
+    /// reset.
     fn tell(&self, door: &Door, caller: String, why: String) {
         self.context.metrics.judged.turned_away(&door.service, caller, why, clock::now());
     }
 }
 
-/// When the log named which source.
+/// Rate-limits warnings by source address.
 #[derive(Debug, Default)]
 struct Warned(BTreeMap<IpAddr, Instant>);
 
@@ -85,7 +87,7 @@ impl Warned {
     }
 }
 
-/// Leads a connection that came in at a port, as long as that port still means the same.
+/// Handles a connection at a gateway port, if the port still has the same target.
 pub(crate) async fn connection(
     porter: Arc<Porter>,
     client: TcpStream,
@@ -102,7 +104,7 @@ pub(crate) async fn connection(
         },
         () = rang(&client) => return,
     };
-    // An agent only asks whether somebody listens here.
+    // An agent only checks that the port is open.
     if origin.workload.is_none() {
         return;
     }
@@ -113,7 +115,7 @@ pub(crate) async fn connection(
             return reset_on_drop(&client);
         }
     };
-    // It does not dally: nothing is expected of it.
+    // There is no handshake, so the connection is never evicted.
     pass.settle();
     let snapshot = context.current.load();
     let outbound =
@@ -123,30 +125,30 @@ pub(crate) async fn connection(
         return reset_on_drop(&client);
     };
     drop(snapshot);
-    // Apart: an agent and a stranger must not have room for it.
+    // Boxed, so that port checks and unknown sources do not pay for this future's memory.
     Box::pin(lead(&porter, client, (source, from), &origin, &door, &outbound)).await;
     drop(pass);
 }
 
-/// Waits until a connection is reset before its first byte. So an agent asks whether somebody listens, and one that has just
-/// started does so before the gateway knows its address. That is no call, and nobody is told of it.
+/// Waits until a connection is reset before its first byte. That is an agent's port check, which a new agent makes before
+/// the gateway knows its address. It is not a call, and is not reported.
 async fn rang(client: &TcpStream) {
     if !client.peek(&mut [0]).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset) {
         std::future::pending::<()>().await;
     }
 }
 
-/// Whom a source belongs to. One that nobody knows may be a new pod's, or a new agent's.
+/// Looks up the owner of a source address. An unknown one may belong to a new pod or a new agent.
 async fn whose(porter: &Porter, source: IpAddr) -> Result<Arc<Origin>, Stranger> {
     let origins = &porter.context.current.origins;
     let known = origins.whose(source);
     if known.is_ok() {
         return known;
     }
-    // Whoever waits dallies: many strangers make room for each other, and not for pods.
+    // A waiting connection counts as a pending handshake, so unknown sources evict each other, never known pods.
     let Ok(pass) = porter.gate.enter(source) else { return known };
     if !matches!(known, Err(Stranger::NoPod)) {
-        // It stays a stranger, whatever the agent says meanwhile.
+        // The source stays rejected, whatever the agent reports meanwhile.
         let _ = timeout(RING, pass.evicted()).await;
         return known;
     }
@@ -192,7 +194,7 @@ async fn lead(
     outbound::opaque(context, client, &call, connection).await;
 }
 
-/// Where a door leads. One of a single endpoint never leads to another, not even when that one does not answer.
+/// The choices for a gateway port. A port for a single endpoint never fails over to another.
 fn choices<'a>(outbound: &'a Outbound, door: &Door) -> Option<&'a [Arc<Choice>]> {
     let port = outbound.ports.get(&door.port)?;
     match &door.endpoint {

@@ -1,7 +1,7 @@
-//! The doors of a gateway: a listener for each port at which pods without a proxy call an import.
+//! Gateway ports: one listener for each port at which pods without a proxy call an import.
 //!
-//! Law: a listener belongs to one meaning of its port. When the port is given to another import the listener is closed with all
-//! that waits there, before the next one opens. Connections that were taken go on.
+//! Invariant: a listener serves one target. When its port moves to another import, the listener and its backlog are closed
+//! before the next one opens. Accepted connections continue.
 
 use crate::config::snapshot::{Current, Door, Opened};
 use crate::listen::accept;
@@ -15,19 +15,19 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// A door that could not be opened is tried again after this.
+/// The delay before a failed bind is retried.
 const RETRY: Duration = Duration::from_secs(1);
-/// The most doors that a message names.
+/// The maximum number of ports that an error text lists.
 const NAMED: usize = 4;
 
-/// Keeps a listener at each door, on the address that the gateway listens on, until the gateway drains. It is not ready before
-/// it has opened those of its first configuration.
+/// Keeps a listener on each gateway port, at the gateway's IP address, until the drain. The gateway is not ready until the
+/// ports of its first configuration are bound.
 pub(crate) fn serve(porter: Arc<Porter>, at: IpAddr) -> impl Future<Output = ()> + Send + 'static {
     porter.context.current.doors.send_modify(|opened| opened.is_awaited = true);
     follow(porter, at)
 }
 
-/// Waits until all doors of the first configuration were tried once.
+/// Waits until each gateway port of the first configuration has had one bind attempt.
 pub(crate) async fn tried(current: &Current) {
     let mut changes = current.doors.subscribe();
     let is_about_to = || {
@@ -60,7 +60,7 @@ async fn follow(porter: Arc<Porter>, at: IpAddr) {
     }
 }
 
-/// Says how the doors stand now, to whoever does not know it yet.
+/// Publishes the bind status, if it changed.
 fn tell(porter: &Porter, trouble: String) {
     porter.context.current.doors.send_if_modified(|opened| {
         let next = Opened { is_awaited: opened.is_awaited && !trouble.is_empty(), trouble };
@@ -78,14 +78,14 @@ fn tell(porter: &Porter, trouble: String) {
     });
 }
 
-/// A listener at a door.
+/// The listener on one gateway port.
 struct Listening {
     door: Arc<Door>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-/// A door that can not be opened.
+/// A gateway port that cannot be bound.
 #[derive(Debug, PartialEq, Eq)]
 struct Closed {
     address: SocketAddr,
@@ -93,7 +93,7 @@ struct Closed {
     why: String,
 }
 
-/// Closes and opens listeners. Gives the doors that could not be opened.
+/// Closes and opens listeners to match `wanted`. Returns the failed binds.
 async fn listen(
     porter: &Arc<Porter>,
     at: IpAddr,
@@ -105,7 +105,7 @@ async fn listen(
     for port in stale {
         if let Some(listening) = open.remove(&port) {
             listening.stop.cancel();
-            // The next import at this port can be listened for only when it is free.
+            // The port must be free before the next import can bind it.
             let _ = listening.task.await;
         }
     }
@@ -145,7 +145,7 @@ async fn listen(
     closed
 }
 
-/// The doors that can not be opened, as one bounded text; empty when there are none.
+/// The failed binds as one bounded text; empty if there are none.
 fn trouble(closed: &[Closed]) -> String {
     let named = closed.iter().take(NAMED).map(|Closed { address, door, why }| {
         format!("cannot listen on {address} for port {} of {}: {why}", door.port, door.service)

@@ -1,4 +1,4 @@
-//! Access policies along the whole path: who is refused, where, and what is told of it.
+//! Access policies along the whole path: which callers are denied, where, and what is reported.
 
 use super::*;
 use crate::authz::policy::{Mode, Policy, Rule};
@@ -12,7 +12,7 @@ fn guarded(target: TargetItem, mode: Mode, namespace: &str) -> TargetItem {
     TargetItem { access: vec![Arc::new(policy)], ..target }
 }
 
-/// The calls of which the policies of a proxy did not approve: caller, policy, whether they passed, and how many.
+/// A proxy's audit report: caller, policy, whether the calls passed, and their count.
 fn judged(proxy: &Proxy) -> Vec<(String, String, bool, u64)> {
     let report = proxy.context.metrics.judged.report();
     report.into_iter().map(|calls| (calls.caller, calls.policy, calls.passed, calls.calls)).collect()
@@ -78,7 +78,7 @@ async fn so_does_a_later_stream_of_a_session() {
     ends_when_refused(with_sessions, 1).await;
 }
 
-/// Refuses the caller while a connection is open, which has so many others before it.
+/// Denies the caller while a connection is open that had `before` earlier ones.
 async fn ends_when_refused(carried: fn(Item) -> Item, before: usize) {
     let (listener, app) = listener().await;
     let mut chain = Chain::to(app).await;
@@ -88,7 +88,7 @@ async fn ends_when_refused(carried: fn(Item) -> Item, before: usize) {
         assert_eq!(tokio::join!(hear(chain.entry), answer).0.as_deref(), Ok("hello"));
     }
     chain.server.connections("inbound", before).await;
-    // An export that goes would have ended it after an hour.
+    // A removed export would end the connection only after an hour.
     tokio::spawn(revocation::follow(Arc::clone(&chain.server.context), Duration::from_secs(3600)));
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();

@@ -1,4 +1,4 @@
-//! Transparent capture against the kernel's own redirect, in a network namespace of the test's own.
+//! Tests of transparent capture with real kernel redirects, in a private network namespace.
 
 use super::*;
 use crate::outbound::capture;
@@ -9,7 +9,7 @@ const CAPTURE: &str = "127.0.0.1:15001";
 const IMPORT: [u8; 4] = [10, 77, 0, 1];
 const ELSEWHERE: [u8; 4] = [10, 77, 0, 2];
 
-/// As a user would write it: everything but what carries the proxy's mark.
+/// Rules as a user would write them: redirect all traffic without the proxy's mark.
 const RULES: &str = "table ip capture {
   chain output {
     type nat hook output priority -100;
@@ -18,7 +18,7 @@ const RULES: &str = "table ip capture {
   }
 }";
 
-/// Runs the test below in a namespace of its own, as root of it.
+/// Runs the test below as root in a private namespace.
 #[test]
 fn the_kernels_redirect_is_followed() {
     let script = "ip link set lo up && ip route add local 10.77.0.0/16 dev lo && printf '%s' \"$RULES\" | nft -f - || exit 77

@@ -55,7 +55,7 @@ async fn bulk_in_both_directions_at_once_arrives_exactly() {
     assert!(chain.gateway.context.pipes.opened() > 0, "it was spliced");
 }
 
-/// Sends all, ends, and hashes what comes.
+/// Sends all bytes, half-closes, and hashes the response.
 async fn both_ways(stream: TcpStream, bytes: Vec<u8>) -> [u8; 32] {
     let (mut read, mut write) = stream.into_split();
     let sending = tokio::spawn(async move {
@@ -229,7 +229,7 @@ async fn a_dead_application_fails_over_without_a_word_lost_and_comes_back() {
     tokio::time::timeout(Duration::from_secs(10), back).await.expect("the local one is tried again");
 }
 
-/// A chain whose gateway leads to two endpoints: one is alive, and the other has this application and the proxy that comes along.
+/// A chain whose gateway has two endpoints: a healthy one, and one with this application and the returned proxy.
 async fn beside(application: SocketAddr) -> (Chain, Proxy) {
     let app = says("alive").await;
     let mut chain = Chain::to(app).await;
@@ -311,7 +311,7 @@ async fn a_gateway_terminates_for_an_endpoint_without_a_proxy() {
     assert_eq!(out["peer_identity"], "spiffe://west.test/sealane/gateway");
 }
 
-/// A way through the gateway to one endpoint with a proxy and one without.
+/// An import through the gateway with one endpoint that has a proxy and one that has none.
 fn to_both(chain: &Chain) -> Item {
     let identities = [chain.west.id("ns/shop/sa/cart"), chain.west.id("sealane/gateway")];
     let mut via = by_gateway("west", Tier::Remote, chain.gateway_address, &identities);
@@ -352,7 +352,7 @@ async fn a_gateway_answers_nobody_who_accepts_proxies_alone() {
     let turned = &chain.gateway.connections("gateway", 1).await[0];
     let why = "no ready endpoint of shop/cart has a proxy of its own, and the caller accepts no other answer";
     assert_eq!(turned["reason"], why);
-    // Where the last proxy has just gone, callers who were told of both sorts are served.
+    // After the last proxy has gone, callers configured with both kinds of endpoint are still served.
     let both = to_both(&chain);
     chain.client.tell(vec![both]);
     for _ in 0..10 {
@@ -412,7 +412,7 @@ async fn probes_prove_the_gateway_identity() {
     assert_eq!((up.cluster.as_str(), up.ok, up.error.as_str()), ("west", true, ""));
     let seen = &chain.gateway.connections("probe", 1).await[0];
     assert_eq!(seen["peer_identity"], "spiffe://east.test/ns/shop/sa/web");
-    // A sidecar is no gateway, whatever its cluster.
+    // A sidecar must not be accepted as a gateway, whatever its cluster.
     let sidecar = chain.server.sidecar().await;
     let wrong = PeerItem { probes: vec![gateway_address(sidecar)], ..chain.west.peer(false) };
     chain.client.tell(vec![Item::Peer(wrong)]);
@@ -433,7 +433,7 @@ fn the_protocol_is_as_decided() {
     assert_eq!(tls::ALPN, b"sealane-tcp/1");
 }
 
-/// A server that finishes handshakes and dies at once.
+/// Starts a server that closes each connection right after the handshake.
 async fn dies_after_the_handshake(cluster: &Cluster, path: &str) -> SocketAddr {
     let (listener, address) = listener().await;
     let proxy = Proxy::new(cluster, path);

@@ -2,13 +2,13 @@ use super::*;
 use crate::session::memory_budget::TOO_MUCH;
 use sealane_core::diagnostics::summary::{Reason, Side};
 
-/// What a proxy tells of failures: who tells it, why, where, and the cluster at the other end.
+/// The failures that a proxy reports: side, reason, address and peer cluster.
 fn failed(proxy: &Proxy) -> Vec<(Side, Reason, String, Option<ClusterName>)> {
     let (failures, _) = proxy.context.connections.experienced();
     failures.into_iter().map(|f| (f.side, f.reason, f.place, f.cluster)).collect()
 }
 
-/// What a proxy tells of traffic: connections, failures, bytes towards the application and back, and callers that waited.
+/// The traffic that a proxy reports: connections, failures, bytes to and from the application, and latency samples.
 fn moved(proxy: &Proxy) -> Vec<(Side, u64, u64, u64, u64, u64)> {
     let (_, traffic) = proxy.context.connections.experienced();
     let of = traffic.into_iter();

@@ -1,4 +1,4 @@
-//! Frozen and busy parts of the path, and the spread of connections over endpoints, with sessions on and off.
+//! Failover tests with frozen and busy hops, and load distribution over endpoints, with sessions on and off.
 
 use super::*;
 use crate::balance::address_health::AddressHealth;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MODES: [Carries; 2] = [Carries::Sessions, Carries::Single];
 
-/// A TCP relay that can behave like a stopped process: the kernel accepts connections, and nothing is answered.
+/// A TCP relay that can behave like a stopped process: the kernel accepts connections, but nothing responds.
 struct Freezer {
     address: SocketAddr,
     is_frozen: watch::Sender<bool>,
@@ -47,7 +47,7 @@ impl Freezer {
         }
     }
 
-    /// Freezes it, and waits until sessions through it send no early data.
+    /// Freezes the relay, and waits until sessions through it stop sending early data.
     async fn freeze(&self) {
         self.is_frozen.send_replace(true);
         sleep(SILENCE).await;
@@ -58,7 +58,7 @@ impl Freezer {
     }
 }
 
-/// An application that answers each byte with its own letter.
+/// Starts an application that responds to each byte with `letter`.
 async fn application(letter: u8) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -79,7 +79,7 @@ async fn call(entry: SocketAddr) -> (u8, TcpStream) {
     (answer.expect("the call is served"), stream)
 }
 
-/// Opens so many lasting connections one after the other, and returns who answered.
+/// Opens `count` long-lived connections in sequence, and returns the letters of the applications that answered.
 async fn answers(entry: SocketAddr, count: usize) -> Vec<u8> {
     let mut open = Vec::new();
     for _ in 0..count {
@@ -97,7 +97,7 @@ fn serving(targets: Vec<TargetItem>, carries: Carries) -> Item {
     if carries == Carries::Sessions { with_sessions(item) } else { item }
 }
 
-/// Starts a sidecar in west before an application.
+/// Starts a sidecar in west in front of an application.
 async fn sidecar(chain: &Chain, letter: u8, app: SocketAddr, carries: Carries) -> SocketAddr {
     let mut proxy = Proxy::new(&chain.west, "ns/shop/sa/cart");
     proxy.tell(vec![Item::Peer(chain.west.peer(true)), Item::Peer(chain.east.peer(false))]);
@@ -113,7 +113,7 @@ fn via_gateway(chain: &Chain, tier: Tier, gateway: SocketAddr, endpoints: usize)
     via
 }
 
-/// A chain to pods `a`, `b`, ... with these applications, and a freezer before each sidecar.
+/// A chain to pods `a`, `b`, ... with these applications, and a freezer in front of each sidecar.
 async fn pods(apps: &[SocketAddr], carries: Carries) -> (Chain, Vec<Freezer>) {
     let mut chain = Chain::to(nobody().await).await;
     let (mut targets, mut freezers) = (Vec::new(), Vec::new());
@@ -132,7 +132,7 @@ async fn applications(count: usize) -> Vec<SocketAddr> {
     join_all((b'a'..).take(count).map(application)).await
 }
 
-/// Checks that no call will try an endpoint however much time passes, and that it is used again after a thaw.
+/// Checks that an endpoint stays ejected for as long as it is frozen, and is used again after it is unfrozen.
 async fn is_ejected_until_thawed(health: &Health, freezer: &Freezer) {
     assert_eq!(health.standing(u64::MAX), Standing::Ejected);
     freezer.thaw();
@@ -190,7 +190,7 @@ async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
     .await;
 }
 
-/// A gateway that always leads slot `i` to sidecar `i`, as released gateways do while a sidecar accepts connections.
+/// A gateway that always routes slot `i` to sidecar `i`, as released gateways do while a sidecar accepts connections.
 async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -223,7 +223,7 @@ async fn a_caller_changes_the_slot_if_its_gateway_does_not_pass_by_a_frozen_side
     .await;
 }
 
-/// Dials the chain's gateway by a DNS name. Its name server gives these answers, and is silent after the last.
+/// Dials the test gateway by a DNS name. The mock DNS server returns the given answers, then stops responding.
 struct NamedGateway {
     dialer: Dialer,
     address: GatewayAddress,
@@ -252,7 +252,7 @@ impl NamedGateway {
         }
     }
 
-    /// The address that answered.
+    /// Dials the gateway and returns the address that responded.
     async fn dial(&self) -> Option<SocketAddr> {
         let dialled = self.dialer.dial(&self.address, &self.health, Instant::now() + TEST_TIMEOUT).await;
         dialled.ok().map(|(_, address, _)| address)
@@ -269,7 +269,7 @@ async fn every_address_of_a_name_is_tried_and_a_frozen_one_last() {
     let (working, port) = (chain.gateway_address, chain.gateway_address.port());
     let frozen = Freezer::on(TcpListener::bind(loopback(2, port)).await.unwrap(), working);
     frozen.is_frozen.send_replace(true);
-    // The frozen one, five that refuse, and the one that works.
+    // One frozen address, five that refuse connections, and one that works.
     let addresses: Vec<_> = (2..8).map(|last| loopback(last, port)).chain([working]).collect();
     let gateway = NamedGateway::new(&chain, port, vec![addresses.clone()]);
     assert_eq!(gateway.dial().await, Some(working));
@@ -285,7 +285,7 @@ async fn a_dial_follows_a_changed_name_and_does_not_need_dns_afterwards() {
     let gateway = NamedGateway::new(&chain, port, vec![vec![loopback(2, port)], vec![working]]);
     gateway.dialer.dns.resolve("gateway.test", port).await.unwrap();
     for _ in 0..2 {
-        // Until the next refresh is due.
+        // Wait until the next DNS refresh is due.
         sleep(Duration::from_secs(1)).await;
         assert_eq!(gateway.dial().await, Some(working));
     }

@@ -1,4 +1,4 @@
-//! Pods of `east` without a proxy call by the doors of their own gateway.
+//! Pods of `east` without a proxy call through the ports of their own gateway.
 
 use super::*;
 use crate::config::snapshot::Door;
@@ -15,7 +15,7 @@ fn workload(account: &str) -> Option<Workload> {
     Some(Workload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
 }
 
-/// An import with a door.
+/// An import with a gateway port.
 fn with_door(item: Item, listen: u16, endpoint: Option<&str>) -> Item {
     let Item::Outbound(mut item) = item else { panic!("an import") };
     let endpoint = endpoint.map(|endpoint| EndpointId::parse(endpoint).unwrap());
@@ -24,7 +24,7 @@ fn with_door(item: Item, listen: u16, endpoint: Option<&str>) -> Item {
     Item::Outbound(item)
 }
 
-/// By the gateway of west, behind which one endpoint has a name.
+/// An import through west's gateway, with one named endpoint.
 fn cart(chain: &Chain) -> Item {
     let identities = [chain.west.id("ns/shop/sa/cart")];
     let mut candidate = by_gateway("west", Tier::Remote, chain.gateway_address, &identities);
@@ -34,7 +34,7 @@ fn cart(chain: &Chain) -> Item {
     outbound(vec![candidate])
 }
 
-/// A gateway of east that knows the import and has these doors, by whose clients `web` calls.
+/// A gateway of east with these imports. Its clients belong to the workload `web`.
 async fn gateway(chain: &Chain, imports: Vec<Item>) -> Proxy {
     let mut gateway = Proxy::new(&chain.east, "sealane/gateway");
     gateway.tell(vec![Item::Peer(chain.east.peer(true)), Item::Peer(chain.west.peer(false))]);
@@ -51,7 +51,7 @@ async fn gateway(chain: &Chain, imports: Vec<Item>) -> Proxy {
     gateway
 }
 
-/// Says whose the address is that all clients of these tests have.
+/// Assigns the source address of all test clients to a workload.
 fn belongs(gateway: &Proxy, to: Option<Workload>) {
     let told = Told { watched: true, upserts: vec![(LOCALHOST, to)], deletes: Vec::new() };
     gateway.context.current.origins.apply(told, false);
@@ -116,7 +116,7 @@ async fn who_is_not_known_calls_nobody_and_an_agent_only_asks() {
     assert_eq!(hear(at).await.as_deref(), Ok(""));
     let nobodys = Told { watched: true, upserts: Vec::new(), deletes: vec![LOCALHOST] };
     gateway.context.current.origins.apply(nobodys, false);
-    // An agent that has just started, of whose address nobody has told the gateway yet.
+    // A new agent, whose address the gateway does not know yet.
     crate::io::linger::reset_on_drop(&tokio::net::TcpStream::connect(at).await.unwrap());
     assert_eq!(hear(at).await, Err(std::io::ErrorKind::ConnectionReset));
     let metrics = gateway.context.metrics.text();
@@ -210,7 +210,7 @@ async fn a_load_balancer_says_for_whom_it_calls_and_its_health_checks_are_no_bro
         let mut stream = TcpStream::connect(at).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
-        // What is turned away is reset, perhaps already.
+        // A rejected connection may already be reset.
         let _ = stream.shutdown().await;
         let _ = stream.read_to_end(&mut answer).await;
         answer

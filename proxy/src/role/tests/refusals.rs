@@ -1,12 +1,12 @@
 use super::*;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Opens a TLS connection of a stranger, without our certificates, and returns the alert that it got.
+/// Sends raw bytes as an unauthenticated peer, and returns the alert that came back.
 async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut got = Vec::new();
-    // A reset after the alert is fine: what came before it counts.
+    // A reset after the alert is fine.
     let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut got)).await.unwrap();
     got
 }
@@ -39,7 +39,7 @@ async fn a_gateway_leads_only_to_what_its_cluster_exports_in_however_many_pieces
     let chain = Chain::to(says("x").await).await;
     let answer = async |name: &str| {
         let hello = crate::tls::client_hello::tests::real(name);
-        // One message in several records, and these in several segments.
+        // Split one TLS message into several records, and the records into several TCP segments.
         let record = |part: &[u8]| [&[22, 3, 1, 0, u8::try_from(part.len()).unwrap()][..], part].concat();
         let records: Vec<u8> = hello[5..].chunks(50).flat_map(record).collect();
         let mut stream = TcpStream::connect(chain.gateway_address).await.unwrap();
@@ -182,7 +182,7 @@ async fn an_identity_outside_the_set_is_refused_by_the_caller() {
 
 #[tokio::test]
 async fn an_identity_of_another_cluster_is_refused_whatever_it_says() {
-    // The same trust domain by name, signed by another authority.
+    // The same trust domain name, signed by another CA.
     let mut chain = Chain::to(says("impostor").await).await;
     let impostor = Cluster::new("west");
     chain.client.tell(vec![Item::Peer(impostor.peer(false))]);
@@ -262,7 +262,7 @@ async fn whole_client_hellos_of_a_stranger_do_not_fill_the_gateway() {
 async fn half_a_record_and_then_nothing_keeps_no_place_at_a_gateway() {
     let chain = Chain::to(says("secret").await).await;
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
-    // Half of what may be an answer to the server, and a whole one that is wrong.
+    // Half of a plausible response to the server, and a complete but invalid one.
     let half = [&[23u8, 3, 3, 0x10, 0][..], &[7; 200]].concat();
     let wrong = [&[23u8, 3, 3, 0, 200][..], &[7; 200]].concat();
     let mut silent = Vec::new();

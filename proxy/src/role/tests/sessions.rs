@@ -1,5 +1,4 @@
-//! Client connections as streams of a session. What holds for connections by themselves holds here, too; the other tests are
-//! about those.
+//! Client connections as streams of a session. They must behave like dedicated connections, which the other tests cover.
 
 use super::*;
 use crate::config::snapshot::tls_name;
@@ -27,31 +26,31 @@ mod transparency;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What the called proxy serves: an application whose callers may keep sessions.
+/// An inbound service with sessions enabled.
 fn kept(app: SocketAddr, importers: &[&str]) -> Item {
     with_sessions(inbound(vec![target(ENDPOINT, None, app)], importers))
 }
 
-/// A chain whose proxies keep sessions.
+/// A test proxy chain with sessions enabled.
 async fn chain(app: SocketAddr) -> Chain {
     let mut chain = Chain::to(app).await;
     chain.server.tell(vec![kept(app, &["east", "west"])]);
     chain
 }
 
-/// The sessions of a proxy as the calling side, and their streams.
+/// The numbers of a proxy's outbound sessions and of their streams.
 fn calling(proxy: &Proxy) -> (i64, i64) {
     proxy.context.metrics.sessions.open(Direction::Outbound)
 }
 
-/// The sessions that the caller keeps for new streams.
+/// The sessions in the caller's pool.
 fn on_shelf(chain: &Chain) -> Vec<serde_json::Value> {
     let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
     let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
     dial.shelf.shown().iter().map(|shown| serde_json::to_value(shown).unwrap()).collect()
 }
 
-/// Waits until something holds.
+/// Waits until a condition holds.
 async fn eventually(what: &str, holds: impl Fn() -> bool) {
     let waiting = async {
         while !holds() {
@@ -102,7 +101,7 @@ async fn a_server_may_speak_first_in_both_protocols() {
     }
 }
 
-/// Sends all, ends, and gives what comes.
+/// Sends all bytes, half-closes, and returns the response.
 async fn exchange(stream: TcpStream, bytes: Vec<u8>) -> Vec<u8> {
     let (mut read, mut write) = stream.into_split();
     let sending = tokio::spawn(async move {
@@ -180,7 +179,7 @@ async fn the_last_answer_of_an_application_arrives_although_a_reset_follows_it()
         client.write_all(b"too large").await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.read_exact(&mut [0u8; 1]).await.unwrap();
-        // The proxy finds both at once: it runs on this thread.
+        // The proxy sees the data and the reset together, since it runs on this thread.
         server.try_write(b"413").unwrap();
         drop(server);
         let mut heard = Vec::new();
@@ -190,7 +189,7 @@ async fn the_last_answer_of_an_application_arrives_although_a_reset_follows_it()
     assert_eq!(calling(&chain.client).0, 1);
 }
 
-/// An application that answers what ends, and who begins with `!` with more than anybody reads.
+/// An application that answers after EOF. If the request starts with `!`, it sends without end.
 async fn talks_without_end() -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -270,7 +269,7 @@ async fn while_much_is_unread_each_new_connection_is_by_itself() {
     there_and_back(chain.entry).await;
     chain.client.context.held.believe_much();
     there_and_back(chain.entry).await;
-    // That of the session is still open.
+    // The session's connection is still open.
     assert_eq!(chain.gateway.connections("gateway", 1).await.len(), 1);
     assert_eq!(calling(&chain.client).0, 1);
 }
@@ -329,7 +328,7 @@ async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_strea
     for sessions in [1, 1, 2, 2, 3] {
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'!');
-        // A stream that found no room would have waited in vain, and its session would have been given up.
+        // A stream without capacity would have timed out, and its session would have left the pool.
         assert_eq!(on_shelf(&chain).len(), sessions);
         open.push(client);
     }
@@ -405,7 +404,7 @@ async fn an_application_that_stops_costs_no_call_beside_another() {
     assert_eq!(chain.client.context.metrics.ejections.get(), 0, "the gateway is not to blame");
 }
 
-/// A way to several endpoints behind a gateway.
+/// An import with several endpoints behind a gateway.
 fn to_several(chain: &Chain, gateway: SocketAddr, endpoints: u32) -> Item {
     let mut via = by_gateway("west", Tier::Remote, gateway, &[chain.west.id("ns/shop/sa/cart")]);
     if let Path::Gateway { weights, .. } = &mut via.path {
@@ -447,7 +446,7 @@ async fn a_connection_that_one_session_sends_away_does_not_ask_the_others() {
         there_and_back(chain.entry).await;
     }
     assert_eq!(calling(&chain.client).0, 3);
-    // Now each of them would send it away.
+    // Now each session would refuse the stream.
     chain.server.tell(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
     there_and_back(chain.entry).await;
     eventually("one has ended", || calling(&chain.client).0 == 2).await;
@@ -464,7 +463,7 @@ async fn sessions_through_gateways_that_cut_connections_at_once_are_not_kept() {
     let all_end = eventually("all end", || calling(&chain.client).0 == 0);
     timeout(IDLE, all_end).await.expect("none waits for others");
     chain.server.drains(Some(300));
-    // The first one hears it, and the others share the next.
+    // The first connection learns the drain time, and the others share the next session.
     for _ in 0..4 {
         there_and_back(chain.entry).await;
     }
@@ -473,7 +472,7 @@ async fn sessions_through_gateways_that_cut_connections_at_once_are_not_kept() {
     assert!(metrics.contains("sessions_total{direction=\"outbound\"} 5\n"), "{metrics}");
 }
 
-/// A gateway that knows neither slots nor sessions, before another one.
+/// A gateway that supports neither slots nor sessions, in front of another one.
 async fn former_gateway(to: SocketAddr) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -508,7 +507,7 @@ async fn a_gateway_without_slots_is_asked_again_by_the_plain_name_and_nothing_fa
     assert!(through.iter().all(|one| one["sni"] == "p80.cart.shop.svc.clusterset.local"), "{through:#?}");
 }
 
-/// A way to another address that loses all that is said on connections from before the word.
+/// A relay that, once triggered, drops all data on the connections opened before.
 async fn forgetful(to: SocketAddr, word: CancellationToken) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -540,7 +539,7 @@ async fn a_call_to_whom_nobody_has_heard_for_a_while_can_still_go_elsewhere() {
     timeout(PATIENCE, there_and_back(chain.entry)).await.expect("an answer by another session");
 }
 
-/// Speaks to a proxy of west as one of east does.
+/// Connects to a proxy of west as a proxy of east, offering these ALPN protocols.
 async fn speaks(chain: &Chain, at: SocketAddr, protocols: &[&[u8]]) -> Result<ClientStream, DialError> {
     let accepted = BTreeSet::from([chain.west.id("ns/shop/sa/cart")]);
     let (own, roots) = (&chain.client.context.identity, chain.west.ca.bundle());
@@ -570,7 +569,7 @@ async fn a_gateway_passes_on_protocols_that_are_yet_to_come() {
     assert_eq!(chain.gateway.connections("gateway", 1).await[0]["path"], "spliced");
 }
 
-/// A session of somebody who does what he likes.
+/// A raw HTTP/2 session that can send arbitrary requests.
 async fn session(chain: &Chain) -> SendRequest<Bytes> {
     let sidecar = chain.server.sidecar().await;
     let stream = speaks(chain, sidecar, &[tls::ALPN_SESSION]).await.unwrap();
@@ -604,7 +603,7 @@ async fn an_unknown_request_is_refused_and_the_session_goes_on() {
 #[tokio::test]
 async fn what_comes_for_an_application_that_is_still_dialled_is_counted_and_can_be_ended() {
     const SENT: usize = 60_000;
-    // The kernel keeps one connection for it, and no second one.
+    // The listen queue holds exactly one connection.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind((LOCALHOST, 0).into()).unwrap();
     let hanging = socket.listen(0).unwrap();
@@ -613,7 +612,7 @@ async fn what_comes_for_an_application_that_is_still_dialled_is_counted_and_can_
     let (taken, _first) = session.send_request(request(TUNNEL), false).unwrap();
     assert_eq!(taken.await.unwrap().status(), StatusCode::OK);
     let (refused, mut second) = session.send_request(request(TUNNEL), false).unwrap();
-    // In more frames than may wait in the HTTP/2 library.
+    // More frames than h2 may queue.
     for _ in 0..SENT / 2 {
         second.send_data(Bytes::from_static(b"ab"), false).unwrap();
     }
@@ -635,7 +634,7 @@ async fn a_session_beyond_those_that_a_caller_may_keep_carries_one_stream() {
     let all: Vec<_> = std::iter::from_fn(|| held.enter(&caller)).collect();
     assert!(!all.is_empty());
     let session = session(&chain).await;
-    // Both are on their way before the caller hears anything.
+    // Both requests are sent before any response arrives.
     let (first, _first) = session.clone().send_request(request(TUNNEL), false).unwrap();
     let (second, _second) = session.clone().send_request(request(TUNNEL), false).unwrap();
     assert_eq!(first.await.unwrap().status(), StatusCode::OK);
@@ -660,7 +659,7 @@ async fn a_session_that_must_end_does_so_although_its_caller_reads_nothing() {
         ended = &mut connection => panic!("{ended:?}"),
         more = body.data() => assert!(!more.unwrap().unwrap().is_empty()),
     }
-    // From here on it reads nothing, and soon there is no room for more.
+    // From here on the caller reads nothing, and the buffers soon fill up.
     let server = &chain.server.context;
     let (sent, _) = server.metrics.flows(Direction::Inbound, Some(&service()));
     let mut before = 0;
@@ -679,7 +678,7 @@ async fn streams_that_are_taken_back_without_end_cost_their_session_and_nobody_e
     let session = session(&chain).await;
     let flood = async {
         loop {
-            // A clone is not kept from opening more than there may be.
+            // A clone is not held to the stream limit.
             match session.clone().send_request(request(TUNNEL), false) {
                 Ok((_, mut stream)) => stream.send_reset(h2::Reason::CANCEL),
                 Err(error) => return error,

@@ -1,9 +1,9 @@
-//! What holds for all bytes that a peer may send in a session. Property tests and the fuzz target `session_frames` ask it.
+//! Invariants of the frame scanner, for property tests and the fuzz target `session_frames`.
 
 use super::Frames;
 
-/// Panics where a turn ends elsewhere than before a frame, or has another number of frames than was allowed. The first two bytes
-/// say how many bytes come at a time, and how many frames a turn has.
+/// Panics if a turn does not end at a frame boundary, or has the wrong number of frames. The first two input bytes set the
+/// chunk size and the frames per turn.
 pub(crate) fn check(bytes: &[u8]) {
     let [piece, turn, bytes @ ..] = bytes else { return };
     let (piece, turn) = (usize::from(*piece) + 1, usize::from(*turn % 8) + 1);
@@ -21,7 +21,7 @@ pub(crate) fn check(bytes: &[u8]) {
     assert_eq!(stops, expected);
 }
 
-/// Where frames begin, for a reader that has all bytes at once.
+/// Reference implementation: the frame offsets, given all bytes at once.
 fn beginnings(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let next = |at: &usize| {
         let [high, middle, low] = *bytes.get(*at..)?.first_chunk()?;

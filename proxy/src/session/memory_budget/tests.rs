@@ -36,7 +36,7 @@ fn a_peer_that_holds_much_has_time_to_read_it_while_there_is_room_for_all() {
 
 #[tokio::test]
 async fn a_stream_that_was_read_to_its_end_goes_on_after_its_window_became_small() {
-    // Less than the library tells the sender of at once, and more than a small window.
+    // Below h2's threshold for a window update, and more than a small window.
     const READ: usize = 150_000;
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut requests, connection) = h2::client::handshake(far).await.unwrap();

@@ -1,4 +1,4 @@
-//! The streams that callers may continue by a connection of its own, on the called side.
+//! The called side's registry of streams that callers may migrate to a dedicated connection.
 
 use super::ticket::Ticket;
 use super::{Awaited, Own};
@@ -10,10 +10,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
-/// The most streams that are expected at a time. Those beyond them stay in their sessions.
+/// The maximum number of registered streams. Further ones stay in their sessions.
 const MOST: usize = 32 * 1024;
 
-/// Where the connection of a stream's own is awaited.
+/// Hands a dedicated connection to its stream.
 pub(crate) type Gives = oneshot::Sender<Own<ServerStream>>;
 
 struct Stream {
@@ -21,18 +21,18 @@ struct Stream {
     gives: Gives,
 }
 
-/// The open streams by their tokens. How long a look-up takes says nothing useful: a token has 128 random bits and is valid once.
+/// The open streams by migration token. Lookup timing leaks nothing useful: a token has 128 random bits and is valid once.
 #[derive(Default)]
 pub(crate) struct Expected(Mutex<BTreeMap<u128, Stream>>);
 
 impl fmt::Debug for Expected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // No tokens.
+        // Never print the tokens.
         f.debug_struct("Expected").field("streams", &self.streams().len()).finish()
     }
 }
 
-/// A stream's token, until this is dropped.
+/// Unregisters a stream's token when dropped.
 pub(super) struct Token {
     expected: Arc<Expected>,
     token: u128,
@@ -47,11 +47,11 @@ impl Drop for Token {
 
 impl Expected {
     fn streams(&self) -> MutexGuard<'_, BTreeMap<u128, Stream>> {
-        // Nothing is half-changed under this lock.
+        // Ignore poisoning: no update under this lock can be left half done.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Expects that a caller continues its stream to an endpoint; `None` when there are too many.
+    /// Registers a caller's stream to an endpoint for migration; `None` at the limit.
     pub(crate) fn add(
         self: &Arc<Self>,
         caller: &Arc<str>,
@@ -68,7 +68,7 @@ impl Expected {
         Some((Ticket { endpoint: endpoint.clone(), token }, Awaited { own, _token: Some(guard) }))
     }
 
-    /// Finds the stream that a caller continues. It can do so once.
+    /// Takes the stream for a token, if it belongs to this caller. A token works once.
     pub(crate) fn take(&self, token: u128, caller: &SpiffeId) -> Option<Gives> {
         let mut streams = self.streams();
         if *streams.get(&token)?.caller != *caller.to_string() {

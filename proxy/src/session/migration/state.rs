@@ -1,23 +1,23 @@
-//! By which way each direction of a connection goes on that began as a stream and moves to a connection of its own. Pure.
+//! The state of one direction of a connection that migrates from a stream to a dedicated connection. Pure.
 //!
-//! Law: who speaks leaves the stream once, behind all that it said there, and says so. Who hears reads the stream to its end first.
-//! So nothing is lost, nothing comes twice, and no offset is needed. A direction that had ended stays ended.
+//! Invariant: the sender leaves the stream once, after all its data there, and marks that with a trailer. The receiver reads
+//! the stream to its end first. So nothing is lost or duplicated, and no offset is needed. A closed direction stays closed.
 
-/// Where a direction goes on.
+/// The path that one direction uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Way {
-    /// By the stream.
+    /// The session stream.
     #[default]
     Stream,
-    /// By the connection of its own.
+    /// The dedicated connection.
     Own,
-    /// Nowhere: it has ended.
+    /// The direction has ended.
     Over,
 }
 
 impl Way {
-    /// The other end knows the connection of its own: what is said from now on goes there. Says whether the stream has to end with
-    /// the word for it.
+    /// Switches writes to the confirmed dedicated connection. Returns whether the stream must be ended with the migration
+    /// trailer.
     pub(super) fn moves(&mut self) -> bool {
         let moves = *self == Way::Stream;
         if moves {
@@ -26,7 +26,7 @@ impl Way {
         moves
     }
 
-    /// All was said or heard that goes by this way, with or without the word that it goes on.
+    /// Handles EOF on the current path. `is_continued` is set if the migration trailer came with it.
     pub(super) fn ends(&mut self, is_continued: bool) {
         *self = if *self == Way::Stream && is_continued { Way::Own } else { Way::Over };
     }
@@ -38,14 +38,14 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::VecDeque;
 
-    /// What one end puts on a way.
+    /// A unit of data on a path.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum Piece {
         Byte(u8),
         End { is_continued: bool },
     }
 
-    /// One end of a connection, with what it has put on its two ways.
+    /// One end of a connection, with the data that it has sent on its two paths.
     #[derive(Debug, Default)]
     struct End {
         says: Way,
@@ -115,7 +115,7 @@ mod tests {
                 };
                 match step {
                     0 if number % 4 == 0 => one.end(),
-                    // The caller says the word, and the called side hears it some time later.
+                    // The caller confirms, and the called side receives that later.
                     1 if is_caller || other.has_own => one.get_own(),
                     2..=4 => { one.hear(other); }
                     _ => one.say(number as u8),

@@ -1,20 +1,20 @@
-//! What a running stream is known by to its called proxy, so that it can go on by a connection of its own.
+//! The migration ticket, which identifies a stream to its called proxy when it moves to a dedicated connection.
 
 use http::{HeaderMap, HeaderValue};
 use sealane_core::name::EndpointId;
 use std::fmt;
 
-/// The header of an answer that took a stream.
+/// The header with the ticket, in the response that accepts a stream.
 const CONTINUE: &str = "sealane-continue";
-/// The digits of a token.
+/// The length of a token in hex digits.
 const DIGITS: usize = 32;
 
-/// The endpoint that a stream leads to, and a number that only its caller knows.
+/// A stream's endpoint, and a secret token that only its caller knows.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    /// Who is to be asked for.
+    /// The endpoint to name in the SNI.
     pub(crate) endpoint: EndpointId,
-    /// The number.
+    /// The random, single-use token.
     pub(crate) token: u128,
 }
 
@@ -25,18 +25,18 @@ impl fmt::Debug for Ticket {
 }
 
 impl Ticket {
-    /// Writes it into an answer.
+    /// Adds the ticket to response headers.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         let text = format!("{}.{:032x}", self.endpoint, self.token);
         // An endpoint's id has only letters and digits.
         if let Ok(mut value) = HeaderValue::try_from(text) {
-            // Each is used once: it must not take the room of others in the table of headers.
+            // Each value is used once, so keep it out of the HPACK table.
             value.set_sensitive(true);
             headers.insert(CONTINUE, value);
         }
     }
 
-    /// What an answer says; `None` where the stream can only stay.
+    /// Parses the ticket from response headers; `None` if the stream cannot migrate.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let (endpoint, token) = headers.get(CONTINUE)?.to_str().ok()?.split_once('.')?;
         let is_token = token.len() == DIGITS && token.bytes().all(|digit| digit.is_ascii_hexdigit());

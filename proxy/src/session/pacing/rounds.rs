@@ -1,51 +1,53 @@
-//! How much one stream may send in a round, judged by how long the last rounds took. Pure.
+//! Delay-based congestion control for pacing: how much one stream may send per round, given the last round-trip times. Pure.
 
 use crate::session::WINDOW;
 use std::time::Duration;
 
-/// From this round trip on, a link is slow. On a quicker one, streams that wait for each other lose too little to pay for rounds.
+/// A link with at least this round-trip time is slow. On a faster one, head-of-line delay is too small to justify pacing.
 const SLOW: Duration = Duration::from_millis(10);
-/// Waits are judged against a round trip, but at least against this: busy machines delay some answers by half of it.
+/// Queueing delay is compared with the round-trip time, but at least with this: busy machines delay some replies by half of
+/// it.
 const JITTER: Duration = Duration::from_millis(20);
-/// The first and smallest share, in bytes: about what TCP sends at once after a pause.
+/// The initial and minimum share: about TCP's initial congestion window.
 pub(super) const FIRST: usize = 16 * 1024;
-/// The largest share.
+/// The maximum share.
 const MOST: usize = WINDOW as usize;
-/// After a pause of so many round trips, TCP begins slowly again, and so do we.
+/// After this many idle round trips, slow start begins again, as in TCP.
 const PAUSE: u32 = 4;
 
-/// What a session has learnt about its link.
+/// A session's estimate of its link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rounds {
-    /// How long a ping takes that waits behind nothing of ours.
+    /// The round-trip time of a ping that is not queued behind our data.
     pub(super) trip: Duration,
     share: usize,
-    /// Up to here the share doubles. Beyond it, it grows slowly, as TCP does after it lost a packet.
+    /// The share doubles up to this threshold. Above it, it grows slowly, as in TCP congestion avoidance.
     safe: usize,
 }
 
 impl Rounds {
-    /// After the first ping, which took so long.
+    /// Creates an estimate from the first ping's round-trip time.
     pub(super) fn new(trip: Duration) -> Self {
         Rounds { trip, share: FIRST, safe: MOST }
     }
 
-    /// Whether streams send in rounds.
+    /// Whether streams are paced.
     pub(super) fn is_slow(self) -> bool {
         self.trip >= SLOW
     }
 
-    /// What holds after nothing was sent for so long.
+    /// The estimate after an idle period.
     pub(super) fn rested(self, pause: Duration) -> Self {
         if pause > PAUSE * self.trip { Rounds { share: FIRST, ..self } } else { self }
     }
 
-    /// What a stream may send before it waits for the next round, in bytes.
+    /// The bytes that a stream may send before it waits for the next pacing round.
     pub(super) fn share(self) -> usize {
         self.share
     }
 
-    /// After a round whose ping took so long. What it took beyond a round trip, it waited behind the streams' bytes.
+    /// The estimate after a round whose ping took this long. Any time above the round trip is queueing delay behind the
+    /// streams' data.
     pub(super) fn after(self, took: Duration) -> Self {
         let Rounds { trip, share, safe } = self;
         let (waited, unit) = (took.saturating_sub(trip), trip.max(JITTER));
@@ -54,7 +56,7 @@ impl Rounds {
             return Rounds { trip: trip.min(took), share, safe: safe.max(share) };
         }
         if share == FIRST {
-            // Even the smallest share waits: others fill the link, or the way has become longer.
+            // Even the minimum share is delayed: other traffic fills the link, or the route has become longer.
             return Rounds { trip: trip + waited / 8, ..self };
         }
         if waited < unit * 3 / 4 {

@@ -1,4 +1,4 @@
-//! Tunnels of a real HTTP/2 session over a link that delays, in simulated time.
+//! Tunnels of a real HTTP/2 session over a link with latency, in simulated time.
 
 use super::rounds::{FIRST, Rounds};
 use super::{PATIENCE, Pace, Spent};
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const TRIP: Duration = Duration::from_millis(50);
 
-/// One direction of a link that carries a kilobyte in a millisecond. Like a gateway, it takes whatever it is given.
+/// One direction of a link that carries a kilobyte per millisecond. Like a gateway, it buffers without limit.
 fn carry(
     mut from: impl AsyncRead + Unpin + Send + 'static,
     mut to: impl AsyncWrite + Unpin + Send + 'static,
@@ -54,7 +54,7 @@ fn link(trip: Duration) -> (DuplexStream, DuplexStream) {
 /// The called side of a stream, and the two halves of its caller.
 type Stream = (Tunnel, RecvStream, SendStream<Bytes>);
 
-/// A new session: so many streams, and the task of its called side.
+/// Opens a session with `count` streams. Returns them, and the task of the called side.
 async fn opened(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()>) {
     let (near, far) = link(trip);
     let (mut requests, connection) = session::client().handshake::<_, Bytes>(near).await.unwrap();
@@ -169,7 +169,7 @@ async fn a_round_that_gets_no_answer_ends_the_session() {
     let caller = async {
         let mut connection = pin!(connection);
         timeout(4 * TRIP, &mut connection).await.unwrap_err();
-        // From here on it reads nothing.
+        // From here on the peer reads nothing.
         pace.wanted.notify_one();
         sleep(2 * PATIENCE).await;
     };

@@ -1,4 +1,4 @@
-//! Why a connection fails, by the types of errors and never by their words.
+//! Classifies connection failures by error type, never by error text.
 
 use crate::balance::retry::is_ours;
 use crate::tls::client::DialError;
@@ -11,45 +11,45 @@ use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 
-/// Why a connection fails at one place.
+/// Why a connection failed at one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// The reason.
+    /// The classified reason for the failure.
     pub(crate) reason: Reason,
-    /// The cluster that was tried, where it is not the connection's own.
+    /// The cluster that was tried, if it differs from the connection's.
     pub(crate) cluster: Option<ClusterName>,
     /// The address that was tried; empty where there was none.
     pub(crate) place: String,
-    /// The reason as a sentence.
+    /// The reason as text.
     pub(crate) said: String,
 }
 
-/// Who listens where a proxy of the called cluster connects to.
+/// What a proxy of the called cluster connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// The application.
+    /// The connection target is the application.
     Application,
-    /// The proxy beside it.
+    /// The application's sidecar.
     Proxy,
 }
 
 impl Failure {
-    /// At no place.
+    /// Creates a failure without an address.
     pub(crate) fn new(reason: Reason, said: impl Into<String>) -> Self {
         Failure { reason, cluster: None, place: String::new(), said: said.into() }
     }
 
-    /// The same, at a place.
+    /// Sets the address.
     pub(crate) fn at(self, place: impl Display) -> Self {
         Failure { place: place.to_string(), ..self }
     }
 
-    /// The same, in a cluster.
+    /// Sets the cluster.
     pub(crate) fn of(self, cluster: &ClusterName) -> Self {
         Failure { cluster: Some(cluster.clone()), ..self }
     }
 
-    /// Nobody could be connected to at the end of a connection.
+    /// Classifies a failed connect on the last hop.
     pub(crate) fn connecting(end: End, to: SocketAddr, error: &io::Error) -> Self {
         let why = why(error);
         let (reason, said) = match (end, error.kind()) {
@@ -71,13 +71,13 @@ impl Failure {
         Failure::new(reason, said).at(to)
     }
 
-    /// An application took a connection, and leaves it without an answer.
+    /// The application accepted a connection, but does not respond.
     pub(crate) fn unanswered(by: SocketAddr) -> Self {
         let said = format!("the application took the connection at {by}, and does not answer");
         Failure::new(Reason::ApplicationHangs, said).at(by)
     }
 
-    /// A caller did not get through to another cluster, or to another pod of its own.
+    /// Classifies a caller's failure to reach another cluster, or a pod of its own cluster.
     pub(crate) fn dialling(error: &DialError) -> Self {
         let reason = match error {
             _ if error.is_ours() => Reason::OwnLimit,
@@ -95,8 +95,8 @@ impl Failure {
         }
     }
 
-    /// The handshake of a caller failed. `None` where that says nothing: who goes away before it has shown who it is may be
-    /// anybody, and may only have looked whether somebody listens.
+    /// Classifies a failed inbound handshake. Returns `None` if the client left before it presented a certificate: that may
+    /// be just a port check.
     pub(crate) fn arriving(error: &io::Error) -> Option<Self> {
         let reason = match tls(error) {
             None if is_ours(error) => Reason::OwnLimit,
@@ -109,12 +109,12 @@ impl Failure {
     }
 }
 
-/// The word of the TLS library, where it was no error of the socket.
+/// The rustls error inside an I/O error, if any.
 fn tls(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether a certificate is good, and its owner may not come in.
+/// Whether the certificate is valid, but its identity is not authorized.
 fn is_stranger(refusal: &CertificateError) -> bool {
     let CertificateError::Other(refusal) = refusal else { return false };
     matches!(refusal.0.downcast_ref(), Some(VerifyError::WrongIdentity(_)))

@@ -1,29 +1,28 @@
-//! Whether an application hangs. The kernel takes connections for it, so this shows only by what it does not do: it neither answers
-//! its callers, nor closes when they have given up.
+//! Detects hung applications. The kernel still accepts their connections, so the only signs are that they neither respond
+//! nor close after their callers have given up.
 //!
-//! Law: callers that still wait prove nothing. Who waits for news or for a message may wait for hours, and all is well.
+//! Invariant: callers that are still waiting prove nothing. A long poll or a queue consumer may wait for hours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// How long an application may leave all its callers without an answer, and may keep the connections of those that have ended
-/// their side, in milliseconds.
+/// How long an application may respond to no caller, and may keep half-closed connections open, before it counts as hung.
 pub(crate) const PATIENCE: u64 = 10_000;
 
-/// So many callers must have given up: one alone may have said all that it has to say, and want an answer that takes long.
+/// How many callers must have given up. A single one may have half-closed and be waiting for a slow response.
 const WAITING: usize = 3;
 
-/// The most applications that are remembered. Those that answered last stay.
+/// The number of applications tracked. The least recently active one is evicted.
 const KNOWN: usize = 1024;
 
-/// When each application gave its last sign of life, in milliseconds.
+/// The time of each application's last activity, in milliseconds.
 ///
-/// Law: an application that has never answered does not hang. Its protocol may have no answers.
+/// Invariant: an application that has never responded does not count as hung. Its protocol may have no responses.
 #[derive(Debug, Default)]
 pub(crate) struct Answers(BTreeMap<SocketAddr, u64>);
 
 impl Answers {
-    /// Bytes came from an application.
+    /// Records that an application sent bytes.
     pub(crate) fn heard(&mut self, application: SocketAddr, now: u64) {
         self.0.insert(application, now);
         if self.0.len() > KNOWN {
@@ -34,14 +33,14 @@ impl Answers {
         }
     }
 
-    /// An application closed a connection whose caller had ended its side, or closed it first.
+    /// Records that an application closed a connection, before or after its caller's EOF.
     pub(crate) fn closed(&mut self, application: SocketAddr, now: u64) {
         if let Some(last) = self.0.get_mut(&application) {
             *last = now;
         }
     }
 
-    /// The applications that hang, of those that callers have given up: each is named once for each connection.
+    /// Returns the hung applications. `waiting` names an application once for each abandoned connection.
     pub(crate) fn hanging(
         &self,
         waiting: impl Iterator<Item = SocketAddr>,

@@ -1,4 +1,4 @@
-//! What the agent is told, and when there is nothing to tell.
+//! Builds the periodic report of connection stats for the agent.
 
 use crate::telemetry::connections::Connections;
 use sealane_core::diagnostics::summary::Experience;
@@ -6,28 +6,28 @@ use sealane_core::time::Millis;
 use sealane_trust::tls::Identity;
 use std::sync::Arc;
 
-/// Tells an agent what connections experience.
+/// Reports connection stats to the agent.
 #[derive(Debug)]
 pub(crate) struct Teller {
     connections: Arc<Connections>,
     identity: Identity,
-    /// The end of the certificate that the agent knows of.
+    /// The certificate expiry that was last reported.
     told: Option<Millis>,
 }
 
 impl Teller {
-    /// One that has told nothing yet.
+    /// Creates a reporter that has reported nothing yet.
     pub(crate) fn new(connections: Arc<Connections>, identity: Identity) -> Self {
         Teller { connections, identity, told: None }
     }
 
-    /// Begins anew with an agent. It is not told what was counted before it listened.
+    /// Resets for a new stream to the agent, and discards the stats counted before it.
     pub(crate) fn begin(&mut self) {
         drop(self.connections.experienced());
         self.told = None;
     }
 
-    /// What it is told now; `None` where that is nothing new.
+    /// The next report; `None` if there is nothing new.
     pub(crate) fn say(&mut self) -> Option<Experience> {
         let (failures, traffic) = self.connections.experienced();
         let not_after = self.identity.current().not_after;

@@ -1,10 +1,10 @@
-//! The record of connections as people read it.
+//! The JSON form of the connection log.
 
 use super::{Entry, lock};
 use crate::telemetry::metrics::Route;
 use serde::Serialize;
 
-/// An entry as the admin listener shows it.
+/// One record of `/connections`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Shown {
     pub(super) number: u64,

@@ -1,10 +1,9 @@
-//! What holds of the first bytes of every connection. Property tests and the fuzz target `client_hello` ask it.
+//! Invariants of the ClientHello parser, for property tests and the fuzz target `client_hello`.
 
 use super::{MAX_HELLO, MAX_PROTOCOLS, parse};
 use rustls::server::Acceptor;
 
-/// Panics where the parser waits for more than it may hold, where its answer depends on the pieces in which the bytes come, or
-/// where the TLS library understands the same ClientHello otherwise.
+/// Panics if the parser waits beyond its size limit, depends on how the bytes are split, or disagrees with rustls.
 pub(crate) fn check(bytes: &[u8]) {
     let read = parse(bytes);
     assert!(read != Ok(None) || bytes.len() < MAX_HELLO, "it waits after {} bytes", bytes.len());
@@ -15,7 +14,7 @@ pub(crate) fn check(bytes: &[u8]) {
     if let Ok(Some(ours)) = read
         && let Some((name, protocols)) = by_library(bytes)
     {
-        // The library passes over an address that stands for a name.
+        // rustls ignores an IP address in the SNI.
         if let Some(name) = name {
             assert_eq!(ours.server_name.map(|ours| ours.to_ascii_lowercase()), Some(name));
         }
@@ -23,7 +22,7 @@ pub(crate) fn check(bytes: &[u8]) {
     }
 }
 
-/// The server name in small letters, and the protocols, as the TLS library reads them; `None` where it refuses the ClientHello.
+/// The lowercase server name and the protocols, as rustls parses them; `None` if it rejects the ClientHello.
 fn by_library(mut bytes: &[u8]) -> Option<(Option<String>, Vec<Vec<u8>>)> {
     let mut acceptor = Acceptor::default();
     while acceptor.read_tls(&mut bytes).ok()? > 0 {

@@ -21,7 +21,7 @@ fn expected(name: &str) -> ClientHello {
     ClientHello { server_name: Some(name.into()), alpn: vec![b"sealane-tcp/1".to_vec()], tls13: true }
 }
 
-/// The same handshake message, cut into records of the given content lengths.
+/// The same handshake message, split into records with these content lengths.
 fn recut(bytes: &[u8], sizes: &[usize]) -> Vec<u8> {
     let mut message = &bytes[RECORD_HEADER..];
     let mut out = Vec::new();
@@ -69,7 +69,7 @@ fn records_are_counted() {
 
 #[test]
 fn what_is_too_large_stays_so_whatever_follows() {
-    // One record as large as may be, with the beginning of a message that is a little larger.
+    // A record of maximum size, with the start of a slightly larger message.
     let mut bytes = vec![HANDSHAKE, 3, 1, 0x3f, 0xfb, CLIENT_HELLO, 0, 0x40, 0];
     bytes.resize(MAX_HELLO, 0);
     assert_eq!(parse(&bytes[..MAX_HELLO - 1]), Ok(None));

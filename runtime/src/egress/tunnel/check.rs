@@ -1,11 +1,11 @@
-//! What holds of everything that a forward proxy may answer. Property tests and the fuzz target `proxy_answer` ask it.
+//! Invariants for any response of a forward proxy. Used by property tests and the fuzz target `proxy_answer`.
 
 use super::{Proxy, REASON, Target, open};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncReadExt, join, sink};
 
-/// Panics where the result depends on the pieces in which an answer comes, or where a refusal would spoil a log.
+/// Panics if the result depends on how the response is split, or if the error text is unsafe to log.
 pub(crate) fn check(answer: &[u8]) {
     for proxy in ["http://p:3128", "socks5://me:secret@p"] {
         let opened = ask(proxy, answer, &[]);
@@ -20,7 +20,7 @@ pub(crate) fn check(answer: &[u8]) {
     }
 }
 
-/// What becomes of a tunnel by a proxy that says this in two pieces, and then hangs up.
+/// Opens a tunnel through a proxy that sends its response in two parts and then closes.
 fn ask(proxy: &str, first: &[u8], rest: &[u8]) -> Result<(), String> {
     let proxy = Proxy::parse("HTTPS_PROXY", proxy).expect("it is the URL of a proxy");
     let target = Target { host: "fed.example".to_owned(), port: 7443, tls: true };

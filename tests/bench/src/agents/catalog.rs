@@ -1,4 +1,4 @@
-//! What a simulated cluster says of itself.
+//! The catalog of a simulated cluster.
 
 use super::member::Member;
 use anyhow::Result;
@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// The port that every service has.
+/// The port name of every simulated service.
 const PORT: &str = "http";
 
-/// A cluster in a network, which imports what is in some namespaces and exports some services of one endpoint each.
+/// The full catalog of a cluster: its network, its interest, and exports with one endpoint each.
 ///
 /// # Errors
-/// When a name is none, or no root can be made.
+/// Fails if a name is invalid or the root CA cannot be created.
 pub(crate) fn whole(
     member: &Member,
     network: &str,
@@ -45,10 +45,10 @@ pub(crate) fn whole(
     Ok(changes)
 }
 
-/// The one endpoint of a service, at an address that ends with `value`.
+/// A catalog change that sets a service's only endpoint. The last byte of its address is `value`.
 ///
 /// # Errors
-/// Never with the names of here.
+/// Never fails with the constant names used here.
 pub(crate) fn endpoint(service: &ServiceKey, value: u8) -> Result<CatalogChange> {
     let endpoint = Endpoint {
         id: EndpointId::parse("e-abcdefghij234")?,

@@ -1,4 +1,4 @@
-//! What the servers of a federation count, and what they use of the machine.
+//! Reads the federation servers' counters and resource usage.
 
 use crate::usage;
 use anyhow::{Context, Result};
@@ -6,28 +6,28 @@ use sealane_demo::harness::federation::Server;
 use sealane_demo::harness::{Federation, inspect};
 use std::time::Duration;
 
-/// Sums over all servers.
+/// Counters and resource usage, summed over all servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cost {
-    /// Items of views computed anew, one for each cluster and service.
+    /// Recomputed view items, one per cluster and service.
     pub(crate) recomputed: u64,
-    /// Deltas sent to watchers.
+    /// The number of view deltas sent to watchers.
     pub(crate) deltas: u64,
-    /// Their bytes.
+    /// The bytes of those deltas.
     pub(crate) delta_bytes: u64,
-    /// Messages that only tell a watcher how far it is.
+    /// Progress messages, which only carry the current revision.
     pub(crate) progress: u64,
-    /// Their bytes.
+    /// The bytes of progress messages.
     pub(crate) progress_bytes: u64,
-    /// Processor time.
+    /// CPU time.
     pub(crate) cpu: Duration,
 }
 
 impl Cost {
-    /// Up to now.
+    /// Reads the current totals.
     ///
     /// # Errors
-    /// When a server does not answer.
+    /// Fails if a server does not respond.
     pub(crate) async fn now(federation: &Federation) -> Result<Self> {
         let mut cost = Cost::default();
         for server in &federation.servers {
@@ -46,7 +46,7 @@ impl Cost {
         Ok(cost)
     }
 
-    /// What was added since.
+    /// The difference from an earlier reading.
     pub(crate) fn since(&self, before: &Cost) -> Cost {
         Cost {
             recomputed: self.recomputed - before.recomputed,
@@ -62,7 +62,7 @@ impl Cost {
 /// The resident memory of each server, in bytes.
 ///
 /// # Errors
-/// When one does not run.
+/// Fails if a server is not running.
 pub(crate) fn resident(federation: &Federation) -> Result<Vec<u64>> {
     let of = |s: &Server| s.process.as_ref().context("a server does not run")?.resident();
     federation.servers.iter().map(of).collect()

@@ -1,4 +1,4 @@
-//! Clusters that are members by enrolment, as any agent is: a token of the administrator, a key, a certificate.
+//! Enrolls simulated clusters like real agents: a join token, a key and a certificate.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_client::admin;
@@ -22,39 +22,39 @@ use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long a server may say that it is not ready yet.
+/// How long to retry while a server is not ready.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The time between two tries.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Has clusters admitted. Clones share its connection.
+/// Enrolls clusters through the admin API. Clones share the connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Registrar {
     admin: AdminClient<Channel>,
     federation: FederationId,
     bundle: Bundle,
-    /// Where the servers are.
+    /// The servers' addresses.
     pub(crate) servers: Vec<String>,
 }
 
-/// A cluster that joined.
+/// A simulated cluster that has joined the federation.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
-    /// Its name.
+    /// The cluster's name.
     pub(crate) name: String,
-    /// The trust domain of its workloads.
+    /// The trust domain of the cluster's workloads.
     pub(crate) trust_domain: TrustDomain,
-    /// The federation that it joined.
+    /// The ID of the federation that the cluster joined.
     pub(crate) federation: FederationId,
     identity: Identity,
     servers: Bundle,
 }
 
 impl Registrar {
-    /// Of a federation that runs.
+    /// Connects to a running federation.
     ///
     /// # Errors
-    /// When the administrator's context can not be used.
+    /// Fails if the admin context is unusable.
     pub(crate) fn of(federation: &Federation) -> Result<Self> {
         let context = AdminContext::load(&federation.context)?;
         let bundle = Bundle::new(context.trust_domain().clone(), context.roots().to_vec())?;
@@ -66,10 +66,10 @@ impl Registrar {
         })
     }
 
-    /// A new member.
+    /// Enrolls a new cluster.
     ///
     /// # Errors
-    /// When it is not admitted.
+    /// Fails if the cluster is not admitted.
     pub(crate) async fn enrol(&self, name: &str) -> Result<Member> {
         let token = self.token(name).await.with_context(|| format!("a token for {name}"))?;
         self.join(name, &token).await.with_context(|| format!("{name} can not join"))
@@ -125,11 +125,10 @@ impl Registrar {
     }
 }
 
-/// Tries again while a server is not ready for it yet: one lags behind the one that admitted the cluster, or has
-/// other joiners to see to.
+/// Retries on transient errors: a server may lag behind the one that admitted the cluster, or be busy with other joins.
 ///
 /// # Errors
-/// When it is refused for another reason, or for too long.
+/// Fails on any other error, or on timeout.
 pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
     let end = Instant::now() + PATIENCE;
     loop {
@@ -146,10 +145,10 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(mut call: impl F
 }
 
 impl Member {
-    /// A channel to one server as this cluster's agent.
+    /// Opens a gRPC channel to one server, authenticated as this cluster's agent.
     ///
     /// # Errors
-    /// When the address is malformed.
+    /// Fails if the address is malformed.
     pub(crate) fn channel(&self, server: &str) -> Result<Channel> {
         let policy = Arc::new(FederationPeers::servers(self.servers.clone()));
         let tls = client_config(Some(&self.identity), policy, &[ALPN_H2]);

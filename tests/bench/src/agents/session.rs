@@ -1,4 +1,4 @@
-//! A catalog session as an agent keeps it: signs of life every second, writes answered in their order.
+//! A simulated agent's catalog session: a heartbeat every second, and writes acknowledged in order.
 
 use super::member::{Member, patiently};
 use anyhow::{Context, Result, bail, ensure};
@@ -15,12 +15,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// As the real agent.
+/// The same as in the real agent.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Messages that may wait for the connection: one write and signs of life.
+/// Room for one write and a few heartbeats.
 const OUTGOING: usize = 4;
 
-/// An open session; it ends when this is dropped.
+/// An open catalog session. Dropping it closes the session.
 #[derive(Debug)]
 pub(crate) struct Session {
     requests: mpsc::Sender<pb::ExportRequest>,
@@ -30,10 +30,10 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Opens one.
+    /// Opens a session.
     ///
     /// # Errors
-    /// When the server does not open it.
+    /// Fails if the server refuses.
     pub(crate) async fn open(member: &Member, channel: Channel) -> Result<Self> {
         patiently(|| Self::attempt(member.clone(), channel.clone())).await
     }
@@ -56,10 +56,10 @@ impl Session {
         Ok(Session { requests, written, sequence: 0, _keeper: keeper })
     }
 
-    /// Has changes written, and waits until they are committed and applied: as the real agent, one write at a time.
+    /// Writes changes and waits until they are committed and applied. One write at a time, like the real agent.
     ///
     /// # Errors
-    /// When the session ends first.
+    /// Fails if the session ends first.
     pub(crate) async fn write(&mut self, changes: &[CatalogChange]) -> Result<()> {
         self.sequence += 1;
         let changes = changes.iter().map(Wire::to_wire).collect();
@@ -72,7 +72,7 @@ impl Session {
     }
 }
 
-/// Beats, and passes on what was written.
+/// Sends heartbeats and forwards write acknowledgements.
 async fn keep(
     requests: mpsc::Sender<pb::ExportRequest>,
     mut answers: Streaming<pb::ExportReply>,

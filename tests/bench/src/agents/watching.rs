@@ -1,4 +1,4 @@
-//! A watched view, as an agent watches it: what comes is counted, acknowledged and forgotten.
+//! A simulated agent's view watch: counts, acknowledges and discards each delta.
 
 use super::member::Member;
 use anyhow::{Context, Result};
@@ -18,40 +18,40 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// What all agents received together.
+/// Counters of the view deltas that all agents received.
 #[derive(Debug, Default)]
 pub(crate) struct Received {
-    /// Deltas.
+    /// The number of deltas received.
     pub(crate) deltas: AtomicU64,
-    /// Their bytes, as encoded.
+    /// The encoded size of all received deltas, in bytes.
     pub(crate) delta_bytes: AtomicU64,
 }
 
-/// The service that flaps came to an agent.
+/// A flap of the service reached an agent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    /// The last byte of the address of its only endpoint.
+    /// The last byte of the address of the flapping service's only endpoint.
     pub(crate) value: u8,
-    /// When.
+    /// The arrival time.
     pub(crate) at: Instant,
 }
 
-/// Who looks at what.
+/// Watches one agent's view for the flapping service.
 #[derive(Debug, Clone)]
 pub(crate) struct Watching {
-    /// Where everything is counted.
+    /// The shared counters.
     pub(crate) received: Arc<Received>,
-    /// The service whose arrivals are told, by its name.
+    /// The name of the service whose arrivals are reported.
     pub(crate) service: &'static str,
-    /// Where they are told.
+    /// The channel for arrivals.
     pub(crate) arrivals: mpsc::Sender<Arrival>,
 }
 
 impl Watching {
-    /// Watches until the stream ends; says when the view was received whole.
+    /// Watches until the stream ends. Signals `synced` once the full view has arrived.
     ///
     /// # Errors
-    /// When the stream ends.
+    /// Fails when the stream ends.
     pub(crate) async fn run(
         self,
         member: Member,
@@ -78,7 +78,7 @@ impl Watching {
                 }
                 Some(Kind::Synced(done)) => {
                     if let Some(synced) = synced.take() {
-                        // Who asked may have given up.
+                        // The receiver may have timed out.
                         let _ = synced.send(());
                     }
                     acknowledge(&requests, done.revision);
@@ -114,7 +114,7 @@ fn value(import: &Import) -> Option<u8> {
     }
 }
 
-/// As the real agent: when there is no room, a later one tells more.
+/// Like the real agent, drops the acknowledgement if the queue is full: a later one supersedes it.
 fn acknowledge(
     requests: &mpsc::Sender<pb::WatchRequest>,
     revision: Option<sealane_proto::types::v1::Revision>,

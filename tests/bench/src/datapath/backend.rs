@@ -1,5 +1,5 @@
-//! What stands behind every chain: one thread that answers small requests, hands out pieces, swallows bytes or pours them
-//! out, as their first byte says.
+//! The backend behind every chain: one thread that answers small requests, sends fixed-size downloads, discards uploads or
+//! streams without end. The request's first byte selects the mode.
 
 use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
@@ -9,39 +9,39 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// A request, as the load sends it.
+/// The HTTP request that the load generators send.
 pub(crate) const REQUEST: &[u8] =
     b"GET /1k HTTP/1.1\r\nHost: echo.shop\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n";
-/// Asks for bytes to be swallowed: everything after it.
+/// Asks the backend to discard everything that follows.
 pub(crate) const SINK: &[u8] = b"S";
-/// Asks for bytes without end.
+/// The request for an endless download.
 pub(crate) const SOURCE: &[u8] = b"D";
-/// Asks for [`PIECE_BYTES`], and may be followed by more requests.
+/// The request for a download of [`PIECE_BYTES`]. More requests may follow it.
 pub(crate) const PIECE: &[u8] = b"P";
-/// The size of a piece.
+/// The size of a fixed-size download.
 pub(crate) const PIECE_BYTES: usize = 4 * CHUNK;
-/// How much is moved at a time.
+/// The size of one read or write.
 pub(crate) const CHUNK: usize = 256 * 1024;
 
-/// The size of an answer's body.
+/// The size of a response body, in bytes.
 const BODY: usize = 1024;
 
-/// Room for an answer, to which proxies may have added headers.
+/// A buffer for a response, with room for headers that proxies add.
 pub(crate) fn room() -> [u8; 2 * BODY] {
     [0; 2 * BODY]
 }
 
-/// Whether these bytes are a whole answer.
+/// Whether these bytes are a complete response.
 ///
 /// # Errors
-/// When they are not the backend's answer.
+/// Fails if they are not the backend's response.
 pub(crate) fn is_whole(answer: &[u8]) -> Result<bool> {
     let Some(head) = answer.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(false) };
     ensure!(answer.starts_with(b"HTTP/1.1 200 OK\r\n"), "not the answer of the backend");
     Ok(answer.len() >= head + 4 + BODY)
 }
 
-/// The answer to a request: 1 KiB under a small head.
+/// Builds the HTTP response: a small header and a 1 KiB body.
 fn response() -> Vec<u8> {
     let head = "HTTP/1.1 200 OK\r\nServer: bench\r\nContent-Type: application/octet-stream\r\n\
                 Content-Length: 1024\r\nConnection: keep-alive\r\n\r\n";
@@ -50,19 +50,19 @@ fn response() -> Vec<u8> {
     response
 }
 
-/// The backend; dropping it ends it with every connection.
+/// The benchmark's backend server. Dropping it stops the server and closes all connections.
 #[derive(Debug)]
 pub(crate) struct Backend {
-    /// The bytes swallowed so far.
+    /// The upload bytes received so far.
     pub(crate) swallowed: Arc<AtomicU64>,
     _stop: oneshot::Sender<()>,
 }
 
 impl Backend {
-    /// Listens, and serves from a thread of its own.
+    /// Binds the address and serves on a dedicated thread.
     ///
     /// # Errors
-    /// When the address can not be listened on.
+    /// Fails if the address cannot be bound.
     pub(crate) fn start(address: SocketAddr) -> Result<Self> {
         let listener = std::net::TcpListener::bind(address)
             .with_context(|| format!("the backend can not listen at {address}"))?;
@@ -94,7 +94,7 @@ async fn accept(listener: std::net::TcpListener, swallowed: Arc<AtomicU64>) -> R
     loop {
         let (stream, _) = listener.accept().await?;
         let (response, swallowed) = (Arc::clone(&response), Arc::clone(&swallowed));
-        // How a connection ends is seen by the load, which counts.
+        // The load generator notices and counts connection errors.
         tokio::spawn(async move { serve(stream, &response, &swallowed).await });
     }
 }

@@ -1,8 +1,8 @@
-//! The same loads between pods of two Kubernetes clusters that reach each other only through gateways: between pods with a
-//! sidecar, and between pods without a proxy. Envoy stands in the same places as Sealane, and "direct" is a port of the node.
+//! Runs the data path loads between pods of two Kubernetes clusters that are connected only by gateways, with sidecars and
+//! without. Envoy takes the same positions as Sealane, and "direct" uses a NodePort.
 //!
-//! Law: the clusters run before and after it, and it leaves no object in them. Every process runs from the first load to the
-//! last. What is put into the clusters is in `objects`, and how in `stage`.
+//! Invariant: the clusters run before and after the benchmark, which leaves no objects in them. Every process runs from the
+//! first load to the last.
 
 mod alike;
 mod objects;
@@ -18,13 +18,13 @@ use sealane_tests::clusters::{Environment, Place};
 use stage::{Sides, Stage};
 use std::path::Path;
 
-/// The ways that are measured, in the order of those of the stage.
+/// The measured routes, in the same order as in the deployment.
 const WAYS: [Way; 2] = [
     Way { name: "With sidecars: ", hops: &HOPS, blind: Some(1) },
     Way { name: "Without proxies in the pods: ", hops: &["calling gateway", "called gateway"], blind: None },
 ];
 
-/// Takes its pods out of the clusters in the end, also when it is interrupted.
+/// Runs the benchmark and then removes its pods, even when interrupted.
 pub(super) async fn run(args: Args, folder: &Path) -> Result<Report> {
     ensure!(!cfg!(debug_assertions), "this is a debug build: run it with cargo run --release");
     ensure!(rustix::process::geteuid().is_root(), "run this as root, who alone enters the networks of pods");
@@ -56,7 +56,7 @@ async fn measure(sides: Sides<'_>, args: &Args) -> Result<Report> {
         for ((way, targets), found) in WAYS.iter().zip(&stage.ways).zip(&mut found) {
             eprintln!("{}repetition {} of {}", way.name, number + 1, args.repetitions);
             let (args, targets) = (args.clone(), targets.clone());
-            // The loads are threads of their own, and block.
+            // The loads run on their own threads and block.
             let measured =
                 tokio::task::spawn_blocking(move || super::measure(&args, &targets, number.into()));
             found.push(measured.await??);

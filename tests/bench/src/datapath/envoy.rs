@@ -1,4 +1,4 @@
-//! Envoy as a [`Product`]. What it is told is in `config`.
+//! Envoy as a [`Product`] to compare with.
 
 pub(crate) mod binary;
 pub(crate) mod config;
@@ -8,12 +8,12 @@ use super::peer::{Plan, Product};
 use config::{Passage, Speaks};
 use std::path::Path;
 
-/// Envoy, with sidecars that speak this to each other.
+/// Envoy with a given protocol between its sidecars.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Envoy<'a> {
-    /// The program.
+    /// The path of the Envoy binary.
     pub(crate) binary: &'a Path,
-    /// What its sidecars speak.
+    /// The protocol between the sidecars.
     pub(crate) speaks: Speaks,
 }
 

@@ -1,18 +1,18 @@
-//! A figure of several repetitions: one value for all of them, and how far apart those of the single ones were.
+//! A measured value over several repetitions, with its range.
 
 use std::fmt;
 
-/// A figure, and what it was in each repetition.
+/// A measured value, with its result in each repetition.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Figure {
-    /// Of all repetitions.
+    /// The value over all repetitions.
     pub(crate) all: f64,
-    /// Of each.
+    /// The value of each repetition.
     pub(crate) each: Vec<f64>,
 }
 
 impl Figure {
-    /// The median of the repetitions; none of none.
+    /// The median of the repetitions, or `None` if there are none.
     pub(crate) fn median(each: &[f64]) -> Option<Figure> {
         let mut sorted = each.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -20,14 +20,14 @@ impl Figure {
         Some(Figure { all: (lower + sorted[sorted.len() / 2]) / 2.0, each: sorted })
     }
 
-    /// What two figures make together: their values of all repetitions, and those of the same one.
+    /// Combines two figures, both overall and per repetition.
     pub(crate) fn with(&self, other: &Figure, of: impl Fn(f64, f64) -> f64) -> Figure {
         let each = self.each.iter().zip(&other.each).map(|(one, other)| of(*one, *other)).collect();
         Figure { all: of(self.all, other.all), each }
     }
 }
 
-/// The value with the smallest and the largest; of one repetition the value alone.
+/// Prints the value with its minimum and maximum, or alone for a single repetition.
 impl fmt::Display for Figure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&digits(self.all))?;
@@ -40,7 +40,7 @@ impl fmt::Display for Figure {
     }
 }
 
-/// Three significant digits, or all before the point.
+/// Formats a value with three significant digits, or with all digits before the decimal point.
 fn digits(value: f64) -> String {
     let digits = match value.abs() {
         v if v >= 100.0 => 0,

@@ -1,5 +1,5 @@
-//! HAProxy as a [`Product`]: its sidecars read HTTP/1.1, and use every connection again that they have with each other and with
-//! the application. Its gateway splices. It cannot check SPIFFE IDs, so it checks the root and the server name.
+//! HAProxy as a [`Product`]. Its sidecars proxy HTTP/1.1 and reuse all connections, and its gateway splices. It cannot check
+//! SPIFFE IDs, so it checks the root and the server name.
 
 use super::identities::{CALLED, CALLER, ROOT, SERVER_NAME};
 use super::peer::{Plan, Product};
@@ -8,7 +8,7 @@ use sealane_tests::debian::{self, Program};
 use std::path::Path;
 use std::process::Command;
 
-/// One thread, and TLS as that of the other products. Idle connections stay, as theirs do.
+/// One thread, with the same TLS settings as the other products. Idle connections stay open, as in theirs.
 const COMMON: &str = "\
 global
   nbthread 1
@@ -24,19 +24,19 @@ defaults
   default-server pool-purge-delay 10m
 ";
 
-/// The program of this machine, or else that of Debian's package.
+/// The installed HAProxy, or else the one from Debian's package.
 #[derive(Debug, Clone)]
 pub(crate) struct Haproxy {
     program: Program,
-    /// Its name and version.
+    /// HAProxy's name and version.
     pub(crate) name: String,
 }
 
 impl Haproxy {
-    /// Downloads it if this machine has none.
+    /// Downloads HAProxy if it is not installed.
     ///
     /// # Errors
-    /// When it cannot be had, or does not run.
+    /// Fails if HAProxy cannot be downloaded or does not run.
     pub(crate) fn fetch() -> Result<Self> {
         let program = debian::with_libraries("haproxy", "haproxy", "usr/sbin/haproxy")?;
         let said = Command::new(&program.binary).envs(program.environment.clone()).arg("-v").output();

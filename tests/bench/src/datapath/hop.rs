@@ -1,4 +1,4 @@
-//! The processes of a chain, and what the kernel says that they used.
+//! The processes of a chain and their CPU and memory usage.
 
 use crate::usage;
 use anyhow::Result;
@@ -6,51 +6,51 @@ use sealane_demo::harness::process::resident;
 use std::iter::Sum;
 use std::time::Duration;
 
-/// The hops of a chain of sidecars, in the order in which a request meets them.
+/// The hops of a sidecar chain, in request order.
 pub(crate) const HOPS: [&str; 3] = ["out", "gateway", "in"];
 
-/// A way from clients to a backend, which every chain of a comparison takes.
+/// A route from client to backend, shared by all chains of a comparison.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Way {
-    /// What its ratios and tables begin with; empty where a report has one way only.
+    /// The prefix of the route's ratios and tables. Empty if the report has only one route.
     pub(crate) name: &'static str,
-    /// Its hops, in the order in which a request meets them.
+    /// The route's hops, in request order.
     pub(crate) hops: &'static [&'static str],
-    /// The hop that passes on what it can not read, if there is one.
+    /// The index of the hop that passes TLS through, if any.
     pub(crate) blind: Option<usize>,
 }
 
-/// The processes of a chain's hops, of which a gateway may have several; none for the direct connection.
+/// The process IDs of each hop in a chain. A gateway may have several. Empty for the direct connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hops(Vec<Vec<u32>>);
 
 impl Hops {
-    /// Hops of one process each.
+    /// Creates hops with one process each.
     pub(crate) fn new(pids: [u32; 3]) -> Self {
         Self::of(pids.map(|pid| vec![pid]).into())
     }
 
-    /// These processes, in the order of the way's hops.
+    /// Hops with the given processes, in route order.
     pub(crate) fn of(hops: Vec<Vec<u32>>) -> Self {
         Hops(hops)
     }
 
-    /// The processor time of each so far, of all its threads, in user space and in the kernel.
+    /// Each hop's CPU time so far: user and system, of all threads.
     pub(crate) fn used(&self) -> Result<Vec<Duration>> {
         self.each(usage::cpu)
     }
 
-    /// The resident memory of each, in bytes.
+    /// The resident memory of each hop, in bytes.
     pub(crate) fn resident(&self) -> Result<Vec<u64>> {
         self.each(resident)
     }
 
-    /// The part of it that no other process can share.
+    /// Each hop's private (unshared) memory.
     pub(crate) fn own_memory(&self) -> Result<Vec<u64>> {
         self.each(usage::own_memory)
     }
 
-    /// What the processes of each hop have together.
+    /// Sums a measurement over the processes of each hop.
     fn each<T: Sum>(&self, of: fn(u32) -> Result<T>) -> Result<Vec<T>> {
         self.0.iter().map(|hop| hop.iter().copied().map(of).sum()).collect()
     }

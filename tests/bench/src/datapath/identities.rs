@@ -1,4 +1,4 @@
-//! The certificates of both ends, on disk: P-256, leaf and root, SPIFFE IDs, as Sealane's.
+//! Writes the certificates of both TLS peers to disk. Like Sealane's, they use P-256, a leaf and a root, and SPIFFE IDs.
 
 use anyhow::Result;
 use sealane_core::name::TrustDomain;
@@ -9,35 +9,35 @@ use sealane_trust::key::PrivateKey;
 use std::path::Path;
 use std::time::Duration;
 
-/// The name that is asked for, as long as one of Sealane's.
+/// The SNI name, of the same length as Sealane's.
 pub(super) const SERVER_NAME: &str = "p80.echo.shop.west.sealane.internal";
 const TRUST_DOMAIN: &str = "west.bench.local";
-/// For how long they are valid: longer than any run.
+/// Longer than any run.
 const LIFE: Duration = Duration::from_secs(24 * 3600);
 
-/// One end of a session.
+/// The identity of one side of a TLS connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct End {
-    /// The name of its files, without their endings.
+    /// The base name of the peer's certificate and key files.
     pub(super) file: &'static str,
-    /// Its SPIFFE ID.
+    /// The peer's SPIFFE ID.
     pub(super) id: &'static str,
 }
 
-/// Who opens it.
+/// The TLS client.
 pub(super) const CALLER: End = End { file: "caller", id: "spiffe://west.bench.local/ns/shop/sa/client" };
-/// Who answers.
+/// The TLS server.
 pub(super) const CALLED: End = End { file: "called", id: "spiffe://west.bench.local/ns/shop/sa/echo" };
-/// The file of the root certificate that both trust.
+/// The file name of the root certificate that both peers trust.
 pub(super) const ROOT: &str = "root.pem";
 
-/// Writes the files of both ends into a directory.
+/// Writes the certificates and keys of both peers into a directory.
 pub(crate) fn write(directory: &Path) -> Result<()> {
     let validity = Validity::starting(clock::now(), LIFE);
     let root = Authority::root(&TrustDomain::parse(TRUST_DOMAIN)?, "bench", validity)?;
     for End { file, id } in [CALLER, CALLED] {
         let key = PrivateKey::generate()?;
-        // For a product that cannot check SPIFFE IDs.
+        // A DNS SAN, for products that cannot check SPIFFE IDs.
         let dns_sans = vec![SERVER_NAME.parse()?];
         let leaf = Leaf { spiffe_id: id.parse()?, cluster_id: None, validity, dns_sans };
         let issued = root.issue(key.public(), &leaf)?;

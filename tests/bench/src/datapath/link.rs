@@ -1,9 +1,9 @@
-//! How much streams of one session delay each other over a slow link that loses packets: small exchanges beside a large
-//! transfer or a client that does not read, and the same with a connection for each.
+//! Measures head-of-line blocking between streams of one session on a slow, lossy link: small exchanges next to a large
+//! transfer or a client that does not read. Compares with one connection per stream.
 //!
-//! Law: each turn has a session of its own, which its first connection opens, and ends before the proxies would open the
-//! next one. So everything in a turn begins in one session, if sessions are kept. A transfer without end leaves it, without
-//! loss before counting begins. The downloads of a MiB stay in it.
+//! Invariant: each turn opens its own session with its first connection, and ends before the proxies would open the next. So
+//! with sessions on, every stream of a turn starts in one session. An endless transfer migrates out of it, without loss
+//! before counting begins. The 1 MiB downloads stay in it.
 
 mod device;
 mod exchange;
@@ -23,33 +23,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// After this a session through a gateway takes no new streams. From 12 s on, a new stream opens the next session.
+/// The age at which a session through a gateway stops accepting new streams. From 12 s on, a new stream opens the next
+/// session.
 const LIFE: Duration = Duration::from_millis(15_500);
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Args {
-    /// How often everything is measured; each time with new processes. One repetition takes about six minutes.
+    /// The number of repetitions, each with new processes. One takes about six minutes.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
-    /// How long each turn is counted.
+    /// The measurement time of each case.
     #[arg(long, value_name = "SECONDS", default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..=9))]
     seconds: u64,
-    /// The round trip of the link.
+    /// The round-trip time of the link.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=200))]
     round_trip: u64,
-    /// How many of 10,000 packets the link loses, in the turns with loss.
+    /// The number of packets lost per 10,000, in the cases with loss.
     #[arg(long, value_name = "PACKETS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1000))]
     loss: u64,
-    /// How many Mbit/s the link carries in each direction.
+    /// The link's bandwidth in each direction, in Mbit/s.
     #[arg(long, value_name = "MBITS", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1000))]
     bandwidth: u64,
-    /// How the calling proxy reaches the called one. The link is before the gateway, or between the two proxies.
+    /// How the calling proxy reaches the called one. The link is in front of the gateway, or between the two proxies.
     #[arg(long, value_enum, default_value = "gateway")]
     reach: Reach,
-    /// The congestion control of every socket. With so long round trips and so much loss, cubic acts as reno does.
+    /// The TCP congestion control of every socket. With round trips this long and this much loss, cubic behaves like reno.
     #[arg(long, value_name = "NAME", default_value = "reno")]
     congestion_control: String,
-    /// Only these beside the small exchanges; all of them by default. Nothing beside them is always measured.
+    /// Run only these background loads; all by default. The case without background load always runs.
     #[arg(long, value_enum, value_delimiter = ',')]
     beside: Vec<Beside>,
 }
@@ -64,34 +65,34 @@ impl Args {
     }
 }
 
-/// What is in the session beside the small exchanges.
+/// The background load that shares the session with the small exchanges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Beside {
-    /// A connection at rest.
+    /// An idle connection.
     Nothing,
-    /// A download without end.
+    /// An endless download.
     Download,
-    /// Downloads of a MiB, each on a new connection, with pauses.
+    /// Downloads of 1 MiB, each on a new connection, with pauses.
     Pieces,
-    /// An upload without end.
+    /// An endless upload.
     Upload,
-    /// A client that asked for a download, and does not read it.
+    /// A client that requests a download but does not read it.
     Unread,
 }
 
 const BESIDE: [Beside; 5] =
     [Beside::Nothing, Beside::Download, Beside::Pieces, Beside::Upload, Beside::Unread];
 
-/// One turn, as the tables are sorted.
+/// One benchmark case. Its ordering sorts the result tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Case {
-    /// Of 10,000 packets.
+    /// Lost packets per 10,000.
     loss: u64,
     beside: Beside,
     sessions: Sessions,
 }
 
-/// What was heard in the turns of each case.
+/// The measurements of each case.
 type Found = BTreeMap<Case, Heard>;
 
 pub(crate) async fn run(args: Args) -> Result<Report> {
@@ -131,7 +132,7 @@ async fn repeat(args: &Args, road: &Road, sessions: Sessions, found: &mut Found)
             road.lose(loss);
             began = Instant::now();
             let (before, backend) = (chain.sessions().await?, Arc::clone(&backend));
-            // It is a thread of its own, and blocks.
+            // The turn blocks, so it gets its own thread.
             let turn = tokio::task::spawn_blocking(move || exchange::turn(entry, &backend, beside, span));
             let mut heard = turn.await??;
             heard.sessions = chain.sessions().await? - before;

@@ -1,4 +1,4 @@
-//! The loads, each the same for every target. What is counted begins when the connections stand and are warm.
+//! The load generators, the same for every target. Counting starts after the connections are established and warm.
 
 use super::backend::{Backend, CHUNK, REQUEST, SINK, SOURCE, is_whole, room};
 use super::hop::Hops;
@@ -16,37 +16,37 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
-/// How long a load runs before it counts.
+/// The warm-up time of a load before measurement starts.
 const WARM: Duration = Duration::from_millis(500);
-/// How often each connection of the paced load asks before that counts.
+/// The number of warm-up requests on each connection of the open loop.
 const WARM_ROUNDS: usize = 100;
-/// The connections of the paced load.
+/// The number of connections of the paced (open-loop) load.
 const PACED: u32 = 32;
-/// Those who open connections at a time.
+/// The number of clients that open connections concurrently.
 const OPENERS: usize = 16;
-/// How long any single answer may take before the run is given up.
+/// The timeout for one response. Exceeding it aborts the run.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What one load did to one target.
+/// The result of one load on one target.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Done {
-    /// Requests, connections or bytes.
+    /// The number of requests, connections or bytes.
     pub(crate) count: u64,
-    /// In that time.
+    /// The measured duration.
     pub(crate) span: Duration,
-    /// How long each request or connection took, where that is measured.
+    /// The latency of each request or connection, if measured.
     pub(crate) latency: Samples,
-    /// The processor time of each hop.
+    /// The CPU time of each hop.
     pub(crate) used: Vec<Duration>,
 }
 
 impl Done {
-    /// How many a second.
+    /// The count per second.
     pub(crate) fn rate(&self) -> f64 {
         self.count as f64 / self.span.as_secs_f64()
     }
 
-    /// This turn and another one, as if they were one.
+    /// Merges the results of two turns.
     pub(crate) fn and(mut self, other: Done) -> Done {
         self.latency.extend(other.latency);
         Done {
@@ -57,13 +57,13 @@ impl Done {
         }
     }
 
-    /// Microseconds of each hop for one, or for as many as `unit` says.
+    /// Each hop's CPU time in microseconds per `unit` requests, connections or bytes.
     pub(crate) fn cost(&self, unit: f64) -> Vec<f64> {
         self.used.iter().map(|used| used.as_secs_f64() * 1e6 * unit / self.count.max(1) as f64).collect()
     }
 }
 
-/// Measures between two points in time.
+/// Measures elapsed time and the hops' CPU time.
 struct Watch<'a> {
     hops: &'a Hops,
     used: Vec<Duration>,
@@ -85,20 +85,20 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// Who is loaded.
+/// A proxy chain under load.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
-    /// Where its client connects.
+    /// The address that clients connect to.
     pub(crate) entry: SocketAddr,
-    /// Its processes.
+    /// The chain's processes.
     pub(crate) hops: Hops,
-    /// What stands at its end.
+    /// The backend behind the chain.
     pub(crate) backend: Arc<Backend>,
-    /// The pod's network that its client is in; none for that of the benchmark.
+    /// The client pod's network namespace. `None` means the benchmark's own.
     pub(crate) client: Option<Network>,
 }
 
-/// One request on an open connection, and its answer.
+/// Sends one request on an open connection, and reads the response.
 pub(crate) async fn ask(stream: &mut TcpStream, answer: &mut [u8]) -> Result<()> {
     let exchange = async {
         stream.write_all(REQUEST).await?;
@@ -111,14 +111,14 @@ pub(crate) async fn ask(stream: &mut TcpStream, answer: &mut [u8]) -> Result<()>
     tokio::time::timeout(PATIENCE, exchange).await.context("no answer in time")?
 }
 
-/// How much of an answer was read.
+/// Checks a read result, treating end of stream as an error.
 fn some(read: std::io::Result<usize>) -> Result<usize> {
     let read = read.context("no answer")?;
     ensure!(read > 0, "the connection ended before the answer did");
     Ok(read)
 }
 
-/// A client's connection.
+/// Opens a client connection.
 pub(crate) async fn open(entry: SocketAddr) -> Result<TcpStream> {
     let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(entry)).await;
     let stream = stream.context("not accepted in time")?.context("can not connect")?;
@@ -126,18 +126,18 @@ pub(crate) async fn open(entry: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// One connection with one request; how it is known that a chain stands.
+/// Sends one request on a new connection, to check that a chain works.
 pub(crate) async fn once(entry: SocketAddr) -> Result<()> {
     ask(&mut open(entry).await?, &mut room()).await
 }
 
-/// Runs on this thread alone, so that the load is one thread for every target.
+/// Runs a future on this thread only, so that every target gets a single-threaded load.
 pub(crate) fn alone<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, work)
 }
 
-/// Ends tasks that should still run, or tells why one does not.
+/// Fails if a client task has ended early.
 pub(crate) fn end(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     match tasks.try_join_next() {
         Some(Ok(Err(error))) => Err(error),
@@ -147,7 +147,7 @@ pub(crate) fn end(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
 }
 
 impl Target {
-    /// Does something from where its client is.
+    /// Runs a closure in the client's network namespace.
     pub(crate) fn there<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         match &self.client {
             Some(network) => network.within(work),
@@ -155,12 +155,12 @@ impl Target {
         }
     }
 
-    /// One connection with one request, from where its client is.
+    /// Sends one request from the client's network namespace.
     pub(crate) fn answers(&self) -> Result<()> {
         self.there(|| alone(once(self.entry)))
     }
 
-    /// Closed loop: each client asks again when it is answered, on its own connection.
+    /// Runs a closed loop: each client has its own connection, and sends the next request after each response.
     pub(crate) fn requests(&self, clients: usize, span: Duration) -> Result<Done> {
         alone(async {
             let count = Rc::new(Cell::new(0u64));
@@ -185,7 +185,8 @@ impl Target {
         })
     }
 
-    /// Open loop: requests are due at fixed times, and each is counted from when it was due, sent or not.
+    /// Runs an open loop: requests are scheduled at fixed times. Latency counts from the scheduled time, even if a request
+    /// is sent late.
     pub(crate) fn paced(&self, rate: u32, span: Duration) -> Result<Done> {
         let mut streams = Vec::new();
         for _ in 0..PACED {
@@ -211,7 +212,7 @@ impl Target {
         watch.stop(latency.len() as u64, latency)
     }
 
-    /// One stream from the client to the backend, as fast as it goes; counted where it arrives.
+    /// Uploads one stream to the backend at full speed. The bytes are counted at the backend.
     pub(crate) fn upload(&self, span: Duration) -> Result<Done> {
         let mut stream = std::net::TcpStream::connect(self.entry).context("can not connect")?;
         stream.set_write_timeout(Some(PATIENCE))?;
@@ -233,7 +234,7 @@ impl Target {
         })
     }
 
-    /// One stream from the backend to the client.
+    /// Downloads one stream from the backend.
     pub(crate) fn download(&self, span: Duration) -> Result<Done> {
         let mut stream = std::net::TcpStream::connect(self.entry).context("can not connect")?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -247,7 +248,7 @@ impl Target {
                     ensure!(n > 0, "the stream ended");
                     read.fetch_add(n as u64, Ordering::Relaxed);
                 }
-                // The backend never ends by itself.
+                // The backend never ends the download itself.
                 stream.shutdown(Shutdown::Both).context("can not close")
             });
             let done = self.stretch(span, &|| read.load(Ordering::Relaxed));
@@ -257,7 +258,7 @@ impl Target {
         })
     }
 
-    /// Counts what arrives in a stretch of time.
+    /// Counts the bytes that arrive during `span`, after a warm-up.
     fn stretch(&self, span: Duration, arrived: &dyn Fn() -> u64) -> Result<Done> {
         std::thread::sleep(WARM);
         let (watch, before) = (Watch::start(&self.hops)?, arrived());
@@ -265,7 +266,7 @@ impl Target {
         watch.stop(arrived() - before, Samples::default())
     }
 
-    /// New connections, each with one request, from a few who each wait for theirs.
+    /// Opens new connections with one request each, from a few closed-loop clients.
     pub(crate) fn connects(&self, span: Duration) -> Result<Done> {
         alone(async {
             let latency = Rc::new(RefCell::new(Samples::default()));
@@ -292,7 +293,7 @@ impl Target {
         })
     }
 
-    /// Opens connections that each asked once, lets them rest, and gives what each hop holds then.
+    /// Opens connections with one request each, lets them idle, and returns each hop's resident memory.
     pub(crate) fn idle(&self, connections: usize, rest: Duration) -> Result<Vec<u64>> {
         alone(async {
             let mut open_now = Vec::with_capacity(connections);
@@ -308,8 +309,8 @@ impl Target {
     }
 }
 
-/// Asks on all connections at once, again and again. A proxy that reads HTTP opens as many connections as it has requests at a time,
-/// and would else make its handshakes while answers are counted.
+/// Sends concurrent requests on all connections repeatedly. An HTTP proxy opens one upstream connection per concurrent
+/// request, and would otherwise do its handshakes during the measurement.
 fn warm(streams: &mut [std::net::TcpStream]) -> Result<()> {
     for _ in 0..WARM_ROUNDS {
         streams.iter_mut().try_for_each(send)?;
@@ -330,7 +331,7 @@ fn receive(stream: &mut std::net::TcpStream, answer: &mut [u8]) -> Result<()> {
     Ok(())
 }
 
-/// One connection's share of the schedule: every `PACED`th request.
+/// Sends one connection's share of the schedule: every `PACED`th request.
 fn keep_pace(
     stream: &mut std::net::TcpStream,
     first: u32,
@@ -338,7 +339,7 @@ fn keep_pace(
     start: Instant,
     span: Duration,
 ) -> Result<Samples> {
-    // The kernel may wake a sleeper 50 us late unless it is told not to.
+    // Reduce the timer slack, or the kernel may wake the thread 50 us late.
     rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
     let mut latency = Samples::default();
     let mut answer = room();

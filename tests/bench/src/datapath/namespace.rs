@@ -1,33 +1,33 @@
-//! A network namespace of the run's own, where nobody else's traffic is and where one congestion control holds for
-//! every socket, those of the proxies too.
+//! A private network namespace for the run, with no other traffic and one congestion control for all sockets, including the
+//! proxies'.
 
 use anyhow::{Context, Result, anyhow};
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-/// Set for the process that is inside.
+/// Set in the process that runs inside the namespace.
 const INSIDE: &str = "SEALANE_BENCH_NAMESPACE";
 
-/// What is done inside before the benchmark itself. Reno, because every kernel lets everybody choose it, and because
-/// an algorithm that paces (BBR) would measure its own pauses.
+/// Sets up the namespace. Uses Reno because every kernel allows it, and because a pacing algorithm (BBR) would add its own
+/// pauses to the measurement.
 const SCRIPT: &str = "ip link set lo up \
     && echo reno > /proc/sys/net/ipv4/tcp_congestion_control \
     && echo '10000 65535' > /proc/sys/net/ipv4/ip_local_port_range \
     && exec \"$@\"";
 
-/// What the sockets of a namespace use.
+/// The sysctl for a namespace's congestion control.
 const CONGESTION_CONTROL: &str = "/proc/sys/net/ipv4/tcp_congestion_control";
 
-/// Whether this process is inside.
+/// Whether this process runs inside the namespace.
 pub(crate) fn inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Becomes this program again, with the same arguments, inside.
+/// Re-executes this program with the same arguments inside a new namespace.
 ///
 /// # Errors
-/// Always, when it returns: the namespace can not be had.
+/// Returns only if the namespace cannot be created.
 pub(crate) fn enter() -> Result<Infallible> {
     let namespace = |inside: &[&str]| {
         let mut command = Command::new("unshare");
@@ -44,16 +44,16 @@ pub(crate) fn enter() -> Result<Infallible> {
     Err(command.arg(own).args(std::env::args_os().skip(1)).env(INSIDE, "1").exec().into())
 }
 
-/// The congestion control of the sockets of this process and of those that it starts.
+/// The TCP congestion control algorithm of this process and its children.
 pub(crate) fn congestion_control() -> String {
     std::fs::read_to_string(CONGESTION_CONTROL)
         .map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
 }
 
-/// Sets it, for the sockets that are opened from now on.
+/// Sets the congestion control for new sockets.
 ///
 /// # Errors
-/// When the kernel does not let a namespace choose it.
+/// Fails if the kernel does not allow that algorithm in a namespace.
 pub(crate) fn set_congestion_control(name: &str) -> Result<()> {
     std::fs::write(CONGESTION_CONTROL, name).with_context(|| {
         format!("{name} can not be used: choose one of /proc/sys/net/ipv4/tcp_allowed_congestion_control")

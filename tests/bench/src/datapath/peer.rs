@@ -1,5 +1,5 @@
-//! Another product as the same chain as Sealane's: three processes, of which the outer two speak mutual TLS, and a gateway that
-//! goes by the server name without decrypting.
+//! Runs another product in the same chain as Sealane: two sidecars with mTLS between them, and a gateway that routes by SNI
+//! without decrypting.
 
 use super::hop::{HOPS, Hops};
 use super::{identities, load};
@@ -9,62 +9,62 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long three of them may take to start.
+/// The timeout for all three processes to start.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Where the processes of a chain listen, and find their certificates.
+/// The listen addresses and the certificate directory of a chain's processes.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
-    /// The caller's sidecar.
+    /// The address of the caller's sidecar.
     pub(crate) entry: SocketAddr,
-    /// The gateway.
+    /// The gateway's address.
     pub(crate) gateway: SocketAddr,
-    /// The called sidecar.
+    /// The address of the called sidecar.
     pub(crate) inbound: SocketAddr,
-    /// The application.
+    /// The backend application's address.
     pub(crate) backend: SocketAddr,
-    /// The folder with the certificates.
+    /// The directory with the certificates.
     pub(crate) files: PathBuf,
 }
 
-/// A product in one of its ways to work.
+/// A competing proxy in one of its modes.
 pub(crate) trait Product {
-    /// Its name in the names of files.
+    /// The name used in file names.
     fn name(&self) -> &'static str;
 
-    /// Its network of the block.
+    /// The number of its network in the lab's address block.
     fn network(&self) -> u8;
 
-    /// The configuration files of its hops, in the order of [`HOPS`].
+    /// The configuration files of the product's hops, in the order of [`HOPS`].
     fn configurations(&self, plan: &Plan) -> [String; 3];
 
-    /// The command that starts one hop with such a file.
+    /// The command that starts one hop with its configuration file.
     fn command(&self, configuration: &Path) -> Vec<String>;
 }
 
-/// What runs of it.
+/// The running processes of another product.
 #[derive(Debug)]
 pub(crate) struct Chain {
-    /// Where the client connects.
+    /// The address that the client connects to.
     pub(crate) entry: SocketAddr,
-    /// Its three processes.
+    /// The chain's three processes.
     pub(crate) hops: Hops,
     _processes: Vec<Process>,
 }
 
 impl Chain {
-    /// Starts it before a backend that runs.
+    /// Starts the chain in front of a running backend.
     pub(crate) async fn start(lab: &Lab, product: &impl Product, backend: SocketAddr) -> Result<Self> {
         let (name, at) = (product.name(), |host, port| lab.socket(product.network(), host, port));
         let files = lab.directory(name)?;
         identities::write(&files)?;
         let plan =
             Plan { entry: at(1, 18_001), gateway: at(2, 15_443), inbound: at(3, 15_008), backend, files };
-        // It knows nothing of our rule that children die with their parent.
+        // Use `setpriv`, because other products do not exit when their parent dies.
         let launcher = Launcher::new("setpriv".into(), lab.launcher().logs().into(), "info");
         let mut processes = Vec::new();
         for (hop, configuration) in HOPS.into_iter().zip(product.configurations(&plan)) {
-            // Envoy tells the format by the ending, and HAProxy does not look at it.
+            // Envoy detects the format by the extension, and HAProxy ignores it.
             let file = plan.files.join(format!("{hop}.json"));
             std::fs::write(&file, configuration)
                 .with_context(|| format!("cannot write {}", file.display()))?;

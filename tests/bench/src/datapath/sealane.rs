@@ -8,15 +8,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long the export may take to become callable.
+/// The timeout for the exported service to become reachable.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The networks of the block.
+/// Network numbers in the lab's address block.
 const EAST: u8 = 1;
 const WEST: u8 = 3;
 const EAST_PODS: u8 = 8;
 const WEST_PODS: u8 = 9;
 
-/// Where the backend of every chain listens.
+/// The listen address of every chain's backend.
 pub(crate) fn backend(lab: &Lab) -> SocketAddr {
     lab.socket(WEST_PODS, 10, 8080)
 }
@@ -24,22 +24,22 @@ pub(crate) fn backend(lab: &Lab) -> SocketAddr {
 /// How the caller's sidecar reaches the called one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Reach {
-    /// Through the gateway of the called cluster: the clusters' networks do not meet.
+    /// Through the called cluster's gateway, because the clusters are in different networks.
     Gateway,
-    /// By itself: both clusters are in one network.
+    /// Directly: both clusters are in one network.
     Direct,
 }
 
-/// What the export says of sessions.
+/// Whether the export allows multiplexed sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sessions {
-    /// Proxies keep them.
+    /// Proxies multiplex connections over sessions.
     Kept,
-    /// Each client connection has an encrypted one of its own.
+    /// Each client connection gets its own TLS connection.
     Off,
 }
 
-/// What runs of it.
+/// The running federation and its two clusters.
 #[derive(Debug)]
 pub(crate) struct Chain {
     _federation: Federation,
@@ -48,7 +48,7 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Starts all of it but the backend.
+    /// Starts everything except the backend.
     pub(crate) async fn start(lab: &Lab, reach: Reach, sessions: Sessions) -> Result<Self> {
         let federation = Federation::of(lab, 1).await?;
         let site = |name, block| {
@@ -69,12 +69,12 @@ impl Chain {
         }
         let client = PodSpec::client("client", "client", lab.address(EAST_PODS, 10), 15_008);
         east.start_pod(client.calling("echo", 80, 18_001)).await?;
-        // The application of the demo is not what is measured: the backend takes its place.
+        // Replace the demo application with the benchmark's backend.
         west.pod_mut("echo-1")?.kill_app()?;
         Ok(Chain { _federation: federation, east, west })
     }
 
-    /// Waits until the backend, which runs by now, answers through it, and gives where the client connects.
+    /// Waits until the running backend responds through the chain. Returns the address for clients.
     pub(crate) async fn stand(&self) -> Result<SocketAddr> {
         let entry = self.east.pod("client")?.calls("shop/echo:80")?;
         let answered = async || load::once(entry).await.map(Some);
@@ -82,14 +82,14 @@ impl Chain {
         Ok(entry)
     }
 
-    /// How many sessions the caller's sidecar has begun.
+    /// The number of sessions that the caller's sidecar has opened.
     pub(crate) async fn sessions(&self) -> Result<u64> {
         let admin = self.east.pod("client")?.admin;
         inspect::metric(admin, "sealane_proxy_sessions_total", &[("direction", "outbound")]).await
     }
 
-    /// A second sidecar of the caller's, of the program that is a proxy and nothing else: what it holds after its first
-    /// request, in bytes. `None` where that program was not built.
+    /// Starts a second client sidecar from the `sealane-proxy` binary, and returns its resident bytes after one request.
+    /// Returns `None` if that binary was not built.
     pub(crate) async fn small(&self, lab: &Lab, sealane: &Path) -> Result<Option<u64>> {
         let program = sealane.with_file_name("sealane-proxy");
         if !program.exists() {
@@ -119,7 +119,7 @@ impl Chain {
         process.resident().map(Some)
     }
 
-    /// Its three proxies: the caller's sidecar, the gateway of the called, its sidecar.
+    /// The three proxies: client sidecar, server-side gateway and server sidecar.
     pub(crate) fn hops(&self) -> Result<Hops> {
         let running = |process: &Option<Process>| process.as_ref().map(Process::id).context("a proxy ended");
         Ok(Hops::new([

@@ -1,5 +1,5 @@
-//! The repetitions as ratios, tables and notes: the median, and the smallest and the largest beside it. Quantiles are of
-//! the answers of all repetitions together.
+//! Formats the repetitions as ratios, tables and notes: each value is the median with minimum and maximum. Quantiles cover
+//! the responses of all repetitions together.
 
 use super::figure::Figure;
 use super::hop::{HOPS, Way};
@@ -9,14 +9,14 @@ use crate::quantile::Samples;
 use crate::report::{Report, Table};
 
 const WHO: [Who; 6] = [Who::Direct, Who::Envoy, Who::EnvoyHttp1, Who::EnvoyHttp2, Who::Haproxy, Who::Sealane];
-/// What "MB" means here.
+/// The bytes in one "MB" in the reports.
 const MEGABYTE: f64 = 1e6;
 const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
-/// From the client on a loopback address to the backend.
+/// The route from the client to the backend on loopback addresses.
 const LOOPBACK: Way = Way { name: "", hops: &HOPS, blind: Some(1) };
 
-/// All that was found on loopback addresses.
+/// Builds the report of a loopback run.
 pub(crate) fn report(
     args: &Args,
     found: &[Repetition],
@@ -31,7 +31,7 @@ pub(crate) fn report(
     report
 }
 
-/// Adds the tables of one way.
+/// Adds the tables of one route.
 pub(crate) fn add(report: &mut Report, way: &Way, args: &Args, found: &[Repetition]) {
     let named = |text: String| format!("{}{text}", way.name);
     let requests = format!("Closed loop, {} clients, 1 KiB answers; CPU in us per request", args.clients);
@@ -72,12 +72,12 @@ fn notes(args: &Args, haproxy: &str, outside: Option<anyhow::Error>) -> Vec<Stri
     ]
 }
 
-/// What one load showed of one target in each repetition.
+/// One value per repetition, for a load and a target.
 fn values(found: &[Repetition], load: Load, who: Who, of: impl Fn(&Done) -> Option<f64>) -> Vec<f64> {
     found.iter().filter_map(|r| r.loads.get(&(load, who)).and_then(&of)).collect()
 }
 
-/// Sealane's by a peer's, each pair of one repetition.
+/// Sealane's value divided by a peer's, paired by repetition.
 fn beside(found: &[Repetition], load: Load, peer: Who, of: impl Fn(&Done) -> Option<f64>) -> Option<String> {
     let (ours, peer) = (values(found, load, Who::Sealane, &of), values(found, load, peer, &of));
     let pairs: Vec<f64> =
@@ -85,15 +85,15 @@ fn beside(found: &[Repetition], load: Load, peer: Who, of: impl Fn(&Done) -> Opt
     spread(&pairs)
 }
 
-/// What is compared.
+/// A metric on which the products are compared.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Measure {
-    /// The processor time of all hops.
+    /// The CPU time of all hops.
     Cost(Load),
-    /// That of the hop that does not decrypt.
+    /// The CPU time of the hop that does not decrypt.
     Blind(Load),
     Rate(Load),
-    /// What a chain adds to this quantile of the open loop.
+    /// The latency that a chain adds at this quantile of the open loop.
     Added(f64),
 }
 
@@ -111,7 +111,7 @@ const MEASURES: [(Measure, &str); 11] = [
     (Measure::Blind(Load::Download), "CPU per MB, gateway, backend to client"),
 ];
 
-/// The goals on loopback addresses.
+/// The performance goals for the loopback benchmark.
 const GOALS: [(Measure, Who, &str); 10] = [
     (Measure::Rate(Load::Connects), Who::EnvoyHttp1, "at least 2"),
     (Measure::Rate(Load::Connects), Who::Haproxy, "at least 1"),
@@ -125,7 +125,7 @@ const GOALS: [(Measure, Who, &str); 10] = [
     (Measure::Blind(Load::Download), Who::Envoy, "at most 0.25"),
 ];
 
-/// Sealane's figure as a multiple of a peer's.
+/// Sealane's result as a multiple of another product's result.
 fn ratio(way: &Way, found: &[Repetition], measure: Measure, peer: Who) -> Option<String> {
     match measure {
         Measure::Cost(load) => beside(found, load, peer, all),
@@ -138,7 +138,7 @@ fn ratio(way: &Way, found: &[Repetition], measure: Measure, peer: Who) -> Option
     }
 }
 
-/// The ratios that have a goal.
+/// Formats the ratios that have a performance goal.
 fn goals(found: &[Repetition]) -> Vec<String> {
     let line = |(measure, peer, goal): (Measure, Who, &str)| {
         let (_, what) = MEASURES.iter().find(|(known, _)| *known == measure)?;
@@ -151,7 +151,7 @@ fn goals(found: &[Repetition]) -> Vec<String> {
     GOALS.into_iter().filter_map(line).collect()
 }
 
-/// All ratios, with a column for each peer that was measured.
+/// A table of all ratios, with a column for each measured product.
 fn ratios(way: &Way, found: &[Repetition]) -> Table {
     let is_measured = |peer: &Who| found.iter().any(|r| r.loads.keys().any(|(_, who)| who == peer));
     let peers: Vec<Who> = PEERS.into_iter().filter(is_measured).collect();
@@ -167,7 +167,7 @@ fn ratios(way: &Way, found: &[Repetition]) -> Table {
     table
 }
 
-/// What fresh sidecars hold.
+/// The memory of freshly started sidecars.
 fn sizes(found: &[Repetition]) -> Vec<String> {
     let mib = |bytes: &mut dyn Iterator<Item = u64>| -> Option<String> {
         spread(&bytes.map(|bytes| bytes as f64 / MEBIBYTE).collect::<Vec<_>>())
@@ -183,7 +183,7 @@ fn sizes(found: &[Repetition]) -> Vec<String> {
     small.into_iter().chain(one).chain(own).collect()
 }
 
-/// The processor time of all hops, for one.
+/// The CPU time of all hops per request, connection or byte.
 fn all(done: &Done) -> Option<f64> {
     (!done.used.is_empty()).then(|| done.cost(1.0).iter().sum())
 }
@@ -196,7 +196,7 @@ fn costs(way: &Way, found: &[Repetition], load: Load, caption: &str) -> Table {
     };
     let columns = [&["", what, "of direct"][..], way.hops, &["all proxies"]].concat();
     let mut table = Table::new(caption, &columns);
-    // Streams are told in bits.
+    // Report throughput in bits.
     let scale = if unit > 1.0 { 8.0 / 1e9 } else { 1.0 };
     let direct = values(found, load, Who::Direct, |done| Some(done.rate()));
     for who in WHO {
@@ -216,8 +216,8 @@ fn costs(way: &Way, found: &[Repetition], load: Load, caption: &str) -> Table {
     table
 }
 
-/// A quantile of how late the answers of the open loop were, in microseconds. A bad moment of the machine decides the p99
-/// of a single repetition: the value is that of the answers of all together.
+/// A latency quantile of the open loop, in microseconds. One slow moment of the machine decides a single repetition's p99,
+/// so the overall value pools all responses.
 fn late(found: &[Repetition], who: Who, share: f64) -> Option<Figure> {
     let micros = |latency: &Samples| latency.quantile(share).map(|d| d.as_secs_f64() * 1e6);
     let mut together = Samples::default();
@@ -227,7 +227,7 @@ fn late(found: &[Repetition], who: Who, share: f64) -> Option<Figure> {
     Some(Figure { all: micros(&together)?, each })
 }
 
-/// By how much that quantile is above that of the direct connection.
+/// The added latency at a quantile, compared with the direct connection.
 fn added(found: &[Repetition], who: Who, share: f64) -> Option<Figure> {
     Some(late(found, who, share)?.with(&late(found, Who::Direct, share)?, |there, direct| there - direct))
 }
@@ -280,7 +280,7 @@ fn dash() -> String {
     "-".to_owned()
 }
 
-/// The median with the smallest and the largest; of one value that value; of none nothing.
+/// Formats the median with minimum and maximum. Returns `None` without values.
 fn spread(values: &[f64]) -> Option<String> {
     Figure::median(values).map(|figure| figure.to_string())
 }
@@ -339,7 +339,7 @@ mod tests {
             let latency = (0..of).map(|n| Duration::from_micros(if n < late { 1000 } else { 100 })).collect();
             ((Load::Paced, who), Done { latency, ..Done::default() })
         };
-        // Two of a hundred are late in the first, one of a hundred and fifty in all: its p99 is not that of all.
+        // Two of 100 are late in the first repetition, but one in 150 overall, so the p99 values differ.
         let found = [(2, 100), (0, 200)].map(|(late, of)| Repetition {
             loads: [repetition(Who::Direct, 0, of), repetition(Who::Sealane, late, of)].into(),
             ..Repetition::default()

@@ -1,4 +1,4 @@
-//! What was measured, as tables.
+//! Formats the growth benchmark's tables.
 
 use super::{Args, Measured, REPETITIONS};
 use crate::report::{Report, Table};

@@ -1,4 +1,4 @@
-//! Bare watches: when an object came to be what is waited for.
+//! Plain Kubernetes watches that record when an object reaches the expected state.
 
 use super::services::{mcs, slices};
 use crate::listener::PROBE;
@@ -11,17 +11,17 @@ use std::time::Instant;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// What a watch told: of which, how many endpoints it has, and when it came.
+/// A watch event: the object's name, its endpoint count and the arrival time.
 type Told = (String, usize, Instant);
 
-/// A watch that goes on until it is dropped.
+/// A Kubernetes watch that runs until it is dropped.
 pub(super) struct Arrivals {
     told: mpsc::UnboundedReceiver<Told>,
     _task: JoinSet<()>,
 }
 
 impl Arrivals {
-    /// The slices of the measured Service, by the label that names it.
+    /// Watches the measured Service's EndpointSlices, selected by `label`.
     pub(super) fn of_probe(client: &Client, label: &str) -> Self {
         let (sender, told) = mpsc::unbounded_channel();
         let config = watcher::Config::default().labels(&format!("{label}={PROBE}"));
@@ -34,7 +34,7 @@ impl Arrivals {
                 match event {
                     Ok(Event::Apply(slice) | Event::InitApply(slice)) => {
                         let count = slice.endpoints.map_or(0, |e| e.len());
-                        // Who listened may be done.
+                        // The receiver may be gone.
                         let _ = sender.send((PROBE.to_owned(), count, now));
                     }
                     Ok(Event::Delete(_)) => drop(sender.send((PROBE.to_owned(), 0, now))),
@@ -45,7 +45,7 @@ impl Arrivals {
         Arrivals { told, _task: task }
     }
 
-    /// The ServiceImports of a cluster.
+    /// Watches a cluster's ServiceImports.
     pub(super) fn of_imports(client: &Client) -> Self {
         let (sender, told) = mpsc::unbounded_channel();
         let stream = watcher(mcs(client, "ServiceImport", "serviceimports"), watcher::Config::default());
@@ -62,15 +62,15 @@ impl Arrivals {
         Arrivals { told, _task: task }
     }
 
-    /// What came so far is of no interest.
+    /// Discards the events so far.
     pub(super) fn forget(&mut self) {
         while self.told.try_recv().is_ok() {}
     }
 
-    /// When the measured Service first had so many endpoints, of what was not forgotten.
+    /// Returns when the measured Service first had this many endpoints since the last `clear`.
     ///
     /// # Errors
-    /// When they were taken away before.
+    /// Fails if all endpoints are withdrawn first.
     pub(super) async fn endpoints(&mut self, wanted: usize) -> Result<Instant> {
         loop {
             let (_, count, at) = self.told.recv().await.context("a bare watch ended")?;
@@ -81,7 +81,7 @@ impl Arrivals {
         }
     }
 
-    /// When an object of this name was first seen.
+    /// Waits for an object with this name, and returns the time when it was first seen.
     pub(super) async fn named(&mut self, wanted: &str) -> Result<Instant> {
         while let Some((name, _, at)) = self.told.recv().await {
             if name == wanted {

@@ -1,6 +1,7 @@
-//! What the other cluster sees of a cluster whose API server or agent is away, also when its own agent starts anew meanwhile.
+//! Measures what the importing cluster sees during an outage of the exporter's API server or agent, also if its own agent
+//! restarts meanwhile.
 //!
-//! "Nothing withdrawn" is looked up: every EndpointSlice that `east` has of `west` bears the version that it had before.
+//! "Nothing withdrawn" is verified: every EndpointSlice that `east` imports from `west` keeps its resource version.
 
 use super::wire::replace_slice;
 use super::{PATIENCE, Watchers, World, services, within};
@@ -12,13 +13,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep_until;
 
-/// What is asked of the first change after a return.
+/// The goal in seconds for the first change after recovery.
 const GOAL: &str = "goal 2";
 
-/// What failed, and what was seen of it.
+/// A table row: the failure and the observation.
 pub(super) type Row = [String; 2];
 
-/// Each failure in turn. Where one can not be measured its row says why, and the others are tried all the same.
+/// Runs each failure in turn. If one cannot be measured, its row says why and the others still run.
 pub(super) async fn run(world: &mut World, watchers: &mut Watchers, away: Duration) -> Vec<Row> {
     let seconds = away.as_secs();
     let mut rows = Vec::new();
@@ -49,7 +50,7 @@ fn told(seen: Result<String>) -> String {
     seen.unwrap_or_else(|error| format!("not measured: {error:#}"))
 }
 
-/// What is seen of the exporter's API server, and of the importer's agent that starts anew in the middle of it.
+/// Measures an outage of the exporter's API server, with a restart of the importer's agent halfway through.
 async fn api_server(world: &mut World, watchers: &mut Watchers, away: Duration) -> Result<[String; 2]> {
     let before = imported(world).await?;
     let unavailable = async |world: &World| {
@@ -78,7 +79,7 @@ async fn api_server(world: &mut World, watchers: &mut Watchers, away: Duration) 
     ])
 }
 
-/// What is seen of an exporter without an agent, for several leases.
+/// Measures an outage of the exporter's agent that lasts several leases.
 async fn exporting_agent(world: &mut World, watchers: &mut Watchers, away: Duration) -> Result<String> {
     let before = imported(world).await?;
     world.west.agent.take().context("the agent of west runs")?.kill();
@@ -94,7 +95,7 @@ async fn exporting_agent(world: &mut World, watchers: &mut Watchers, away: Durat
     stays(world, &before, killed + away).await?;
     let standing = serde_json::to_value(world.federation.client()?.cluster("west").await?.cluster.standing)?;
     ensure!(standing == "suspect", "in the end west is {standing}");
-    // Made while nobody looks, so that its way begins with the agent's start.
+    // Make the change while the agent is down, so that its latency counts from the agent's start.
     let expected = Expected::change(world, watchers).await?;
     let start = Instant::now();
     world.west.start().await?;
@@ -116,7 +117,7 @@ async fn importing_agent(world: &mut World, watchers: &mut Watchers) -> Result<S
     Ok(format!("nothing withdrawn; {back}; the first change then {first}"))
 }
 
-/// An importer's agent that was killed and started again.
+/// The timings of a restart of the importer's agent.
 struct Back {
     ready: Duration,
     known: Duration,
@@ -124,9 +125,9 @@ struct Back {
 }
 
 impl Back {
-    /// Kills it, starts it, and lets a proxy come that knows nothing: one that has its configuration goes on with that.
+    /// Kills and restarts the agent, then connects a fresh proxy. An existing proxy would just keep its configuration.
     async fn of_importer(world: &mut World, watchers: &mut Watchers) -> Result<Self> {
-        // Made before, as that of any proxy.
+        // Create the token beforehand, as for any proxy.
         let token = world.east.listener().await?;
         world.east.agent.take().context("the agent of east runs")?.kill();
         let killed = Instant::now();
@@ -149,7 +150,7 @@ impl std::fmt::Display for Back {
     }
 }
 
-/// The next change of the measured Service, made and not yet arrived.
+/// A change of the measured Service that was made but has not arrived yet.
 struct Expected(u32);
 
 impl Expected {
@@ -161,8 +162,8 @@ impl Expected {
         Ok(Expected(next.count))
     }
 
-    /// How long after this moment it was there. The bare watch beside it may take longer to find its way back than the
-    /// agents, and is not waited for.
+    /// Waits for the change and returns its latency from `start`. Skips the baseline watch, which may reconnect more slowly
+    /// than the agents.
     async fn since(self, start: Instant, watchers: &mut Watchers) -> Result<Arrived> {
         let (slice, proxy) = tokio::try_join!(
             within("the EndpointSlices of east", watchers.slice.endpoints(self.0 as usize)),
@@ -184,13 +185,13 @@ impl std::fmt::Display for Arrived {
     }
 }
 
-/// The next change from its beginning.
+/// Makes the next change and measures its latency.
 async fn again(world: &mut World, watchers: &mut Watchers) -> Result<Arrived> {
     let start = Instant::now();
     Expected::change(world, watchers).await?.since(start, watchers).await
 }
 
-/// The slices that east has of west, with their versions: each write makes another one.
+/// The slices that east imports from west, with their resource versions.
 async fn imported(world: &World) -> Result<BTreeMap<String, String>> {
     let of_west = ListParams::default().labels("multicluster.kubernetes.io/source-cluster=west");
     let found = services::slices(&world.east.client).list_metadata(&of_west).await?;
@@ -201,7 +202,7 @@ async fn imported(world: &World) -> Result<BTreeMap<String, String>> {
     Ok(found)
 }
 
-/// Waits until then, and refuses when one of them was written or removed meanwhile.
+/// Waits until `until`, and fails if a slice was written or removed meanwhile.
 async fn stays(world: &World, before: &BTreeMap<String, String>, until: Instant) -> Result<()> {
     sleep_until(until.into()).await;
     let now = imported(world).await?;

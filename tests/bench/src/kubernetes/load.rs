@@ -1,7 +1,7 @@
-//! Other Services that change while one is measured: so many a second, evenly spaced or as a Poisson process has them.
+//! Background load: other Services change at a given rate, evenly spaced or as a Poisson process.
 //!
-//! The load is open: a change comes when it is due, whatever became of those before it. One that finds too many under way is
-//! dropped and never made up for: what a machine can not keep up does not pile up, and what was made is counted.
+//! The load is open-loop: a change starts when it is due, whatever happened to earlier ones. If too many are in flight it is
+//! dropped and not made up, so no backlog grows. Completed changes are counted.
 
 use super::services::Others;
 use super::wire::replace_slice;
@@ -14,31 +14,31 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// How many changes may be under way at once: 500 a second of which each takes 30 ms.
+/// The maximum number of changes in flight: 500 per second at 30 ms each.
 const UNDER_WAY: usize = 16;
-/// How late a change may begin.
+/// The maximum delay of a scheduled change.
 const LATE: Duration = Duration::from_millis(50);
 
-/// When the other changes come.
+/// The arrival process of background changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spacing {
-    /// Evenly spaced.
+    /// Changes are evenly spaced.
     Even,
-    /// As a Poisson process has them.
+    /// A Poisson process.
     Poisson,
 }
 
-/// Other Services that change, so many a second.
+/// The rate and kind of background changes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub(super) rate: u32,
     pub(super) spacing: Spacing,
-    /// Whether they are exported, so that everything that changes here changes in the other cluster too.
+    /// Whether the background Services are exported, so that every change also reaches the other cluster.
     pub(super) exported: bool,
 }
 
 impl Load {
-    /// Rest, then each rate in both spacings; the highest one also of Services that are not exported.
+    /// No load, then each rate with both spacings, then the highest rate also for unexported Services.
     pub(super) fn all(rates: &[u32]) -> Vec<Load> {
         let both = |rate, exported| {
             [Spacing::Even, Spacing::Poisson].map(|spacing| Load { rate, spacing, exported })
@@ -51,7 +51,7 @@ impl Load {
         all
     }
 
-    /// From one change to the next.
+    /// The delay until the next change.
     fn wait(self, random: &mut Random) -> Duration {
         match self.spacing {
             Spacing::Even => Duration::from_secs(1) / self.rate,
@@ -71,14 +71,14 @@ impl std::fmt::Display for Load {
     }
 }
 
-/// How many changes were made, and how many were due and dropped.
+/// The numbers of changes that were made, and that were due but dropped.
 #[derive(Debug, Default)]
 struct Count {
     made: AtomicU64,
     dropped: AtomicU64,
 }
 
-/// A load that goes on.
+/// A running background load.
 pub(super) struct Going {
     count: Arc<Count>,
     stop: watch::Sender<()>,
@@ -86,7 +86,7 @@ pub(super) struct Going {
 }
 
 impl Going {
-    /// Begins it: in turn, each of the other Services loses an endpoint or gets it back.
+    /// Starts the load: each other Service in turn loses or regains an endpoint.
     pub(super) fn begin(client: &Client, load: Load, others: Others) -> Self {
         let (stop, stopped) = watch::channel(());
         let count = Arc::<Count>::default();
@@ -97,12 +97,12 @@ impl Going {
         Going { count, stop, task }
     }
 
-    /// How many changes were made so far, and how many were dropped.
+    /// The numbers of changes made and dropped so far.
     pub(super) fn so_far(&self) -> [u64; 2] {
         [&self.count.made, &self.count.dropped].map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Ends it; says when it had ended by itself.
+    /// Stops the load. Fails if it had already failed.
     pub(super) async fn end(self) -> Result<()> {
         drop(self.stop);
         let ended = self.task.join_all().await.into_iter().collect::<Result<Vec<()>>>();
@@ -122,7 +122,7 @@ async fn changing(
     loop {
         at += load.wait(&mut random);
         tokio::select! {
-            // The sender is gone when it is over.
+            // Dropping the sender stops the load.
             _ = stopped.changed() => break,
             () = sleep_until(at) => {}
         }
@@ -147,7 +147,7 @@ async fn changing(
     Ok(())
 }
 
-/// A stream of numbers that is the same in every run (xorshift64*).
+/// A deterministic pseudo-random number generator (xorshift64*).
 struct Random(u64);
 
 impl Random {
@@ -155,7 +155,7 @@ impl Random {
         Random(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// The next one, above 0 and up to 1.
+    /// The next number, above 0 and at most 1.
     fn unit(&mut self) -> f64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;

@@ -1,4 +1,4 @@
-//! A member of the federation: a real Kubernetes API server, and one agent beside it.
+//! A benchmark cluster: a real Kubernetes API server and one agent.
 
 use crate::listener;
 use anyhow::{Context, Result};
@@ -12,12 +12,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The network of a lab in which agents listen.
+/// The lab network in which the agents listen.
 const NETWORK: u8 = 14;
 
-/// A cluster. Dropping it ends it.
+/// A cluster, stopped on drop.
 pub(super) struct Member {
-    // In this order: whoever asks ends before who is asked.
+    // Dropped in this order, so that the agent stops before its API server.
     pub(super) agent: Option<Process>,
     pub(super) plane: ControlPlane,
     pub(super) client: Client,
@@ -27,7 +27,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Starts a cluster, has it admitted, and starts its agent.
+    /// Starts a cluster, admits it to the federation, and starts its agent.
     pub(super) async fn enrol(federation: &Federation, lab: &Lab, name: &str, place: u8) -> Result<Self> {
         let plane = ControlPlane::start(lab, Shape::new(name, place)).await?;
         let crds = charts::path("sealane-crds").join("files").to_string_lossy().into_owned();
@@ -50,12 +50,12 @@ impl Member {
         Ok(member)
     }
 
-    /// Starts its agent, which does not run.
+    /// Starts the agent, which must not be running.
     pub(super) async fn start(&mut self) -> Result<()> {
         self.start_within(READY).await
     }
 
-    /// The same, where it may take so long until it has read everything.
+    /// Starts the agent with a custom timeout for its initial sync.
     pub(super) async fn start_within(&mut self, limit: Duration) -> Result<()> {
         let directory = text(&self.directory()?);
         let (listen, admin) = (self.address(7450).to_string(), self.admin().to_string());
@@ -68,16 +68,16 @@ impl Member {
         self.agent.insert(self.lab.launcher().start(&name, &words)?).ready_within(limit).await
     }
 
-    /// From now on it exports alone. Else its agent writes EndpointSlices of its own Services beside those that they have.
+    /// Disables imports. Otherwise the agent also writes imported EndpointSlices for the cluster's own Services.
     pub(super) async fn import_nothing(&self) -> Result<()> {
         let words = ["label", "namespace", listener::NAMESPACE, "sealane.dev/import=disabled"];
         self.plane.kubectl(&words).await.map(drop)
     }
 
-    /// A token for the proxy that listens.
+    /// Creates a workload token for the simulated proxy.
     pub(super) async fn listener(&self) -> Result<PathBuf> {
         let (directory, file) = (text(&self.directory()?), self.directory()?.join("listener.token"));
-        // One of a former listener is of no use any more, and none is written over another.
+        // Remove the previous token: it is used up, and the command does not overwrite files.
         if file.exists() {
             std::fs::remove_file(&file)?;
         }
@@ -89,12 +89,12 @@ impl Member {
         Ok(file)
     }
 
-    /// What the agent says of itself.
+    /// The agent's status.
     pub(super) async fn status(&self) -> Result<Value> {
         inspect::agent(self.admin()).await
     }
 
-    /// Its agent, which runs.
+    /// The running agent process.
     pub(super) fn agent(&self) -> Result<&Process> {
         self.agent.as_ref().context("the agent does not run")
     }

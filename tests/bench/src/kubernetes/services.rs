@@ -1,4 +1,4 @@
-//! The Services of a cluster: one that is measured, and many others.
+//! Creates a cluster's Services: the measured one and many background Services.
 
 use super::member::Member;
 use super::wire;
@@ -11,65 +11,65 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use serde_json::json;
 
-/// How many objects are made at once.
+/// The number of objects created concurrently.
 const AT_ONCE: usize = 32;
-/// How many endpoints the measured Service has before its first change.
+/// The initial number of endpoints of the measured Service.
 pub(super) const FIRST: u32 = 8;
 
-/// A Service with so many endpoints, in a block of addresses of its own.
+/// A Service with a number of endpoints in its own address block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Endpoints {
     pub(super) service: String,
     pub(super) block: u32,
     pub(super) count: u32,
-    /// Whether they are those of Pods.
+    /// Whether the endpoints refer to Pods.
     pub(super) pods: bool,
 }
 
 impl Endpoints {
-    /// Of no Pods.
+    /// Endpoints without Pods.
     pub(super) fn new(service: &str, block: u32, count: u32) -> Self {
         Endpoints { service: service.to_owned(), block, count, pods: false }
     }
 
-    /// The measured Service after its change of this number: never with as many endpoints as before it.
+    /// The measured Service after change `number`. Each change gives a different endpoint count.
     pub(super) fn of_probe(number: u32) -> Self {
         Self::new(PROBE, 1, [7, FIRST, 6, 5][number as usize % 4])
     }
 
-    /// The name of their EndpointSlice.
+    /// The name of the EndpointSlice.
     pub(super) fn slice(&self) -> String {
         format!("{}-1", self.service)
     }
 
-    /// The address of one of them.
+    /// The address of an endpoint.
     pub(super) fn address(&self, at: u32) -> String {
         format!("10.{}.{}.{}", self.block >> 8, self.block & 255, at + 1)
     }
 
-    /// The name of its Pod.
+    /// The name of an endpoint's Pod.
     pub(super) fn pod(&self, at: u32) -> String {
         format!("{}-{at}", self.service)
     }
 
-    /// The name of its Pod's node: a hundred Pods a node.
+    /// The node of an endpoint's Pod, with 100 Pods per node.
     pub(super) fn node(&self, at: u32) -> String {
         format!("node-{}", (self.block * self.count + at) / 100)
     }
 }
 
-/// The Services that change meanwhile: how many, and how many endpoints each has.
+/// The background Services that change during a run: their number, and the endpoints of each.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Others {
     pub(super) services: u32,
     pub(super) endpoints: u32,
     pub(super) pods: bool,
-    /// Whether they are exported.
+    /// Whether the background Services are exported.
     pub(super) exported: bool,
 }
 
 impl Others {
-    /// One of them, whole.
+    /// One Service with all its endpoints.
     pub(super) fn whole(self, number: u32) -> Endpoints {
         let (name, block) = match self.exported {
             true => ("other", 10 + number),
@@ -78,7 +78,7 @@ impl Others {
         Endpoints { pods: self.pods, ..Endpoints::new(&format!("{name}-{number}"), block, self.endpoints) }
     }
 
-    /// Their change of this number: in turn, each loses an endpoint or gets it back.
+    /// Change `number`: each Service in turn loses or regains an endpoint.
     pub(super) fn change(self, number: u32) -> Endpoints {
         let (which, round) = (number % self.services, number / self.services);
         let whole = self.whole(which);
@@ -86,18 +86,18 @@ impl Others {
     }
 }
 
-/// The slices of exported Services.
+/// The API for the EndpointSlices of exported Services.
 pub(super) fn slices(client: &Client) -> Api<EndpointSlice> {
     Api::namespaced(client.clone(), NAMESPACE)
 }
 
-/// The objects of a kind of the MCS API.
+/// The API for one kind of the MCS API.
 pub(super) fn mcs(client: &Client, kind: &str, plural: &str) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("multicluster.x-k8s.io", "v1beta1", kind);
     Api::namespaced_with(client.clone(), NAMESPACE, &ApiResource::from_gvk_with_plural(&kind, plural))
 }
 
-/// Makes a Service with its endpoints.
+/// Creates a Service with its endpoints.
 pub(super) async fn make(client: &Client, endpoints: &Endpoints) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": endpoints.service},
         "spec": {"ports": [{"name": "http", "port": 80}]}});
@@ -115,14 +115,14 @@ pub(super) async fn export(client: &Client, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Makes and exports the measured Service.
+/// Creates and exports the measured Service.
 pub(super) async fn begin(member: &Member) -> Result<()> {
     let probe = Endpoints { count: FIRST, ..Endpoints::of_probe(0) };
     make(&member.client, &probe).await?;
     export(&member.client, &probe.service).await
 }
 
-/// Makes the others, and exports them if they are to be.
+/// Creates the background Services, and exports them if configured.
 pub(super) async fn begin_others(member: &Member, others: Others) -> Result<()> {
     let all = (0..others.services).map(|number| others.whole(number));
     let making = stream::iter(all).map(async |endpoints| {

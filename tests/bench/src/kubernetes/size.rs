@@ -1,8 +1,8 @@
-//! What an agent needs where there are very many Services, endpoints and Pods: one cluster exports them all and imports
-//! nothing, the other imports them all and exports nothing.
+//! Measures an agent's memory and CPU with very many Services, endpoints and Pods. One cluster only exports them, and the
+//! other only imports them.
 //!
-//! The exporter's agent is away while everything is made, and reads it whole when it starts: as after every restart. What
-//! was seen before something failed is told.
+//! The exporter's agent is stopped while the objects are created, and lists them all when it starts, as after any restart.
+//! If a step fails, earlier measurements are still reported.
 
 mod looks;
 
@@ -19,26 +19,26 @@ use sealane_demo::harness::{Federation, Lab, wait};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How many Services are made at once.
+/// The number of Services created concurrently.
 const AT_ONCE: usize = 32;
-/// How long an agent may take to read everything, and everything to be known elsewhere.
+/// The timeout for an agent's initial sync, and for the import in the other cluster.
 const PATIENCE: Duration = Duration::from_secs(420);
-/// For how long agents are looked at, at rest and under changes.
+/// How long agents are measured, idle and under changes.
 const LOOK: Duration = Duration::from_secs(20);
-/// How many endpoints change a second, while they are looked at under changes.
+/// Endpoint changes per second during the measurement under load.
 const RATE: u32 = 50;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// How many Services the first cluster exports.
+    /// The number of Services that the first cluster exports.
     #[arg(long, default_value_t = 10_000)]
     services: u32,
-    /// How many endpoints each of them has, each with its Pod.
+    /// The number of endpoints per Service, each with its own Pod.
     #[arg(long, default_value_t = 10)]
     endpoints: u32,
 }
 
-/// The two clusters.
+/// The exporting and the importing cluster.
 struct World {
     west: Member,
     east: Member,
@@ -108,7 +108,7 @@ async fn measure(world: &mut World, looks: &mut Looks) -> Result<()> {
     looks.look("both started anew", world)
 }
 
-/// Makes and exports the Services, with a Pod for each endpoint.
+/// Creates and exports the Services, with a Pod for each endpoint.
 async fn fill(west: &Member, others: Others) -> Result<()> {
     let (client, pods, total) = (&west.client, &Pods::at(west.plane.address().ip())?, others.services);
     let making = stream::iter(0..total).map(async |number| {
@@ -136,7 +136,7 @@ async fn exported(west: &Member) -> Result<()> {
 async fn imported(east: &Member, services: u32) -> Result<()> {
     let written = wait::until_true("all is imported", PATIENCE, async || {
         let status = east.status().await?;
-        // An import, its Service and its slice.
+        // Three objects per service: the ServiceImport, its Service and its EndpointSlice.
         let objects = status["output"]["files"].as_u64().unwrap_or(0);
         ensure!(objects >= u64::from(services) * 3, "{objects} objects");
         Ok(true)

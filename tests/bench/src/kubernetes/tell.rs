@@ -1,16 +1,16 @@
-//! What is told of a run: each load against its goal, then the figures, then the failures.
+//! Builds the report: each load against its goal, then the figures, then the failures.
 
 use super::failures::Row;
 use super::{Args, Measured};
 use crate::quantile::Samples;
 use crate::report::{Report, Table};
 
-/// What is asked of each load, at the proxy, beyond the floor.
+/// The latency goals at the proxy, above the baseline watch.
 const GOAL_P50_MS: f64 = 10.0;
 const GOAL_P99_MS: f64 = 30.0;
-/// What is asked of an export.
+/// The latency goal for an export.
 const GOAL_EXPORT_MS: f64 = 100.0;
-/// A load that was made to this share counts as what was asked for.
+/// A load counts as sustained if at least this fraction of its changes was made.
 const KEPT_UP: f64 = 0.95;
 
 pub(super) fn report(

@@ -1,5 +1,5 @@
-//! Objects as Kubernetes' own controllers and kubelets write them: in protobuf, of which an API server makes far less work
-//! than of JSON. Only the fields that are needed here, with their numbers in Kubernetes' `generated.proto` files.
+//! Writes Kubernetes objects as protobuf, like Kubernetes' own controllers, which costs an API server far less than JSON.
+//! Defines only the needed fields, numbered as in Kubernetes' `generated.proto` files.
 
 mod pods;
 
@@ -13,10 +13,10 @@ use tonic::codegen::http::{Method, Request};
 
 pub(super) use pods::Pods;
 
-/// What every object in protobuf begins with.
+/// The prefix of every protobuf-encoded Kubernetes object.
 const MAGIC: &[u8] = b"k8s\0";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// Of the answer nothing is needed: it is the shortest that there is.
+/// Requests only metadata in the response, the smallest form.
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
 #[derive(Clone, PartialEq, Message)]
@@ -41,7 +41,7 @@ struct Metadata {
     name: String,
     #[prost(string, tag = "3")]
     namespace: String,
-    /// This and the next one are the API server's to give.
+    /// The API server sets this field and the next.
     #[prost(string, tag = "5")]
     uid: String,
     #[prost(message, optional, tag = "8")]
@@ -110,18 +110,18 @@ struct EndpointPort {
     port: i32,
 }
 
-/// Makes the EndpointSlice of a Service.
+/// Creates the EndpointSlice of a Service.
 ///
 /// # Errors
-/// When the API server refuses it.
+/// Fails if the API server rejects it.
 pub(super) async fn create_slice(client: &Client, endpoints: &Endpoints) -> Result<()> {
     write(client, Method::POST, slices(), SLICE, &slice(endpoints)).await
 }
 
-/// Writes the EndpointSlice of a Service anew.
+/// Replaces the EndpointSlice of a Service.
 ///
 /// # Errors
-/// When the API server refuses it.
+/// Fails if the API server rejects it.
 pub(super) async fn replace_slice(client: &Client, endpoints: &Endpoints) -> Result<()> {
     let path = format!("{}/{}", slices(), endpoints.slice());
     write(client, Method::PUT, path, SLICE, &slice(endpoints)).await
@@ -146,7 +146,7 @@ async fn write(
     client.request_text(request).await.map(drop).with_context(|| format!("can not write {path}"))
 }
 
-/// An object as it is sent, and as it lies in etcd.
+/// Encodes an object as it is sent and as etcd stores it.
 fn envelope([api_version, kind]: [&str; 2], object: &impl Message) -> Vec<u8> {
     let kind = TypeMeta { api_version: api_version.to_owned(), kind: kind.to_owned() };
     let envelope = Envelope { kind: Some(kind), raw: object.encode_to_vec() };

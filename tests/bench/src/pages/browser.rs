@@ -1,4 +1,4 @@
-//! Browsers that are left open: each shows the page of all clusters, and keeps it new.
+//! Simulated browsers that keep the clusters page open and reload it on changes.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_demo::harness::Federation;
@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinSet;
 
-/// The page that they show.
+/// The path of the page that the browsers keep open.
 const PAGE: &str = "/ui/";
-/// Where they hear of news.
+/// The path of the server-sent events.
 const EVENTS: &str = "/api/v1/events";
 
-/// Open browsers; they are closed when this is dropped.
+/// A set of simulated browsers. Dropping it closes them.
 pub(super) struct Browsers {
     all: JoinSet<Result<()>>,
     pages: Arc<AtomicU64>,
 }
 
 impl Browsers {
-    /// Opens them, spread evenly over the servers.
+    /// Opens the browsers, spread evenly over the servers.
     ///
     /// # Errors
-    /// When a server does not let one listen.
+    /// Fails if a server refuses the event stream.
     pub(super) async fn open(client: &Client, federation: &Federation, count: usize) -> Result<Self> {
         let (mut all, pages) = (JoinSet::new(), Arc::<AtomicU64>::default());
         for server in federation.servers.iter().cycle().take(count) {
@@ -34,13 +34,13 @@ impl Browsers {
         Ok(Browsers { all, pages })
     }
 
-    /// How many are open.
+    /// The number of open browsers.
     pub(super) fn count(&self) -> usize {
         self.all.len()
     }
 
     /// # Errors
-    /// When one of them was closed: then less was measured than it seems.
+    /// Fails if a browser has stopped, which would understate the load.
     pub(super) fn are_open(&mut self) -> Result<()> {
         match self.all.try_join_next() {
             None => Ok(()),
@@ -48,17 +48,17 @@ impl Browsers {
         }
     }
 
-    /// How many pages they got so far.
+    /// The number of pages that the browsers have loaded so far.
     pub(super) fn pages(&self) -> u64 {
         self.pages.load(Ordering::Relaxed)
     }
 }
 
-/// Gets the page whenever there is news.
+/// Reloads the page on each event.
 async fn show(client: Client, server: String, mut events: Coming, pages: Arc<AtomicU64>) -> Result<()> {
     loop {
         let piece = events.piece().await?.context("the server ended the events")?;
-        // A line that begins with a colon only keeps the connection open.
+        // An SSE line that begins with a colon is only a keepalive.
         if piece.starts_with(b":") {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Simulated clusters: each exports its share of the services, and tells of its proxies and their traffic.
+//! Simulated clusters: each exports its share of the services and reports its proxies and traffic.
 
 use super::Args;
 use crate::agents::member::{Member, Registrar};
@@ -25,21 +25,21 @@ use tonic::transport::Channel;
 
 /// The network of all clusters.
 const NETWORK: &str = "lan";
-/// Clusters that join at once.
+/// The number of clusters that join concurrently.
 const TOGETHER: usize = 16;
-/// How long the view of a new cluster may take.
+/// The timeout for a new cluster's first view.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often an agent sums up, as a real one.
+/// The interval between summaries, as in a real agent.
 const SUMMARY: Duration = Duration::from_secs(10);
-/// The proxies of a cluster that are listed.
+/// The number of proxies in each summary.
 const PROXIES: usize = 20;
-/// Until when their certificates last.
+/// The remaining lifetime of the proxies' certificates.
 const LIFE_MS: u64 = 24 * 3600 * 1000;
 
 /// The federation and its clusters.
 pub(super) struct Crowd {
     pub(super) federation: Federation,
-    /// Each with a service that it exports.
+    /// Each cluster's session and one of its exported services.
     sessions: Vec<(Session, ServiceKey)>,
     watches: JoinSet<Result<()>>,
     changes: usize,
@@ -47,7 +47,7 @@ pub(super) struct Crowd {
 
 impl Crowd {
     /// # Errors
-    /// When a cluster is not admitted, or does not get its view.
+    /// Fails if a cluster is not admitted or does not get its view.
     pub(super) async fn gather(lab: &Lab, args: &Args) -> Result<Self> {
         let federation = Federation::of(lab, args.servers).await?;
         let registrar = Registrar::of(&federation)?;
@@ -75,18 +75,18 @@ impl Crowd {
         Ok(crowd)
     }
 
-    /// Gives the endpoint of a service another address, each time in another cluster.
+    /// Changes the address of a service's endpoint, in a different cluster each time.
     pub(super) async fn change(&mut self) -> Result<()> {
         let count = self.sessions.len();
         let (session, service) = self.sessions.get_mut(self.changes % count).context("nobody is there")?;
-        // In the next round, each gets another address than it has.
+        // Alternate the address between rounds.
         let value = if (self.changes / count).is_multiple_of(2) { 2 } else { 1 };
         self.changes += 1;
         session.write(&[catalog::endpoint(service, value)?]).await
     }
 
     /// # Errors
-    /// When an agent lost its view: then less was measured than it seems.
+    /// Fails if a watch has ended, which would understate the load.
     pub(super) fn is_there(&mut self) -> Result<()> {
         match self.watches.try_join_next() {
             None => Ok(()),
@@ -98,7 +98,7 @@ impl Crowd {
     }
 }
 
-/// A cluster that joined and published.
+/// A simulated cluster that has joined and published its catalog.
 struct Joined {
     member: Member,
     channel: Channel,
@@ -106,7 +106,7 @@ struct Joined {
     exports: Vec<ServiceKey>,
 }
 
-/// Every cluster exports services of a namespace of its own, and imports those of the one before it.
+/// Connects one cluster. Each cluster exports services from its own namespace, and imports those of the previous cluster.
 async fn connect(registrar: Registrar, number: usize, services: usize) -> Result<Joined> {
     let member = registrar.enrol(&format!("c{number}")).await?;
     let channel = member.channel(&registrar.servers[number % registrar.servers.len()])?;
@@ -118,7 +118,7 @@ async fn connect(registrar: Registrar, number: usize, services: usize) -> Result
     Ok(Joined { member, channel, session, exports })
 }
 
-/// Watches the view, confirms it, and sums up what the proxies would have seen.
+/// Watches and acknowledges the view, and sends simulated summaries.
 async fn watch(
     member: Member,
     channel: Channel,
@@ -137,7 +137,7 @@ async fn watch(
                 Some(Kind::Delta(delta)) => Request::Applied(applied(delta.revision)),
                 Some(Kind::Synced(done)) => {
                     if let Some(synced) = synced.take() {
-                        // Who asked may have given up.
+                        // The receiver may have timed out.
                         let _ = synced.send(());
                     }
                     Request::Applied(applied(done.revision))
@@ -154,7 +154,7 @@ fn applied(revision: Option<Revision>) -> pb::Applied {
     pb::Applied { revision, ..pb::Applied::default() }
 }
 
-/// A summary without any failure, as most are.
+/// A typical agent summary, without failures.
 fn summed(exports: &[ServiceKey]) -> summary::Summary {
     let now = clock::now().0;
     let proxy = |number: usize| summary::Proxy {

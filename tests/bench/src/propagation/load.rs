@@ -1,4 +1,4 @@
-//! The other changes that go on meanwhile, evenly spaced.
+//! Evenly spaced background changes.
 
 use super::manifests::Manifests;
 use crate::agents::member::Registrar;
@@ -17,19 +17,19 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-/// The simulated clusters: each has one write under way at a time, as a real agent has.
+/// The number of simulated clusters. Each has one write in flight at a time, like a real agent.
 const CLUSTERS: u32 = 16;
-/// The services of each.
+/// The number of services per simulated cluster.
 const SERVICES: usize = 4;
 
-/// What goes on beside the measured changes.
+/// The background load during a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Load {
-    /// Nothing.
+    /// No background changes.
     Rest,
-    /// Other services of `west` change, by their manifests.
+    /// Background services of `west` change through their manifests.
     West(u32),
-    /// Services of simulated clusters change, each by a write of its own.
+    /// Services of simulated clusters change, with one write per change.
     Elsewhere(u32),
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for Load {
 }
 
 impl Load {
-    /// Rest, each rate in `west`, and the highest one from elsewhere.
+    /// No load, each rate in `west`, and the highest rate from the simulated clusters.
     pub(super) fn all(rates: &[u32]) -> Vec<Load> {
         let rates: Vec<u32> = rates.iter().copied().filter(|rate| *rate > 0).collect();
         let west = rates.iter().copied().map(Load::West);
@@ -53,9 +53,9 @@ impl Load {
     }
 }
 
-/// What the loads are made with.
+/// Generates the background loads.
 pub(super) struct Work {
-    /// The services of `west`.
+    /// The manifests of the services of `west`.
     pub(super) manifests: Arc<Manifests>,
     /// The simulated clusters: enrolled, in one network with `east`, exporting into the same namespace.
     others: Vec<Other>,
@@ -73,7 +73,7 @@ impl Work {
         Ok(Work { manifests: Arc::new(manifests), others, made: Arc::default() })
     }
 
-    /// Begins one.
+    /// Starts a load.
     pub(super) fn begin(&self, load: Load, west: &Site) -> Result<Going> {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
@@ -88,7 +88,7 @@ impl Work {
             Load::Elsewhere(rate) => {
                 let between = Duration::from_secs(1) / rate;
                 for (number, other) in (0..).zip(&self.others) {
-                    // One after another, so that all together are evenly spaced.
+                    // Stagger the clusters, so that their changes are evenly spaced overall.
                     let pace = Pace { first: Instant::now() + between * number, between: between * CLUSTERS };
                     tasks.spawn(flapping(other.clone(), pace, self.made.clone(), stopped.clone()));
                 }
@@ -98,7 +98,7 @@ impl Work {
     }
 }
 
-/// A simulated cluster.
+/// A simulated cluster that exports background services.
 #[derive(Debug, Clone)]
 struct Other {
     session: Arc<Mutex<Session>>,
@@ -117,7 +117,7 @@ impl Other {
     }
 }
 
-/// One service of a cluster after the other changes its address.
+/// Changes the endpoint address of each of a cluster's services in turn.
 async fn flapping(
     other: Other,
     pace: Pace,
@@ -135,14 +135,14 @@ async fn flapping(
     every(pace, made, stopped, act).await
 }
 
-/// When something is done.
+/// The first time and the interval of an action.
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     first: Instant,
     between: Duration,
 }
 
-/// Does something again and again; what was late is made up for at once.
+/// Repeats an action on a schedule, catching up at once on missed ticks.
 async fn every(
     pace: Pace,
     made: Arc<AtomicU64>,
@@ -153,7 +153,7 @@ async fn every(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     loop {
         tokio::select! {
-            // The sender is gone when it is over.
+            // Dropping the sender stops the load.
             _ = stopped.changed() => return Ok(()),
             _ = ticks.tick() => {}
         }
@@ -162,7 +162,7 @@ async fn every(
     }
 }
 
-/// A load that goes on.
+/// A running background load.
 pub(super) struct Going {
     made: Arc<AtomicU64>,
     stop: watch::Sender<()>,
@@ -170,12 +170,12 @@ pub(super) struct Going {
 }
 
 impl Going {
-    /// How many changes were made so far, by all loads.
+    /// The number of changes that all loads have made so far.
     pub(super) fn made(&self) -> u64 {
         self.made.load(Ordering::Relaxed)
     }
 
-    /// Ends it; says when it had ended by itself.
+    /// Stops the load. Fails if it had already failed.
     pub(super) async fn end(self) -> Result<()> {
         drop(self.stop);
         let ended = self.tasks.join_all().await.into_iter().collect::<Result<Vec<()>>>();

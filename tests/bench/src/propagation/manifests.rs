@@ -1,4 +1,4 @@
-//! The services of `west`: one that is measured, and many others.
+//! Writes the manifests of `west`: the measured service and many background services.
 
 use crate::listener::{NAMESPACE, PROBE};
 use anyhow::{Context, Result};
@@ -7,11 +7,11 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Its endpoints.
+/// The number of endpoints of the measured service.
 const PROBE_ENDPOINTS: u32 = 8;
 const PORT: u16 = 80;
 
-/// How many there are.
+/// Generates the manifests and their changes.
 #[derive(Debug)]
 pub(super) struct Manifests {
     services: u32,
@@ -28,19 +28,19 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Writes it whole.
+    /// Writes the manifest atomically.
     pub(super) fn write(&self, site: &Site) -> Result<()> {
         self.write_at(site.root())
     }
 
-    /// The same in the directory of a site: drafted elsewhere and renamed into place.
+    /// Writes a draft under `root` and renames it into the manifest directory.
     pub(super) fn write_at(&self, root: &Path) -> Result<()> {
         let (draft, place) = (root.join(format!("{}.draft", self.name)), place(root, &self.name));
         std::fs::write(&draft, &self.text).with_context(|| format!("can not write {}", draft.display()))?;
         std::fs::rename(&draft, &place).with_context(|| format!("can not write {}", place.display()))
     }
 
-    /// Where it is written to.
+    /// The manifest's path.
     pub(super) fn place(&self, site: &Site) -> PathBuf {
         place(site.root(), &self.name)
     }
@@ -66,18 +66,18 @@ impl Manifests {
         site.export(NAMESPACE, PROBE)
     }
 
-    /// How many endpoints are ready after the next change: never as many as after the last one, whatever the load.
+    /// The number of ready endpoints after the next change. It always differs from the previous number, under any load.
     pub(super) fn ready(&self) -> u32 {
-        // It begins below what all services begin with.
+        // The first value differs from the initial count.
         [7, 8, 6, 5][self.probes.fetch_add(1, Ordering::Relaxed) % 4]
     }
 
-    /// The measured service with so many endpoints ready.
+    /// The measured service with this many ready endpoints.
     pub(super) fn probe(&self, ready: u32) -> Change {
         slice(PROBE, 1, PROBE_ENDPOINTS, ready)
     }
 
-    /// The next change of another service: one of its endpoints comes or goes.
+    /// The next change of a background service, which adds or removes one endpoint.
     pub(super) fn another(&self) -> Change {
         let count = self.next.fetch_add(1, Ordering::Relaxed);
         let services = u64::from(self.services);
@@ -88,7 +88,7 @@ impl Manifests {
     }
 }
 
-/// Where a site keeps a manifest.
+/// The path of a manifest in a site's directory.
 fn place(root: &Path, name: &str) -> PathBuf {
     root.join("manifests").join(format!("{name}.yaml"))
 }
@@ -97,25 +97,25 @@ fn other(number: u32) -> String {
     format!("other-{number}")
 }
 
-/// One of the endpoints of a service, whose addresses are those of its block.
+/// The address of one endpoint in a service's address block.
 fn address(block: u32, endpoint: u32) -> String {
     format!("10.{}.{}.{}", block >> 8, block & 255, endpoint + 1)
 }
 
-/// A Pod that has all of them, so that gateways lead there.
+/// A Pod with all the endpoints' addresses, so that gateways forward to them.
 fn pod(service: &str, block: u32, endpoints: u32) -> Change {
     let mut text = format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {service}-1\n  namespace: {NAMESPACE}\nspec:\n  serviceAccountName: \
          {service}\nstatus:\n  phase: Running\n  podIPs:\n"
     );
     for endpoint in 0..endpoints {
-        // Writing to a String can not fail.
+        // Writing to a String cannot fail.
         let _ = writeln!(text, "  - ip: {}", address(block, endpoint));
     }
     Change { name: format!("{service}.pod"), text }
 }
 
-/// An EndpointSlice of which the first endpoints are ready.
+/// An EndpointSlice in which the first `ready` endpoints are ready.
 fn slice(service: &str, block: u32, endpoints: u32, ready: u32) -> Change {
     let mut text = format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata:\n  name: {service}-1\n  namespace: \
@@ -123,7 +123,7 @@ fn slice(service: &str, block: u32, endpoints: u32, ready: u32) -> Change {
          protocol: TCP\n  port: 8080\nendpoints:\n"
     );
     for endpoint in 0..endpoints {
-        // Writing to a String can not fail.
+        // Writing to a String cannot fail.
         let _ = writeln!(
             text,
             "- addresses:\n  - {}\n  conditions:\n    ready: {}",

@@ -1,26 +1,26 @@
-//! What the slices of a run come to: medians with their ranges, and ratios within each turn.
+//! Aggregates the time slices of a run: medians with ranges, and ratios within each turn.
 
 use super::Via;
 use super::load::Slice;
 use crate::report::Table;
 use std::collections::HashMap;
 
-/// From how many clients on the goals hold.
+/// The goals apply from this many clients.
 const MANY: usize = 64;
-/// How many times the commands of the first peer are asked for, and at how many times its p99 at most.
+/// The goals as multiples of the first peer's figures: minimum throughput and maximum p99.
 const GOAL_RATE: f64 = 2.0;
 const GOAL_P99: f64 = 1.0;
 
-/// What a slice is of.
+/// The parameters of a time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Cell {
     pub(crate) via: Via,
     pub(crate) clients: usize,
-    /// The store's place in the list.
+    /// The store's index in the list.
     pub(crate) store: usize,
 }
 
-/// The slices of a run.
+/// The measured time slices of a run, by case.
 #[derive(Debug)]
 pub(crate) struct Cells {
     stores: Vec<&'static str>,
@@ -28,12 +28,12 @@ pub(crate) struct Cells {
 }
 
 impl Cells {
-    /// None yet. The first store is ours.
+    /// Empty results. The first store is Sealane.
     pub(crate) fn new(stores: Vec<&'static str>) -> Self {
         Cells { stores, slices: HashMap::new() }
     }
 
-    /// One more.
+    /// Adds a time slice.
     pub(crate) fn put(&mut self, cell: Cell, slice: Slice) {
         self.slices.entry(cell).or_default().push(slice);
     }
@@ -42,13 +42,13 @@ impl Cells {
         self.slices.get(&cell).map_or(&[], Vec::as_slice)
     }
 
-    /// Ours by a peer's, slice by slice of the same turn.
+    /// Sealane's value divided by a peer's, paired by turn.
     fn ratios(&self, via: Via, clients: usize, store: usize, of: fn(&Slice) -> f64) -> Vec<f64> {
         let [ours, theirs] = [0, store].map(|store| self.of(Cell { via, clients, store }));
         ours.iter().zip(theirs).map(|(o, t)| of(o) / of(t)).collect()
     }
 
-    /// Ours beside each peer's where there are enough clients for the goal, a line.
+    /// One summary line per peer, for the client counts where the goals apply.
     pub(crate) fn verdicts(&self, clients: &[usize]) -> Vec<String> {
         let many = clients.iter().filter(|clients| **clients >= MANY);
         let cells: Vec<(Via, usize)> = many.flat_map(|c| [(Via::Leader, *c), (Via::Follower, *c)]).collect();
@@ -56,7 +56,7 @@ impl Cells {
         peers.filter_map(|(store, name)| self.verdict(&cells, store, name)).collect()
     }
 
-    /// The smallest and the largest ratio of all these cells; the goal is one beside the first peer.
+    /// The smallest and largest ratio over these cases. The goal applies only to the first peer.
     fn verdict(&self, cells: &[(Via, usize)], store: usize, name: &str) -> Option<String> {
         let range = |of: fn(&Slice) -> f64| -> Option<[f64; 2]> {
             let all = cells.iter().map(|(via, clients)| median(&mut self.ratios(*via, *clients, store, of)));
@@ -77,7 +77,7 @@ impl Cells {
         ))
     }
 
-    /// The figures of all stores.
+    /// The results table for all stores.
     pub(crate) fn table(&self, via: Via, clients: &[usize]) -> Table {
         let columns = [
             "clients",
@@ -114,14 +114,14 @@ fn millis(slice: &Slice, share: f64) -> f64 {
     slice.latencies.quantile(share).map_or(f64::NAN, |d| d.as_secs_f64() * 1000.0)
 }
 
-/// The median, which leaves them sorted; none of none.
+/// Sorts the values and returns their median, or `None` if empty.
 fn median(values: &mut [f64]) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let below = values.len().checked_sub(1)? / 2;
     Some((values[below] + values[values.len() / 2]) / 2.0)
 }
 
-/// The median and, where there is more than one, the range.
+/// Formats the median of the values, and their range if there is more than one.
 fn spread(mut values: Vec<f64>, digits: usize) -> Option<String> {
     let median = median(&mut values)?;
     let (least, most) = (values.first()?, values.last()?);
@@ -142,7 +142,7 @@ mod tests {
         Slice { latencies, elapsed: Duration::from_secs(1), servers, clients: servers / 2 }
     }
 
-    /// Three turns of both at the leader and at a follower.
+    /// Sample results: three turns of both stores, at the leader and at a follower.
     fn cells(clients: usize, turns: [(u64, u64); 3]) -> Cells {
         let mut cells = Cells::new(vec!["ours", "theirs"]);
         for (via, (ours, theirs)) in [Via::Leader, Via::Follower].iter().flat_map(|v| turns.map(|t| (*v, t)))

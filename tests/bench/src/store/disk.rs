@@ -1,4 +1,4 @@
-//! The disk that both stores write to: that it is one, and what it takes to write to it durably.
+//! Checks that the stores write to a real disk, and measures its fsync latency.
 
 use crate::quantile::Samples;
 use anyhow::{Context, Result, bail};
@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-/// File systems in memory, where a sync costs nothing and proves nothing.
+/// In-memory file systems, on which fsync is free and results are meaningless.
 const IN_MEMORY: [(i64, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")];
-/// Those that we can name.
+/// The magic numbers and names of disk file systems.
 const KNOWN: [(i64, &str); 5] = [
     (0xef53, "ext4"),
     (0x5846_5342, "XFS"),
@@ -17,18 +17,18 @@ const KNOWN: [(i64, &str); 5] = [
     (0x2fc1_2fc1, "ZFS"),
     (0x794c_7630, "overlayfs"),
 ];
-/// How often the probe writes.
+/// The number of writes of the fsync probe.
 const WRITES: usize = 200;
-/// What it writes.
+/// The size of each write.
 const BYTES: usize = 4096;
 
-/// Says what the disk below a directory is and how long a synced append takes there.
+/// Describes the disk that holds a directory, and the latency of a synced append on it.
 ///
 /// # Errors
-/// When it is no disk but memory, or can not be written.
+/// Fails if the directory is in memory or not writable.
 pub(crate) fn describe(directory: &Path) -> Result<String> {
     let kind = rustix::fs::statfs(directory).context("can not ask what the disk is")?.f_type;
-    // Its type differs between architectures; the numbers are the same.
+    // The field's type differs between architectures, but its values are the same.
     #[allow(clippy::unnecessary_cast)]
     let kind = kind as i64;
     let named = |list: &[(i64, &'static str)]| list.iter().find(|(k, _)| *k == kind).map(|(_, name)| *name);

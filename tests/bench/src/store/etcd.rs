@@ -1,4 +1,4 @@
-//! An etcd cluster on this machine: real processes, real data directories, in plain text or with TLS on every side.
+//! Runs a local etcd cluster with real processes and data directories, either in plaintext or with TLS on all connections.
 
 mod certificates;
 mod wire;
@@ -17,26 +17,26 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 pub(crate) use wire::Putter;
 
-/// How long a cluster may take to have a leader, or a member to come back.
+/// The timeout for etcd to elect a leader, or for a member to come back.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a member may take to say how it is.
+/// The timeout of a status request.
 const STATUS: Duration = Duration::from_secs(1);
 const MEMBERS: u8 = 3;
-/// How much of a member's log is told when it does not come up.
+/// The number of log lines to show when a member does not start.
 const LINES: usize = 5;
 
-/// How a cluster is set up.
+/// The configuration of an etcd cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Setup {
-    /// Its name, in a word.
+    /// A one-word name for files and processes.
     pub(crate) name: &'static str,
-    /// What it is called in tables.
+    /// The setup's name in result tables.
     pub(crate) title: &'static str,
-    /// Which network of the block it lives in.
+    /// The number of its network in the lab's address block.
     pub(crate) network: u8,
-    /// Whether its members and clients use mutual TLS.
+    /// Whether etcd's members and clients use mutual TLS.
     pub(crate) tls: bool,
-    /// The heartbeat interval and the least election timeout, in milliseconds; etcd's own are 100 and 1,000.
+    /// The heartbeat interval and the minimum election timeout, in milliseconds. etcd's defaults are 100 and 1,000.
     pub(crate) timers: Option<(u32, u32)>,
 }
 
@@ -47,7 +47,7 @@ struct Member {
     status: Channel,
 }
 
-/// A cluster of three.
+/// A three-member etcd cluster.
 #[derive(Debug)]
 pub(crate) struct Etcd {
     setup: Setup,
@@ -58,10 +58,10 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one. Builds etcd first where it is missing.
+    /// Starts an etcd cluster. Builds etcd first if it is missing.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// Fails if the cluster does not start.
     pub(crate) async fn start(lab: &Lab, setup: Setup) -> Result<Self> {
         let binary = tools::ETCD.ready().await?;
         let directory = lab.directory(setup.name)?;
@@ -80,10 +80,10 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Starts a member that does not run.
+    /// Starts a stopped etcd member.
     ///
     /// # Errors
-    /// When it can not be started.
+    /// Fails if the process cannot be started.
     pub(crate) fn run(&mut self, at: usize) -> Result<()> {
         let arguments = self.arguments(at);
         let name = format!("{}-{at}", self.setup.name);
@@ -133,41 +133,41 @@ impl Etcd {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// What it is called in tables.
+    /// The cluster's name in result tables.
     pub(crate) fn title(&self) -> &'static str {
         self.setup.title
     }
 
-    /// The program and its version, as the first member tells it.
+    /// The program name and the version that the first member reports.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the member does not respond.
     pub(crate) async fn program(&self) -> Result<String> {
         let member = self.members.first().context("it has no members")?;
         Ok(format!("etcd {}", wire::status(&member.status).await?.version))
     }
 
-    /// A connection of its own to a member.
+    /// Opens a separate connection to a member.
     ///
     /// # Errors
-    /// When the address is malformed.
+    /// Fails if the address is malformed.
     pub(crate) fn connect(&self, at: usize) -> Result<Channel> {
         self.dial(self.members[at].address)
     }
 
-    /// SIGKILL to one member.
+    /// Kills one etcd member with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         if let Some(process) = self.members[at].process.take() {
             process.kill();
         }
     }
 
-    /// The process ids of those that run.
+    /// The process ids of the running members.
     pub(crate) fn processes(&self) -> Vec<u32> {
         self.members.iter().filter_map(|m| m.process.as_ref().map(Process::id)).collect()
     }
 
-    /// Which of the members run.
+    /// The indexes of the running members.
     pub(crate) fn running(&self) -> Vec<usize> {
         (0..self.members.len()).filter(|at| self.members[*at].process.is_some()).collect()
     }
@@ -180,7 +180,7 @@ impl Etcd {
         futures::future::join_all(asked).await
     }
 
-    /// The ends of the members' logs.
+    /// The last lines of each member's log.
     fn complaints(&self) -> String {
         let ends = self.members.iter().filter_map(|m| {
             let said = m.process.as_ref()?.said();
@@ -190,10 +190,10 @@ impl Etcd {
         ends.collect::<Vec<_>>().join("\n")
     }
 
-    /// The leader, once every member follows it and has what it has.
+    /// Waits until every member follows the leader and has caught up. Returns the leader's index.
     ///
     /// # Errors
-    /// When that does not come to pass in time.
+    /// Fails on timeout.
     pub(crate) async fn settled(&self) -> Result<usize> {
         let (leader, _) = wait::until("every member of etcd follows", PATIENCE, async || {
             let statuses: Vec<_> = self.statuses().await.into_iter().flatten().collect();

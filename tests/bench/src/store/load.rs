@@ -1,4 +1,4 @@
-//! A closed loop: every client has one command outstanding and sends the next when that is answered.
+//! A closed-loop load: each client has one command in flight, and sends the next after the response.
 
 use crate::quantile::Samples;
 use crate::usage;
@@ -6,50 +6,50 @@ use anyhow::{Context, Result};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// One who sends commands.
+/// A client that sends commands to a store.
 pub(crate) trait Client: Send + 'static {
-    /// Sends one command and waits for its answer.
+    /// Sends one command and waits for its response.
     fn command(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// How long a slice lasts.
+/// The timing of one measured time slice.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timing {
-    /// Not measured.
+    /// The warm-up, which is not measured.
     pub(crate) warmup: Duration,
-    /// Measured.
+    /// The measured period.
     pub(crate) measured: Duration,
 }
 
-/// What a slice found.
+/// The measurements of one time slice.
 #[derive(Debug, Clone)]
 pub(crate) struct Slice {
-    /// From sending to the answer, of commands that were answered while it was measured.
+    /// The latency of each command that completed in the measured period.
     pub(crate) latencies: Samples,
-    /// How long that was.
+    /// The length of the measured period.
     pub(crate) elapsed: Duration,
-    /// The processor time of the servers meanwhile.
+    /// The servers' CPU time.
     pub(crate) servers: Duration,
-    /// The processor time of this process, which is the clients'.
+    /// The clients' CPU time, which is this process's.
     pub(crate) clients: Duration,
 }
 
 impl Slice {
-    /// Commands answered a second.
+    /// The number of acknowledged commands per second.
     pub(crate) fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// Seconds of processor time for a thousand commands.
+    /// CPU seconds per 1,000 commands.
     pub(crate) fn per_thousand(&self, time: Duration) -> f64 {
         time.as_secs_f64() * 1000.0 / self.latencies.len().max(1) as f64
     }
 }
 
-/// Drives the clients at once, beside the servers with these process ids.
+/// Runs the clients concurrently, and measures the CPU time of the servers with these process ids.
 ///
 /// # Errors
-/// When any command fails: a benchmark in which some did would compare nothing.
+/// Fails if any command fails, because the comparison would be invalid.
 pub(crate) async fn drive<C: Client>(clients: Vec<C>, servers: &[u32], timing: Timing) -> Result<Slice> {
     let begin = Instant::now() + timing.warmup;
     let end = begin + timing.measured;
@@ -61,7 +61,7 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, servers: &[u32], timing: T
     let (started, before) = (Instant::now(), used(servers)?);
     tokio::time::sleep_until(end.into()).await;
     let after = used(servers)?;
-    // The processor time is of a span that differs from the measured one by how late the timers fired.
+    // Scale the CPU time, because late timers make its period differ from the measured one.
     let stretch = timing.measured.as_secs_f64() / started.elapsed().as_secs_f64();
     let mut latencies = Samples::default();
     while let Some(done) = tasks.join_next().await {
@@ -75,7 +75,7 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, servers: &[u32], timing: T
     })
 }
 
-/// The processor time of all the servers, and of this process.
+/// The CPU time of all servers, and of this process.
 fn used(servers: &[u32]) -> Result<(Duration, Duration)> {
     let servers = servers.iter().map(|id| usage::cpu(*id)).sum::<Result<Duration>>()?;
     Ok((servers, usage::cpu(std::process::id())?))

@@ -1,4 +1,4 @@
-//! Clusters that joined a federation, as their agents do: a token each, a key, and the certificate that it brings.
+//! Enrolls clusters in a federation as their agents would: each with a token, a key and a certificate.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_client::admin;
@@ -22,38 +22,38 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How many join at a time.
+/// The number of clusters that join concurrently.
 const AT_ONCE: usize = 16;
-/// How often one tries that is not admitted for now, and how long it waits before each.
+/// The retry limit and delay for a rate-limited join.
 const TRIES: usize = 200;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A cluster that joined.
+/// A cluster that has joined the federation.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
-    /// Its name.
+    /// The cluster's name.
     pub(crate) name: String,
-    /// Its federation.
+    /// The ID of the cluster's federation.
     pub(crate) federation: FederationId,
     identity: Identity,
     servers: Arc<FederationPeers>,
 }
 
 impl Member {
-    /// A connection of its own to one server.
+    /// Opens a separate connection to one server.
     ///
     /// # Errors
-    /// When the address is malformed.
+    /// Fails if the address is malformed.
     pub(crate) fn dial(&self, server: &str) -> Result<Channel> {
         let tls = client_config(Some(&self.identity), self.servers.clone(), &[ALPN_H2]);
         Ok(channel(&[server.to_owned()], tls, &DialOptions::default())?)
     }
 }
 
-/// Has that many clusters join.
+/// Enrolls `count` clusters.
 ///
 /// # Errors
-/// When one can not.
+/// Fails if a cluster cannot join.
 pub(crate) async fn enrol(context: &Path, count: usize) -> Result<Vec<Member>> {
     let context = Arc::new(AdminContext::load(context)?);
     let mut members = Vec::with_capacity(count);
@@ -102,7 +102,7 @@ async fn join(context: Arc<AdminContext>, number: usize) -> Result<Member> {
     })
 }
 
-/// Joins, again after a while where a server admits nobody for now: each admits 20 a second.
+/// Joins, retrying when rate-limited: each server admits 20 joins per second.
 async fn admitted(
     mut client: EnrollClient<Channel>,
     request: pb::JoinRequest,

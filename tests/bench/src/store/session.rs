@@ -1,4 +1,5 @@
-//! A client of Sealane's store: an agent's export session that changes one endpoint of its own service, over and over.
+//! A benchmark client for Sealane's store: an agent's export session that repeatedly changes one endpoint of its own
+//! service.
 
 use super::load::Client;
 use super::members::Member;
@@ -16,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// The size of a command's payload: of a change here, of key and value there.
+/// The payload size of a command: a catalog change for Sealane, key and value for etcd.
 pub(crate) const PAYLOAD: usize = 256;
 
-/// An open session.
+/// An open export session.
 #[derive(Debug)]
 pub(crate) struct Session {
     requests: mpsc::Sender<pb::ExportRequest>,
@@ -29,17 +30,17 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Opens a session of a cluster at one server, over a connection of its own, and exports the service.
+    /// Opens a cluster's session at one server, on a dedicated connection, and exports the service.
     ///
     /// # Errors
-    /// When the server refuses.
+    /// Fails if the server refuses.
     pub(crate) async fn open(member: &Member, server: &str) -> Result<Self> {
         let (requests, stream) = mpsc::channel(1);
         let open = pb::Open {
             hello: Some(hello::hello(Some(member.federation))),
-            // Of later sessions of an instance the numbers must be higher.
+            // Later sessions of an instance must have higher numbers.
             session: SessionId::numbered(sealane_trust::clock::now().0, sealane_trust::random()?).0.to_vec(),
-            // The same in every session of a member, so that none is taken for an intruder's.
+            // Use the same instance in every session of a member, so that none is fenced as a duplicate agent.
             instance: sealane_trust::sha256(member.name.as_bytes())[..16].to_vec(),
             uid: None,
         };
@@ -103,12 +104,12 @@ fn export(service: &types::ServiceKey) -> types::PutExport {
     types::PutExport { service: Some(service.clone()), export: Some(export) }
 }
 
-/// The one endpoint of the service, at another address than last time; the change is of [`PAYLOAD`] bytes.
+/// A change of [`PAYLOAD`] bytes that moves the service's only endpoint to a new address.
 fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
     let low = u32::try_from(number % (1 << 24)).unwrap_or_default();
     let port = |name: &str, port| types::PortTarget { name: name.to_owned(), port };
     let change = |padding: usize| {
-        // None of them may be longer than 63.
+        // Spread the padding over three fields, each limited to 63 characters.
         let text = |nth: usize| Some("z".repeat((padding + nth) / 3));
         let endpoint = types::Endpoint {
             id: "e-abcdefghij234".to_owned(),
@@ -123,7 +124,7 @@ fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
         let put = types::PutEndpoints { service: Some(service.clone()), endpoints: vec![endpoint] };
         types::CatalogChange { kind: Some(Change::PutEndpoints(put)) }
     };
-    // Lengths take a byte or two themselves, so that the first guess may be a few bytes off.
+    // Length prefixes take one or two bytes, so the first estimate may be a few bytes off.
     let mut padding = PAYLOAD.saturating_sub(change(0).encoded_len());
     while padding > 0 && change(padding).encoded_len() > PAYLOAD {
         padding -= 1;

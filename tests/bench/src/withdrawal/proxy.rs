@@ -1,4 +1,4 @@
-//! A proxy of `east` in the clusters' network, that knows a Service of both clusters: so it tells when one of them is gone.
+//! A simulated proxy of `east` that watches a Service exported by both clusters, to detect when one is withdrawn.
 
 use crate::listener::{Listener, NAMESPACE, PROBE, WHOM};
 use anyhow::{Context, Result, ensure};
@@ -12,34 +12,34 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// The proxy's port of an agent.
+/// The agent's port for proxies.
 const PORT: u16 = 7450;
-/// One endpoint in each cluster.
+/// The total number of endpoints: one in each cluster.
 const BOTH: u32 = 2;
 
-/// So many endpoints are waited for; when they were all that it had.
+/// The endpoint count to wait for, and a channel for the time at which it was reached.
 type Question = (u32, oneshot::Sender<Result<Instant>>);
 
-/// The proxy. It ends with this value.
+/// The simulated proxy, stopped on drop.
 pub(super) struct Proxy(mpsc::Sender<Question>);
 
-/// A number of endpoints that is waited for.
+/// A pending wait for an endpoint count.
 pub(super) struct Expected(oneshot::Receiver<Result<Instant>>);
 
 impl Proxy {
-    /// Exports a Service of both clusters, and waits until the proxy has it of both.
+    /// Exports a Service from both clusters, and waits until the proxy has both endpoints.
     ///
     /// # Errors
-    /// When it does not in time.
+    /// Fails on timeout.
     pub(super) async fn open(environment: &Environment) -> Result<Self> {
-        // The cluster's own endpoints come first, so that kube-proxy is never shown those of the other.
+        // Create the cluster's own endpoints first, so that kube-proxy never sees those of the other cluster.
         for cluster in ["east", "west"] {
             environment.apply(cluster, &exported().to_string()).await?;
         }
         let token = token(environment).await?;
         let (questions, asked) = mpsc::channel(1);
         let inside = environment.clone();
-        // A thread of its own, because a thread is in one network.
+        // Use a separate thread, because the network namespace is per thread.
         std::thread::spawn(move || {
             let opened = inside
                 .enter()
@@ -54,7 +54,7 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// From now on it is waited until east alone has endpoints.
+    /// Starts waiting until only east's endpoint remains.
     pub(super) async fn expect_loss(&self) -> Result<Expected> {
         self.expect(BOTH - 1).await
     }
@@ -67,14 +67,14 @@ impl Proxy {
 }
 
 impl Expected {
-    /// When it was so.
+    /// Returns the time at which the count was reached.
     pub(super) async fn came(self) -> Result<Instant> {
         let told = timeout(PATIENCE, self.0).await.context("the proxy was told nothing")?;
         told.context("the proxy ended")?
     }
 }
 
-/// Answers questions until nobody can ask any more.
+/// Serves wait requests until the channel closes.
 async fn listen(token: &Path, mut asked: mpsc::Receiver<Question>) {
     let mut listener = Listener::open(token).await;
     while let Some((endpoints, answer)) = asked.recv().await {
@@ -85,7 +85,7 @@ async fn listen(token: &Path, mut asked: mpsc::Receiver<Question>) {
             }
             Err(error) => Err(anyhow::anyhow!("the agent does not serve the proxy: {error:#}")),
         };
-        // Who asked may have given up.
+        // The receiver may have timed out.
         let _ = answer.send(came);
     }
 }
@@ -99,7 +99,8 @@ fn exported() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [service, export]})
 }
 
-/// A workload token of east's agent, by the address of its pod: there is no cluster DNS out here.
+/// Creates a workload token of east's agent with its pod's IP address, because cluster DNS is unavailable outside the
+/// cluster.
 async fn token(environment: &Environment) -> Result<tempfile::TempPath> {
     let namespace = format!("--namespace={}", charts::NAMESPACE);
     let pod = ["get", "pod", "sealane-agent-0", &namespace, "--output=jsonpath={.status.podIP}"];

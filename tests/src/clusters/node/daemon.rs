@@ -1,4 +1,4 @@
-//! A program that goes on when its starter ends: in a session of its own, with its output in a file.
+//! A daemon that outlives its parent: it runs in its own session and logs to a file.
 
 use super::super::command::without_proxy;
 use crate::kubernetes::GARBAGE;
@@ -8,12 +8,12 @@ use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// What a shell does before it becomes the program: it enters control groups, so that none of the program's children
-/// is outside. Whoever shares a pipe with a daemon waits for ever, hence the file.
+/// Joins the cgroups before `exec`, so that no child process escapes them. Output goes to a file, because a reader of a pipe
+/// shared with a daemon would wait forever.
 const ENTER: &str =
     r#"for group in $GROUPS_TO_ENTER; do echo 0 >"$group"; done; unset GROUPS_TO_ENTER; exec "$@""#;
 
-/// A running daemon, which is not ended with this value.
+/// A running daemon. Dropping this value does not stop it.
 #[derive(Debug)]
 pub(in super::super) struct Daemon {
     name: String,
@@ -21,7 +21,7 @@ pub(in super::super) struct Daemon {
     log: PathBuf,
 }
 
-/// What a daemon is started with.
+/// A daemon's command line and cgroups.
 #[derive(Debug, Serialize, Deserialize)]
 struct Words {
     groups: String,
@@ -29,7 +29,7 @@ struct Words {
 }
 
 impl Daemon {
-    /// Starts it; its log, and the words that start it again, are in the node's folder.
+    /// Starts a daemon. Its log and its saved command line are in the node's folder.
     pub(in super::super) fn start(
         state: &Path,
         name: &str,
@@ -43,12 +43,12 @@ impl Daemon {
         Self::spawn(state, name, &words)
     }
 
-    /// Whether one of this name was ever started there.
+    /// Whether a daemon of this name was ever started in the node.
     pub(in super::super) fn was_started(state: &Path, name: &str) -> bool {
         file(state, name).exists()
     }
 
-    /// Starts one again that was started before.
+    /// Restarts a daemon with its saved command line.
     pub(in super::super) fn again(state: &Path, name: &str) -> Result<Self> {
         let words =
             std::fs::read(file(state, name)).with_context(|| format!("no {name} was started here"))?;
@@ -77,7 +77,7 @@ impl Daemon {
         self.child.id()
     }
 
-    /// What is to be said of it if it ended.
+    /// The exit status and log tail, if the daemon has exited.
     pub(in super::super) fn end(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
         let said = std::fs::read_to_string(&self.log).unwrap_or_default();

@@ -1,24 +1,24 @@
-//! What the API server says of pods, in words for people.
+//! Summarizes pod status and events for error messages.
 
 use serde_json::Value;
 
-/// How many events of an object are shown.
+/// The number of events shown per object.
 const EVENTS: usize = 8;
 
-/// One pod.
+/// The status of one pod, for diagnostics.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Pod {
     pub(super) name: String,
     pub(super) ready: bool,
-    /// Of the container that did so most often.
+    /// The highest restart count of its containers.
     pub(super) restarts: u64,
-    /// Its phase, and what its containers wait for.
+    /// The pod's phase, and the reasons why its containers are waiting.
     pub(super) state: String,
-    /// Containers that have run, and so may have written something.
+    /// The containers that have run and so may have logs.
     pub(super) started: Vec<String>,
 }
 
-/// Of a list of pods.
+/// Summarizes each pod of a list.
 pub(super) fn of(list: &Value) -> Vec<Pod> {
     items(list).iter().map(pod).collect()
 }
@@ -50,7 +50,7 @@ fn pod(object: &Value) -> Pod {
     }
 }
 
-/// Why a container does not serve, if it does not.
+/// The reason why a container is not ready, if any.
 fn waits_for(container: &Value) -> Option<String> {
     let name = text(&container["name"]);
     let state = &container["state"];
@@ -66,7 +66,7 @@ fn waits_for(container: &Value) -> Option<String> {
     }
 }
 
-/// The last events of objects of a kind, of one name or of all.
+/// The latest events for objects of one kind, with one name or with any name.
 pub(super) fn events(list: &Value, kind: &str, name: &str) -> Vec<String> {
     let of_it = |event: &&Value| {
         let object = &event["involvedObject"];

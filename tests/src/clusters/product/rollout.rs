@@ -1,4 +1,4 @@
-//! Waiting for a workload, and why it does not become ready.
+//! Waits for a workload's rollout, and diagnoses why it is not ready.
 
 use super::super::Environment;
 use super::super::command::{QUICK, run};
@@ -9,14 +9,14 @@ use serde_json::Value;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-/// How long a workload may take on a machine that is busy.
+/// The timeout for a workload's rollout on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(240);
-/// After so many restarts of a container nobody waits any longer.
+/// The wait fails once a container has restarted this often.
 const RESTARTS: u64 = 3;
-/// How much of each container's log is shown.
+/// The kubectl flag that limits the log lines shown per container.
 const LINES: &str = "--tail=25";
 
-/// Whether a pod bears the name of a workload, such as `statefulset/NAME`.
+/// Whether a pod's name belongs to a workload such as `statefulset/NAME`.
 fn is_of(pod: &str, workload: &str) -> bool {
     let name = workload.rsplit('/').next().unwrap_or(workload);
     pod.strip_prefix(name).is_some_and(|rest| rest.starts_with('-'))
@@ -26,7 +26,7 @@ impl Environment {
     /// Waits until all pods of a workload of `sealane-system`, such as `statefulset/sealane-agent`, are ready.
     ///
     /// # Errors
-    /// When they do not become so in time, or crash again and again; with their events and logs.
+    /// Fails on timeout or a crash loop, with the pods' events and logs.
     pub async fn rolled_out(&self, cluster: &str, workload: &str) -> Result<()> {
         let begun = Instant::now();
         let mut said = String::new();
@@ -50,7 +50,7 @@ impl Environment {
         }
     }
 
-    /// What the pods of Sealane say last in every cluster, for whoever has to find out why a test failed.
+    /// The state, events and log tails of Sealane's pods in every cluster, for debugging a failed test.
     pub async fn last_words(&self) -> String {
         let mut text = String::new();
         for plan in self.plans() {
@@ -68,7 +68,7 @@ impl Environment {
         text
     }
 
-    /// What is known of pods: what they wait for, their events, the end of their logs.
+    /// Describes pods that are not ready: their waiting reasons, events and last log lines.
     async fn diagnosis(&self, cluster: &str, waiting: &[&Pod]) -> String {
         let mut text = String::new();
         let events = match self.json(cluster, &["get", "events"]).await {
@@ -87,7 +87,7 @@ impl Environment {
                 for previous in ["--previous=true", "--previous=false"] {
                     let words =
                         ["--namespace", NAMESPACE, "logs", &pod.name, "-c", container, LINES, previous];
-                    // Most containers have no earlier run.
+                    // This fails for most containers, because they have no previous run.
                     let Ok(lines) = self.kubectl(cluster, &words).await else { continue };
                     for line in lines.lines() {
                         let _ = writeln!(text, "   {container}: {line}");
@@ -101,7 +101,7 @@ impl Environment {
         text
     }
 
-    /// What kubectl says of the namespace of Sealane, as JSON.
+    /// Runs kubectl in Sealane's namespace and parses its JSON output.
     async fn json(&self, cluster: &str, words: &[&str]) -> Result<Value> {
         let mut command = self.command("kubectl")?;
         command.args(["--context", cluster, "--namespace", NAMESPACE, "--output=json"]).args(words);

@@ -1,4 +1,4 @@
-//! Sealane of one version in the place of another, in the order that the documentation states.
+//! Upgrades and rolls back Sealane in the documented order.
 
 use super::{CLUSTER, CRDS, FEDERATION, Product, values};
 use crate::clusters::Environment;
@@ -7,11 +7,11 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 impl Environment {
-    /// Upgrades every release to the charts and the image of this product, whose image the nodes have: CRDs, the federation
-    /// in the first cluster, the agents; until all is rolled out.
+    /// Upgrades every release to this product and waits for each rollout: CRDs, then the federation, then the agents. The
+    /// nodes must have the image.
     ///
     /// # Errors
-    /// When a part is refused, or does not become ready.
+    /// Fails if Helm fails or a component does not become ready.
     pub async fn upgrade(&self, product: &Product) -> Result<()> {
         let first = self.plans().next().context("no clusters")?;
         let version = product.version();
@@ -32,10 +32,10 @@ impl Environment {
         Ok(())
     }
 
-    /// Takes every release back to what it was before the last upgrade, in the opposite order, until all is rolled out.
+    /// Rolls every release back to its previous revision, in reverse upgrade order, and waits for the rollouts.
     ///
     /// # Errors
-    /// When a part is refused, or does not become ready.
+    /// Fails if Helm fails or a component does not become ready.
     pub async fn roll_back(&self) -> Result<()> {
         let first = self.plans().next().context("no clusters")?;
         try_join_all(self.plans().map(async |plan| {

@@ -1,15 +1,15 @@
-//! What the charts are told: a plan in, values out.
+//! Computes chart values from a cluster plan.
 
 use super::super::layout::{Plan, Topology};
 use serde_json::{Value, json};
 
-/// The ports of the first server at its node, gRPC and status; those of the next are ten further.
+/// The first server's gRPC and status NodePorts. Each further server's are ten higher.
 const GRPC: u16 = 30_443;
 const STATUS: u16 = 30_444;
-/// That of the gateways of a cluster.
+/// The NodePort of a cluster's gateways.
 const GATEWAY: u16 = 31_443;
 
-/// Of the federation in a cluster, for clusters elsewhere to dial.
+/// The federation chart's values, with addresses that other clusters can dial.
 pub(super) fn federation(plan: &Plan, servers: u8) -> Value {
     let node = plan.first().address();
     let servers: Vec<u16> = (0..servers.into()).collect();
@@ -27,7 +27,7 @@ pub(super) fn federation(plan: &Plan, servers: u8) -> Value {
     })
 }
 
-/// Of an agent, and of the gateways where there are some.
+/// The cluster chart's values, for the agent and any gateways.
 pub(super) fn cluster(plan: &Plan, has_gateways: bool) -> Value {
     let listen = listen(plan);
     let mut values = json!({"cluster": {}, "agent": {"listenAddress": listen}});
@@ -45,7 +45,7 @@ pub(super) fn cluster(plan: &Plan, has_gateways: bool) -> Value {
     values
 }
 
-/// Services of a dual-stack cluster have an address of each family, and so have what they lead to.
+/// The listen address. Pods behind a dual-stack Service must listen on both IP families.
 fn listen(plan: &Plan) -> &'static str {
     if plan.dual_stack { "[::]" } else { "0.0.0.0" }
 }

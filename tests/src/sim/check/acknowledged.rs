@@ -1,4 +1,4 @@
-//! What was acknowledged to a client is in every replica's log and state, for ever.
+//! Durability: an acknowledged command is in every replica's log and state forever.
 
 use super::{Property, Seen};
 use crate::sim::client::{Catalog, Client, Role};
@@ -9,7 +9,7 @@ use sealane_core::state::State;
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that no acknowledged command is lost.
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedNeverLost {
     acknowledged: BTreeMap<u64, Op>,
@@ -36,14 +36,14 @@ fn catalog_of(state: &State, agent: &crate::sim::client::Agent) -> Catalog {
     .collect()
 }
 
-/// An export in so many words: when it was made, and the endpoints with their ports, which are all different.
+/// Summarizes an export: its creation time and its endpoints' ports, which are unique.
 fn brief(export: Option<&(Millis, BTreeMap<EndpointId, Endpoint>)>) -> String {
     let Some((created, endpoints)) = export else { return "absent".to_owned() };
     let ports = endpoints.values().flat_map(|endpoint| endpoint.ports.values()).map(u16::to_string);
     format!("made {} with ports [{}]", created.0, ports.collect::<Vec<_>>().join(", "))
 }
 
-/// What a client was promised, in a replica's last state.
+/// Checks that a replica's final state has everything acknowledged to a client.
 fn holds(server: u64, state: &State, client: &Client) -> Result<(), String> {
     if client.pending.is_some() {
         return Ok(());

@@ -1,16 +1,16 @@
-//! All replicas apply the same commands in the same order, and come to the same state.
+//! Property: all replicas apply the same commands in the same order, and reach the same state.
 
 use super::{Property, Seen};
 use crate::sim::machine::hash_of;
 use sealane_federation_consensus::state_machine::StateMachine;
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that replicas agree on every command and state.
 #[derive(Debug, Default)]
 pub(super) struct ReplicasAgree {
-    /// What the first replica to come there had: term, digest of the command, hash of the state after it.
+    /// For each index, the first replica's term, command digest and resulting state hash.
     first: BTreeMap<u64, (u64, u64, u64)>,
-    /// The last command of each replica's process.
+    /// The index of the last command that each replica's process applied.
     last: BTreeMap<u64, u64>,
 }
 

@@ -1,8 +1,8 @@
-//! When the faults are over, every replica comes to the same place and every client is served.
+//! Liveness: after the faults end, every replica reaches the same index and every client is served.
 
 use super::{Property, Seen};
 
-/// See the file.
+/// Checks convergence at the end of a history.
 #[derive(Debug)]
 pub(super) struct Convergence;
 

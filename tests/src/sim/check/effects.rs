@@ -1,10 +1,10 @@
-//! However often a command is sent and however late a copy comes, it has one effect.
+//! Idempotency: a command takes effect once, however often or late it is delivered.
 
 use super::{Property, Seen};
 use crate::sim::machine::Op;
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that no command takes effect twice.
 #[derive(Debug, Default)]
 pub(super) struct OneEffect {
     effects: BTreeMap<Op, u64>,

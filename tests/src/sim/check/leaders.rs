@@ -1,10 +1,10 @@
-//! A term has one leader at most.
+//! Property: each raft term has at most one leader.
 
 use super::{Property, Seen};
 use sealane_proto::peer::v1::MessageType;
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that each term has at most one leader.
 #[derive(Debug, Default)]
 pub(super) struct OneLeaderATerm {
     leaders: BTreeMap<u64, u64>,

@@ -1,9 +1,9 @@
-//! Revisions never go back: on a replica while its process lives, and for a reader who asks for what was acknowledged.
+//! Revisions never decrease: on a replica while its process lives, and for a read after an acknowledgement.
 
 use super::{Property, Seen};
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that revisions are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct RevisionsNeverGoBack {
     states: BTreeMap<u64, u64>,

@@ -1,11 +1,11 @@
-//! The state keeps the domain's own invariants, and so does every view of it.
+//! Property: the state and all its views satisfy the domain's invariants.
 
 use super::{Property, Seen};
 use sealane_core::compute::compute;
 use sealane_core::diagnostics::invariants::{check, check_view};
 use sealane_core::state::State;
 
-/// See the file.
+/// Checks the domain invariants of states and views.
 #[derive(Debug)]
 pub(super) struct StateIsSound;
 

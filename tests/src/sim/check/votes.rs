@@ -1,15 +1,15 @@
-//! A server votes once a term and never goes back to an earlier one, whatever happens to its process.
+//! A server votes once per term and never returns to an earlier term, even across crashes.
 
 use super::{Property, Seen};
 use sealane_proto::peer::v1::MessageType;
 use std::collections::BTreeMap;
 
-/// See the file.
+/// Checks that each server votes once per term.
 #[derive(Debug, Default)]
 pub(super) struct OneVoteATerm {
-    /// Server and term to whom it voted for.
+    /// The vote of each server in each term.
     votes: BTreeMap<(u64, u64), u64>,
-    /// The highest term that each server promised to anyone.
+    /// The highest term that each server has sent to any peer.
     terms: BTreeMap<u64, u64>,
 }
 
@@ -21,7 +21,7 @@ impl Property for OneVoteATerm {
     fn see(&mut self, seen: &Seen<'_>) -> Result<(), String> {
         let Seen::Sent { from, message } = seen else { return Ok(()) };
         let kind = message.r#type();
-        // What is only asked about promises nothing, and a forwarded read has no term.
+        // Pre-votes commit to nothing, and a forwarded read has no term.
         if matches!(
             kind,
             MessageType::RequestPreVote | MessageType::RequestPreVoteResponse | MessageType::ReadIndex

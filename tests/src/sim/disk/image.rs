@@ -1,4 +1,4 @@
-//! The restart image: batches that reach the disk in their order, some time after they were written.
+//! The simulated restart image. Batches reach the disk in order, some time after they are written.
 
 use super::Disk;
 use crate::sim::random::Random;
@@ -19,12 +19,12 @@ enum Write {
     Replace(Vec<Record>, SnapshotMetadata),
 }
 
-/// What a crash leaves, and the writes that it may leave out.
+/// The durable content and the writes that a crash may lose.
 #[derive(Debug)]
 pub(super) struct Image {
     durable: Content,
     unsynced: VecDeque<Write>,
-    /// How many of the latest rounds are not written yet: the server gathers them, and the system writes back late.
+    /// How many recent rounds are not durable yet, because the server batches them and the OS writes back late.
     behind: usize,
 }
 
@@ -67,11 +67,11 @@ impl Image {
     }
 
     pub(super) fn crash(&mut self, random: &mut Random) {
-        // Often what was gathered is gone as a whole.
+        // Often all pending writes are lost.
         let kept = if random.permille(500) { 0 } else { random.below(self.unsynced.len() as u64 + 1) };
         self.sync(kept as usize);
         self.unsynced.clear();
-        // Now and then it does not open, as sled may not.
+        // Sometimes the image fails to open, as can happen with sled.
         if random.permille(50) {
             self.durable = Content::default();
         }
@@ -83,7 +83,7 @@ impl Image {
     }
 }
 
-/// The image as the replica has it.
+/// The restart image, as the replica's `StateStore`.
 #[derive(Debug)]
 pub(in crate::sim) struct SimImage(pub(in crate::sim) Disk);
 
@@ -99,7 +99,7 @@ impl StateStore for SimImage {
         Ok(())
     }
 
-    /// Read when a process starts, so nothing waits to be written.
+    /// Called only at startup, so there are no pending writes.
     fn load(&self, _: u32) -> Result<Option<(SnapshotMetadata, Vec<Record>)>, StateError> {
         Ok(self.0.lock().image.load())
     }
@@ -112,7 +112,7 @@ impl StateStore for SimImage {
     ) -> Result<(), StateError> {
         let mut inner = self.0.lock();
         inner.burn().map_err(|_| gone())?;
-        // A crash in the middle leaves an image without its head, which counts as none.
+        // A crash midway leaves an image without a header, which counts as absent.
         inner.image.durable = Content::default();
         inner.image.unsynced.clear();
         inner.image.write(Write::Replace(records.collect(), applied.clone()));

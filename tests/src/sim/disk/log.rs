@@ -1,4 +1,4 @@
-//! The log: what can be read, and what a crash leaves.
+//! The simulated raft log: its visible and its durable content.
 
 use super::{Disk, Full, Inner};
 use crate::sim::random::Random;
@@ -21,7 +21,7 @@ enum Write {
     Truncate(Position),
 }
 
-/// Both contents, and the writes between them.
+/// The visible and durable content, and the unsynced writes between them.
 #[derive(Debug)]
 pub(super) struct Log {
     visible: Content,
@@ -95,14 +95,14 @@ impl Log {
 
     fn sync(&mut self, writes: usize) {
         for write in self.unsynced.drain(..writes) {
-            // The same write was taken by the same content before.
+            // The visible content already accepted the same write.
             let taken = self.durable.take(&write);
             debug_assert!(taken.is_ok());
         }
     }
 
     pub(super) fn crash(&mut self, random: &mut Random) {
-        // Mostly all of it is gone; now and then the system had written some of it back.
+        // Usually all unsynced writes are lost. Sometimes the OS had written back a prefix.
         let kept = if random.permille(300) { random.below(self.unsynced.len() as u64 + 1) } else { 0 };
         self.sync(kept as usize);
         self.unsynced.clear();
@@ -110,7 +110,7 @@ impl Log {
     }
 }
 
-/// The log as the replica has it.
+/// The log, as the replica's `RaftLog`.
 #[derive(Debug)]
 pub(in crate::sim) struct SimLog(pub(in crate::sim) Disk);
 

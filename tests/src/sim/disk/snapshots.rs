@@ -1,4 +1,4 @@
-//! Snapshots: durable under their name, two kept; and the jobs that write them beside the loop.
+//! Simulated snapshots, of which two are kept, and the background jobs that write them.
 
 use super::Disk;
 use crate::sim::network::Outbox;
@@ -16,7 +16,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Something to do beside the loop.
+/// Work that runs outside the driver loop.
 pub(in crate::sim) struct Job(pub(in crate::sim) Box<dyn FnOnce() + Send>);
 
 impl fmt::Debug for Job {
@@ -25,14 +25,14 @@ impl fmt::Debug for Job {
     }
 }
 
-/// One snapshot.
+/// A simulated snapshot file.
 #[derive(Debug, Clone)]
 pub(in crate::sim) struct Snapshot {
     pub(in crate::sim) header: Header,
     pub(in crate::sim) records: Arc<Vec<Record>>,
 }
 
-/// All of a server's.
+/// A server's snapshots and pending jobs.
 #[derive(Debug)]
 pub(super) struct Shelf {
     found: BTreeMap<Position, Snapshot>,
@@ -55,7 +55,7 @@ impl Shelf {
     }
 }
 
-/// The snapshots as the replica has them.
+/// The snapshots, as the replica's storage interface.
 #[derive(Debug)]
 pub(in crate::sim) struct SimSnapshots {
     disk: Disk,
@@ -78,17 +78,17 @@ impl SimSnapshots {
 }
 
 impl Disk {
-    /// Jobs that were begun.
+    /// Takes the jobs that were started.
     pub(in crate::sim) fn take_jobs(&self) -> VecDeque<Job> {
         std::mem::take(&mut self.lock().shelf.jobs)
     }
 
-    /// A peer's snapshot, verified and under its name.
+    /// Stores a verified snapshot from a peer.
     pub(in crate::sim) fn keep(&self, snapshot: Snapshot) {
         self.lock().shelf.found.insert(snapshot.header.position(), snapshot);
     }
 
-    /// The latest that the log goes on from; what is beyond the log was never taken up and is removed.
+    /// The latest snapshot that the log continues from. Removes snapshots beyond the log, which were never installed.
     pub(in crate::sim) fn latest_usable(&self, log: &impl RaftLog) -> Option<Snapshot> {
         let (first, last) = (log.truncated().index, log.last().index);
         let mut inner = self.lock();

@@ -1,4 +1,4 @@
-//! Clients among the events: they begin, send, wait, hear and send again.
+//! The event handlers for clients: requests, timeouts, replies and retries.
 
 use super::{Event, HEALED, QUIET, SERVERS, World};
 use crate::sim::check::Seen;
@@ -9,7 +9,7 @@ use sealane_core::command::Command;
 use sealane_core::time::Millis;
 use sealane_proto::Wire;
 
-/// A request on its way.
+/// A client request in flight.
 pub(super) struct Request {
     ticket: Ticket,
     server: u64,
@@ -17,7 +17,7 @@ pub(super) struct Request {
 }
 
 impl World {
-    /// A client begins something, or has waited long enough for this attempt.
+    /// A client starts a request, or retries after a timeout.
     pub(super) fn client(&mut self, client: usize, number: u64, attempt: u64) {
         let (now, known) = (self.now, self.known);
         let Some(this) = self.clients.get_mut(client) else { return };
@@ -36,7 +36,7 @@ impl World {
         }
         if pending.attempt > 0 {
             self.counts.retries += 1;
-            // Whoever did not answer is not asked again at once.
+            // After a failed attempt, usually try a random server.
             if self.random.permille(700) {
                 this.server = self.random.pick(&SERVERS);
             }
@@ -44,7 +44,7 @@ impl World {
         pending.attempt += 1;
         let ticket = Ticket { client, number: pending.number, floor: known };
         let (body, attempt, number) = (pending.body.clone(), pending.attempt, pending.number);
-        // A reader asks everywhere, the others where they believe the leader.
+        // Reads go to a random server, and commands to the presumed leader.
         let server = if matches!(body, Body::Read) { self.random.pick(&SERVERS) } else { this.server };
         for delay in self.network.carry_client(&mut self.random) {
             let request = Request { ticket, server, body: body.clone() };
@@ -54,7 +54,7 @@ impl World {
         self.after(patience, Event::Client { client, number, attempt });
     }
 
-    /// A request arrives at a server, which stamps its own time on it.
+    /// Delivers a request to a server, which timestamps it with its own clock.
     pub(super) fn request(&mut self, request: Request) {
         let Request { ticket, server: id, body } = request;
         let at = Millis(1_000 + self.now / 1000 + id * 7);
@@ -74,14 +74,14 @@ impl World {
         self.rouse(id);
     }
 
-    /// A server's answer leaves for its client.
+    /// Sends a server's response to its client.
     pub(super) fn reply(&mut self, ticket: Ticket, said: Said, cost: u64) {
         for delay in self.network.carry_client(&mut self.random) {
             self.after(cost + delay, Event::Answer(ticket, Box::new(said.clone())));
         }
     }
 
-    /// An answer arrives at its client.
+    /// Delivers a response to its client.
     pub(super) fn answer(&mut self, ticket: Ticket, said: &Said) {
         let Some(client) = self.clients.get_mut(ticket.client) else { return };
         let Some(pending) = client.pending.as_ref().filter(|p| p.number == ticket.number) else { return };
@@ -99,7 +99,7 @@ impl World {
             }
             Reaction::Wrong(what) => return self.broken("answers-make-sense", what),
         };
-        // In calm weather what is to be shown needs few commands, and every client has to have its turn.
+        // After healing, few commands are needed, and every client must get a turn.
         let calm = self.now >= HEALED;
         let pause = if calm { self.random.between(200_000, 800_000) } else { self.random.around(50_000) };
         self.after(pause, Event::Client { client: ticket.client, number: next, attempt: 0 });

@@ -1,4 +1,4 @@
-//! Faults among the events, and the end of them.
+//! The event handlers that inject and heal faults.
 
 use super::{Event, HEALED, SERVERS, World};
 use crate::sim::disk::Full;
@@ -7,11 +7,11 @@ use crate::sim::profile::Weather;
 use crate::sim::random::Random;
 use sealane_core::identity::ServerId;
 
-/// Makes the draws about scarce things a sequence of their own, which shifts no others.
+/// Gives resource faults their own random sequence, so that they do not shift other draws.
 const SCARCITY: u64 = 0x5ea1_a4e5_1000_0002;
 
 impl World {
-    /// In a quarter of the histories snapshots take long, and in a quarter one disk is full now and then.
+    /// Plans resource faults: slow snapshots in a quarter of the runs, and an intermittently full disk in a quarter.
     pub(super) fn plan_scarcity(&mut self) {
         let mut random = Random::new(self.seed ^ SCARCITY);
         if random.permille(250) {
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    /// A disk is full from now on, or has space again.
+    /// Makes a server's disk full, or gives it space again.
     pub(super) fn fill(&mut self, id: u64, full: Option<Full>) {
         self.trace.say(self.now, format_args!("the disk of server {id} is full: {full:?}"));
         self.counts.full += u64::from(full.is_some());
@@ -40,7 +40,7 @@ impl World {
         }
     }
 
-    /// Something goes wrong, and the next time is set.
+    /// Injects a fault and schedules the next.
     pub(super) fn trouble(&mut self) {
         if self.now >= HEALED {
             return;
@@ -90,7 +90,7 @@ impl World {
         self.rouse(id);
     }
 
-    /// A process ends without notice; another starts some time later.
+    /// Crashes a process and schedules its restart.
     pub(super) fn crash(&mut self, id: u64, when: &str) {
         let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) else { return };
         self.trace.say(self.now, format_args!("server {id} crashes {when}"));
@@ -100,7 +100,7 @@ impl World {
         self.after(away, Event::Restart(id));
     }
 
-    /// Everything works from now on.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.trace.say(self.now, format_args!("all faults are over"));
         self.network.heal();

@@ -1,7 +1,7 @@
-//! What the real providers and clouds do beyond storing a resource: the fields that a cluster's controllers write into our
-//! Services, the arguments that force a replacement, and the data that modules check.
+//! Simulates what real providers and clouds do beyond storing a resource: the fields that a cluster's controllers write into
+//! Sealane's Services, the arguments that force a replacement, and the data that modules check.
 //!
-//! The stand-ins apply the controllers' changes when Terraform refreshes a resource, so the second plan sees them.
+//! The fake providers apply the controllers' changes when Terraform refreshes a resource, so the second plan sees them.
 
 use crate::terraform::value::Step::{self, Index, Key};
 use crate::terraform::value::{self, NULL};
@@ -81,7 +81,7 @@ pub(super) fn force_new(type_name: &str) -> &'static [&'static [Step]] {
     }
 }
 
-/// A data source with the answer of a supported cluster, where a generated value would fail the modules' checks.
+/// Fills a data source with a supported cluster's values, where generated values would fail the modules' checks.
 pub(super) fn read_data(type_name: &str, generated: Vec<u8>) -> Result<Vec<u8>> {
     match type_name {
         "aws_eks_addon_version" => value::set(&generated, &[Key("version")], &value::text(COREDNS_VERSION)),

@@ -1,4 +1,4 @@
-//! What becomes of a resource's values: what users state stays, and what a provider says by itself is made up.
+//! Fills in a resource's values: configured ones stay, and computed ones are generated.
 
 use super::platform::COREDNS_VERSION;
 use crate::terraform::schema::{Attribute, Block, Mode, Shape};
@@ -6,25 +6,25 @@ use crate::terraform::value::{self, FALSE, NO_ENTRIES, NULL, UNKNOWN, ZERO};
 use anyhow::Result;
 use serde_json::Value;
 
-/// What is made up where modules and charts look at a text's form.
+/// Generated values for attributes whose format modules and charts check.
 const FORMED: [(&str, &str); 3] = [
     ("addon_version", COREDNS_VERSION),
     ("cidr_block", "10.0.0.0/16"),
     ("issuer", "https://made.example.org/"),
 ];
 
-/// What happens to the values that a provider says by itself.
+/// How computed attributes are filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// They become known later.
+    /// They are marked unknown.
     Planned,
-    /// They are made up.
+    /// They are generated.
     Applied,
-    /// They stay.
+    /// Computed values keep their current state.
     Kept,
 }
 
-/// A value of a type, at a stage.
+/// Fills a value's computed attributes for a stage.
 pub(super) fn fill(block: &Block, given: &[u8], stage: Stage) -> Result<Vec<u8>> {
     let Some(members) = value::members(given)? else { return Ok(given.to_vec()) };
     let mut filled = Vec::new();
@@ -52,7 +52,7 @@ pub(super) fn fill(block: &Block, given: &[u8], stage: Stage) -> Result<Vec<u8>>
     Ok(value::object(&filled))
 }
 
-/// A value for an attribute, made up.
+/// Generates a value for an attribute.
 fn made(attribute: &Attribute) -> Vec<u8> {
     match &attribute.shape {
         Shape::Plain(kind) => made_of(kind, &attribute.name),
@@ -76,7 +76,7 @@ fn made_of(kind: &Value, name: &str) -> Vec<u8> {
             )
         }
         (_, Some("map")) => NO_ENTRIES.to_vec(),
-        // What a cloud says of one thing is often a list of one object.
+        // Clouds often return a single object as a list of one.
         (_, Some("list" | "set")) if kind[1][0] == "object" => value::list(&[made_of(&kind[1], name)]),
         (_, Some("list" | "set")) => value::list(&[]),
         _ => NULL.to_vec(),

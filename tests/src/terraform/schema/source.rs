@@ -1,22 +1,22 @@
-//! The lines of a type's JavaScript that tell what it takes.
+//! Parses the schema information out of a type's JavaScript.
 
 use super::Mode;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The classes of one file, and the functions that write what users state.
+/// The classes of one file, and the functions that serialize configured values.
 #[derive(Debug, Default)]
 pub(super) struct Source {
     main: String,
     provider: bool,
     classes: BTreeMap<String, Vec<Field>>,
-    /// By the name of the structure; that of the type itself is empty.
+    /// Keyed by structure name. The type itself has the empty name.
     inputs: BTreeMap<String, Vec<(String, Input)>>,
     write_only: BTreeSet<String>,
 }
 
-/// What a comment says of an attribute, and the lines below it.
+/// An attribute, parsed from its comment and the lines below.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Field {
     pub(super) name: String,
@@ -26,16 +26,16 @@ pub(super) struct Field {
     kind: Option<Kind>,
 }
 
-/// What an attribute is.
+/// An attribute's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Of a type that needs no class.
+    /// A field of a plain type, without a class.
     Plain(Value),
-    /// Of this class, and whether it is a set of them.
+    /// A field of this class, and whether it is a set.
     Class(String, bool),
 }
 
-/// How a value that users state is written.
+/// How a configured value is serialized.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Input {
     pub(super) block: bool,
@@ -43,7 +43,7 @@ pub(super) struct Input {
     class: String,
 }
 
-/// What the lines are about.
+/// The section that the parser is in.
 enum Place {
     Elsewhere,
     Class(String),
@@ -51,10 +51,10 @@ enum Place {
 }
 
 impl Source {
-    /// Reads the classes.
+    /// Parses the classes from JavaScript source.
     ///
     /// # Errors
-    /// When none is a type of Terraform.
+    /// Fails if no class is a Terraform type.
     pub(super) fn read(text: &str) -> Result<Self> {
         let mut source = Source::default();
         let mut place = Place::Elsewhere;
@@ -68,7 +68,7 @@ impl Source {
         Ok(source)
     }
 
-    /// The place that begins with a line.
+    /// The section that this line starts, if any.
     fn enter(&mut self, line: &str) -> Option<Place> {
         if let Some((class, base)) = line.strip_prefix("class ").and_then(|l| l.split_once(" extends cdktn."))
         {
@@ -112,27 +112,27 @@ impl Source {
         }
     }
 
-    /// The fields of the type itself.
+    /// The fields of the type's main class.
     pub(super) fn main(&self) -> &[Field] {
         self.classes.get(&self.main).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether this is the configuration of a provider.
+    /// Whether this source describes a provider's configuration.
     pub(super) fn is_provider(&self) -> bool {
         self.provider
     }
 
-    /// Whether an attribute of the type itself gets into no state.
+    /// Whether a top-level attribute is write-only.
     pub(super) fn is_write_only(&self, attribute: &str) -> bool {
         self.write_only.contains(attribute)
     }
 
-    /// What users may state of a structure.
+    /// The configurable inputs of a structure.
     pub(super) fn inputs(&self, structure: &str) -> &[(String, Input)] {
         self.inputs.get(&function(structure)).map_or(&[], Vec::as_slice)
     }
 
-    /// The structure that a class is about, and how many of it the class holds.
+    /// The structure behind a class name, and its nesting mode.
     pub(super) fn structure<'a>(&self, class: &'a str) -> (&'a str, Mode) {
         let ends = [("OutputReference", Mode::Single), ("List", Mode::List), ("Map", Mode::Map)];
         let known = |structure: &str| {
@@ -142,7 +142,7 @@ impl Source {
         cut.find(|(structure, _)| known(structure)).unwrap_or((class, Mode::Single))
     }
 
-    /// The fields of a structure. Those of a provider's configuration have no class, and are known by what users may state.
+    /// The fields of a structure. Those of a provider's configuration have no class and are derived from its inputs.
     pub(super) fn fields(&self, structure: &str) -> Vec<Field> {
         if let Some(fields) = self.classes.get(&reference(structure)).filter(|fields| !fields.is_empty()) {
             return fields.clone();
@@ -158,19 +158,19 @@ impl Source {
     }
 }
 
-/// The class through which a structure is read.
+/// The name of a structure's `OutputReference` class.
 fn reference(structure: &str) -> String {
     format!("{structure}OutputReference")
 }
 
-/// The name that a structure has in functions.
+/// A structure's name as used in function names.
 fn function(structure: &str) -> String {
     let mut letters = structure.chars();
     letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect()
 }
 
 impl Field {
-    /// From `// name - computed: true, optional: false, required: false`.
+    /// Parses a field from a line such as `// name - computed: true, optional: false, required: false`.
     fn read(line: &str) -> Option<Self> {
         let (name, flags) = line.strip_prefix("// ")?.split_once(" - computed: ")?;
         let (computed, flags) = flags.split_once(", optional: ")?;
@@ -179,7 +179,7 @@ impl Field {
         Some(Field { name: name.to_owned(), computed, optional, required, kind: None })
     }
 
-    /// What it is, by its own lines, or else by how it is stated.
+    /// The field's type, from its own lines or else from its input.
     pub(super) fn kind(&self, inputs: &[(String, Input)]) -> Kind {
         let stated = || inputs.iter().find(|(name, _)| *name == self.name).map(|(_, input)| input.kind());
         self.kind.clone().or_else(stated).unwrap_or_else(|| Kind::Plain(json!("string")))
@@ -187,7 +187,7 @@ impl Field {
 }
 
 impl Kind {
-    /// From a line below the comment, if it tells.
+    /// Parses the type from a line below the comment, if it has one.
     fn read(line: &str) -> Option<Self> {
         if let Some((_, made)) = line.split_once(" = new ") {
             let (class, arguments) = made.split_once("(this, ")?;
@@ -230,7 +230,7 @@ impl Input {
         }
     }
 
-    /// How several of them are kept, if it says so.
+    /// The nesting mode, if given.
     pub(super) fn mode(&self) -> Option<Mode> {
         match self.form.as_str() {
             "struct" => Some(Mode::Single),
@@ -242,7 +242,7 @@ impl Input {
     }
 }
 
-/// The type that the packages call so, if it is one without a class.
+/// The Terraform type for one of the packages' primitive type names.
 fn type_of(word: &str) -> Option<Value> {
     Some(match word {
         "string" => json!("string"),
@@ -259,7 +259,7 @@ fn type_of(word: &str) -> Option<Value> {
     })
 }
 
-/// The same without an order.
+/// Converts a list type to a set type.
 fn as_set(mut kind: Value) -> Value {
     if let Some(form) = kind.get_mut(0) {
         *form = json!("set");

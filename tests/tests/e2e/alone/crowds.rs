@@ -1,4 +1,4 @@
-//! Thousands of strangers who say nothing: they are borne in bounded memory, and everybody else is served meanwhile.
+//! Thousands of idle unauthenticated connections use bounded memory, and other clients are served meanwhile.
 
 use crate::hostile::{plain_ports, ports, stranger};
 use anyhow::{Context, Result, ensure};
@@ -6,11 +6,11 @@ use sealane_demo::harness::{Process, Traffic, wait};
 use sealane_tests::{PATIENCE, Pair, call, flood, in_lab_alone};
 use std::time::Duration;
 
-/// Connections that never say anything, at each port in turn.
+/// The number of idle connections opened to each port in turn.
 const HALF_OPEN: usize = 10_000;
-/// What a process may grow by under them: less than ten thousand handshakes that nobody bounds would take.
+/// The allowed memory growth: less than 10,000 unlimited handshakes would take.
 const GROWTH: u64 = 64 * 1024 * 1024;
-/// Silent connections at each port for machines' own scrapers and probes: more than are served and wait at a time.
+/// The idle connections to each metrics and probe port: more than its connection limit and queue together.
 const SILENT: usize = 2_000;
 
 #[test]
@@ -28,7 +28,7 @@ fn ten_thousand_half_open_connections_are_borne_at_every_port() {
             let flood = flood::half_open(stranger(lab, one), port.address, HALF_OPEN);
             let ((open, refused), most) = peak(port.process, flood).await?;
             ensure!(open.len() == HALF_OPEN, "{}: only {} connected: {refused:?}", port.name, open.len());
-            // Served meanwhile: requests, and whoever asks the servers or the agent.
+            // Traffic, and requests to the servers and the agent, still succeed.
             let answered = traffic.so_far().answered();
             wait::until_true("traffic goes on", PATIENCE, async || {
                 Ok(traffic.so_far().answered() > answered + 20)
@@ -58,7 +58,7 @@ fn ten_thousand_half_open_connections_are_borne_at_every_port() {
     });
 }
 
-/// The result of something, and the most memory that a process had meanwhile.
+/// Runs a future, and returns its result with the process's peak memory meanwhile.
 async fn peak<T>(process: &Process, work: impl Future<Output = T>) -> Result<(T, u64)> {
     let mut work = std::pin::pin!(work);
     let mut most = process.resident()?;

@@ -1,4 +1,4 @@
-//! A member that opens streams and takes nothing from them: it costs a place, and nobody else anything.
+//! A member that opens watch streams and never reads them uses only its own stream slots, and affects no other member.
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
@@ -20,22 +20,22 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Its streams: with the one of its own agent as many as a cluster may have.
+/// Its number of streams. With its agent's own, that is the limit per cluster.
 const STREAMS: usize = 3;
-/// What it lets the server send on each.
+/// The flow-control window of each stream.
 const WINDOW: u32 = 64;
-/// Services that change at once, the bytes that change with each, and how often.
+/// The number of services that change at once, the bytes per change, and the number of rounds.
 const SERVICES: usize = 40;
 const PADDING: usize = 4 * 1024;
 const ROUNDS: usize = 150;
-/// What the server may grow by: less than half of what its streams were not sent.
+/// The server's allowed memory growth: less than half of the data that the streams did not read.
 const GROWTH: u64 = (STREAMS * SERVICES * PADDING * ROUNDS / 2) as u64;
 
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const ACK: u8 = 1;
 
-/// A connection whose streams are open and whose windows are shut; it answers what keeps a connection alive.
+/// An HTTP/2 connection with open streams and exhausted windows. It still answers pings and settings.
 struct Mute {
     taken: Arc<AtomicUsize>,
     task: JoinHandle<Result<()>>,
@@ -46,7 +46,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Result<Vec<u8>> {
     Ok([&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat())
 }
 
-/// A header list of literals.
+/// Encodes an HTTP/2 header list as literals.
 fn headers(server: SocketAddr) -> Result<Vec<u8>> {
     let server = server.to_string();
     let list = [
@@ -68,7 +68,7 @@ fn headers(server: SocketAddr) -> Result<Vec<u8>> {
     Ok(block)
 }
 
-/// A preface, settings, and a subscription on each stream.
+/// The HTTP/2 preface, the settings, and a subscription on each stream.
 fn opening(server: SocketAddr) -> Result<Vec<u8>> {
     let hello = Some(sealane_proto::hello::hello(None));
     let subscribe = pb::Subscribe { hello, ..Default::default() };
@@ -101,7 +101,7 @@ impl Mute {
     }
 }
 
-/// Keeps the connection alive; ends with the first stream that ends.
+/// Keeps the connection alive until the first stream ends.
 async fn keep(mut stream: TlsStream<TcpStream>, taken: Arc<AtomicUsize>) -> Result<()> {
     loop {
         let mut head = [0; 9];
@@ -124,7 +124,7 @@ async fn keep(mut stream: TlsStream<TcpStream>, taken: Arc<AtomicUsize>) -> Resu
     }
 }
 
-/// Changes every one of the services, that often.
+/// Changes every service, for the given number of rounds.
 async fn flap(uplink: &mut Uplink, phase: &str) -> Result<()> {
     for round in 0..ROUNDS {
         let changes = (0..SERVICES).map(|n| {
@@ -141,7 +141,7 @@ async fn flap(uplink: &mut Uplink, phase: &str) -> Result<()> {
     Ok(())
 }
 
-/// An export that comes after all others reaches a cluster that reads.
+/// Checks that a new export still reaches a cluster that reads its stream.
 async fn reaches(site: &Site, uplink: &mut Uplink, name: &str) -> Result<()> {
     let service = ServiceKey::parse(&format!("shop/{name}"))?;
     uplink.write(&[CatalogChange::PutExport { service, export: forge::export()? }]).await?;
@@ -163,7 +163,7 @@ fn a_watcher_that_never_reads_costs_its_place_and_nobody_anything() {
         let opened = async || Ok(Some(Uplink::open(dial(server, &writer, &roots)?, [9; 16], [9; 16]).await?));
         let (mut uplink, _) = wait::until("a session opens", PATIENCE, opened).await?;
         let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
-        // As much without it, so that what the server keeps of changes anyhow is not counted.
+        // First run the same load without the stalled watcher, so that the server's normal growth is not counted.
         flap(&mut uplink, "first").await?;
         reaches(&pair.east, &mut uplink, "first").await?;
 

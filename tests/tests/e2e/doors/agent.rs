@@ -1,4 +1,4 @@
-//! An agent of the test's own: it takes any ServiceAccount token for that of a gateway, and tells one thing.
+//! A fake agent that accepts any ServiceAccount token as a gateway's, and serves one fixed configuration.
 
 use anyhow::Result;
 use sealane_core::identity::SpiffeId;
@@ -26,7 +26,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long its certificates are valid: longer than any test takes.
+/// The lifetime of the fake agent's certificates, longer than any test.
 const LIFE: Duration = Duration::from_secs(3600);
 
 struct Agent {
@@ -39,7 +39,7 @@ struct Agent {
 #[derive(Clone)]
 struct Service(Arc<Agent>);
 
-/// Serves proxies of a cluster, by its own authority, until what is returned is dropped.
+/// Serves a cluster's proxies with this CA, until the returned guard is dropped.
 pub(super) async fn serve(
     at: SocketAddr,
     cluster: &str,
@@ -120,7 +120,7 @@ impl Config for Service {
             trust_domain: self.0.domain.to_string(),
             ..Default::default()
         };
-        // Both have room.
+        // The channel has room for both messages.
         let (sender, replies) = mpsc::channel(2);
         for kind in [Kind::Welcome(welcome), Kind::Delta(self.0.delta.clone())] {
             let reply = wire::ProxyReply { kind: Some(kind) };

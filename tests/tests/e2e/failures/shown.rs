@@ -1,4 +1,4 @@
-//! Where people are told of a problem.
+//! Checks every interface that reports problems.
 
 use super::world::World;
 use anyhow::{Context, Result, bail, ensure};
@@ -13,15 +13,14 @@ use sealane_tests::PATIENCE;
 use sealane_trust::tls::ALPN_HTTP1;
 use std::time::Duration;
 
-/// The pause between two looks, each of which runs a command.
+/// The delay between polls, each of which runs a command.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a page may take, and how large it may be.
+/// The timeout and the maximum size for loading a page.
 const LOADING: Duration = Duration::from_secs(5);
 const PAGE: usize = 1024 * 1024;
 
 impl World {
-    /// Waits until the problem with this code is shown in every place that shows problems, with this subject, and a message that
-    /// names the cause. Whoever makes another such place adds it here.
+    /// Waits until every interface shows the problem with this code, subject and cause. Add any new such interface here.
     pub(super) async fn shown_everywhere(&self, code: Code, subject: &str, cause: &str) -> Result<()> {
         let is_it = |problem: &Problem| {
             is_of(problem, code, subject) && problem.message.contains(cause) && !problem.next_step.is_empty()
@@ -50,7 +49,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until that problem is gone.
+    /// Waits until the problem with this code and subject is resolved.
     pub(super) async fn is_over(&self, code: Code, subject: &str) -> Result<()> {
         wait::until_true(&format!("{code} of {subject} is over"), PATIENCE, async || {
             let found = self.status().await?;
@@ -64,7 +63,7 @@ impl World {
         Ok(())
     }
 
-    /// The page of all problems, as the first server shows it: it runs to the end.
+    /// The problems page of the first server, which runs throughout the test.
     async fn page(&self) -> Result<String> {
         let tls = AdminContext::load(&self.federation.context)?.tls(&[ALPN_HTTP1]);
         let client = Client { tls, egress: Egress::default(), connect: LOADING, answer: LOADING, most: PAGE };
@@ -75,7 +74,7 @@ impl World {
         Ok(page)
     }
 
-    /// What `sealane status` says is wrong.
+    /// The problems that `sealane status` reports.
     async fn status(&self) -> Result<Problems> {
         let said = self.federation.sealane(&["status", "-o", "json"]).await?;
         serde_json::from_str(&said).with_context(|| format!("it names no problems: {said}"))
@@ -86,7 +85,7 @@ fn is_of(problem: &Problem, code: Code, subject: &str) -> bool {
     problem.code == code.as_str() && problem.subject.to_string() == subject
 }
 
-/// All problems, for whoever misses one.
+/// Lists all problems, for a failure message.
 fn list(all: &Problems) -> String {
     let said = |problem: &Problem| format!("{} of {} ({})", problem.code, problem.subject, problem.message);
     all.problems.iter().map(said).collect::<Vec<_>>().join("; ")

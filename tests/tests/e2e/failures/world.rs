@@ -1,4 +1,5 @@
-//! Three servers and three clusters, of which every part can be made to fail: `east` calls what `west` and `north` export.
+//! A fixture of three servers and three clusters, in which every component can be made to fail. `east` calls the exports of
+//! `west` and `north`.
 
 use super::text;
 use crate::dns;
@@ -13,17 +14,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Small, so that a few changes need new files on the disk.
+/// Small limits, so that a few changes create new files on the disk.
 const FILES: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
-/// As many changes.
+/// Enough changes to need new files.
 const CHANGES: usize = 40;
-/// How long the certificates of west's proxies last. What a frozen proxy has ended soon.
+/// The certificate TTL of west's proxies. It is short, so that a frozen proxy's certificate soon expires.
 const LIFE: &str = "30s";
-/// The pause between two calls of one program.
+/// The interval between two calls of one client.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a program waits for an answer.
+/// The timeout for a client's call.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The services of the namespace `shop` that `west` exports. Each will have another fate.
+/// The services in `shop` that `west` exports. Each gets a different failure.
 const SERVICES: [&str; 7] = ["dead", "hang", "alone", "moved", "twin", "lost", "keys"];
 
 pub(super) struct World {
@@ -32,29 +33,29 @@ pub(super) struct World {
     pub(super) east: Site,
     pub(super) west: Site,
     pub(super) north: Site,
-    /// From east to west's gateway.
+    /// The relay from east to west's gateway.
     pub(super) road: Relay,
-    /// The library that sets clocks wrong.
+    /// The preload library that skews clocks.
     pub(super) clock: PathBuf,
     /// While this file exists, the disk of the server [`World::FULL`] is full.
     pub(super) full: PathBuf,
-    /// Who alerts people; `None` where there is no Prometheus.
+    /// The Prometheus that evaluates alerts, if available.
     pub(super) prometheus: Option<Prometheus>,
     dns: SocketAddr,
 }
 
-/// A program whose clock is so many seconds ahead: from SIGUSR1 on, or from its start.
+/// The environment that puts a program's clock ahead by this many seconds, from SIGUSR1 or from its start.
 pub(super) fn clock(library: &Path, since: &str, seconds: u64) -> Vec<(String, String)> {
     vec![("LD_PRELOAD".to_owned(), text(library)), (since.to_owned(), seconds.to_string())]
 }
 
 impl World {
-    /// The place of the server whose disk can be full.
+    /// The index of the server whose disk can be full.
     pub(super) const FULL: usize = 1;
-    /// The place of the server whose clock can be ahead.
+    /// The index of the server whose clock can be ahead.
     pub(super) const AHEAD: usize = 2;
 
-    /// `None` where the libraries that make parts fail can not be compiled.
+    /// Returns `None` if the fault injection libraries cannot be compiled.
     pub(super) async fn new(lab: &Lab) -> Result<Option<Self>> {
         let libraries = (shim::build(lab, "clock")?, shim::build(lab, "full")?, shim::build(lab, "route")?);
         let (Some(clock), Some(disk), Some(route)) = libraries else { return Ok(None) };
@@ -94,12 +95,12 @@ impl World {
         Ok(Some(World { lab, federation, east, west, north, road, clock, full, prometheus, dns }))
     }
 
-    /// What a server is called in problems.
+    /// A server's name in problem reports.
     pub(super) async fn server(&self, at: usize) -> Result<String> {
         Ok(format!("server {}", self.federation.id_of(at).await?))
     }
 
-    /// Waits until every application answers east. Nothing fails yet.
+    /// Waits until every application responds to `east`, before any failure is injected.
     pub(super) async fn answers(&self) -> Result<()> {
         for (service, entry) in &self.east.pod("client")?.spec.calls {
             wait::until_true(&format!("{service} answers"), sealane_tests::PATIENCE, async || {
@@ -111,7 +112,7 @@ impl World {
         Ok(())
     }
 
-    /// Programs of east that go on calling and asking for names, whatever they are answered, until this is dropped.
+    /// Starts clients in east that keep calling and resolving names until the result is dropped.
     pub(super) fn callers(&self) -> Result<JoinSet<()>> {
         let mut callers = JoinSet::new();
         for (_, entry) in &self.east.pod("client")?.spec.calls {
@@ -123,7 +124,7 @@ impl World {
         Ok(callers)
     }
 
-    /// The disk of a server becomes full, and it has to write.
+    /// Fills a server's disk, and forces the server to write.
     pub(super) async fn fill_the_disk(&self) -> Result<()> {
         std::fs::write(&self.full, "")?;
         for at in 0..CHANGES {
@@ -133,7 +134,8 @@ impl World {
         Ok(())
     }
 
-    /// One application is dead, one does not answer, one has lost its sidecar, and one listens at another port than its endpoint says.
+    /// Breaks four applications: one is dead, one does not respond, one has lost its sidecar, and one listens on a different
+    /// port than its endpoint declares.
     pub(super) fn break_applications(&mut self) -> Result<()> {
         self.west.pod_mut("dead-1")?.kill_app()?;
         self.west.pod_mut("alone-1")?.sidecar.take().context("no sidecar")?.kill();
@@ -144,9 +146,9 @@ impl World {
         self.west.apply("shop.moved.well-1.slice", &elsewhere)
     }
 
-    /// Mistakes of those who write manifests.
+    /// Applies manifests with typical user mistakes.
     pub(super) fn break_manifests(&self) -> Result<()> {
-        // The same service with another port.
+        // Export the same service with a different port.
         self.north.serve("shop", "twin", 81)?;
         self.north.export("shop", "twin")?;
         let bad = manifests::service("shop", "bad", 80).replace("port: 80", "port: 99999");
@@ -161,7 +163,7 @@ impl World {
     }
 }
 
-/// The pods and exports of west.
+/// Creates the pods and exports of `west`.
 async fn serve(lab: &Lab, west: &mut Site) -> Result<()> {
     let pod = |name: &str, host| PodSpec::server(name, name, lab.address(9, host), 8080, 15_008);
     let well = pod("well-1", 10).of("moved").of("twin").of("lost").of("keys");
@@ -183,7 +185,7 @@ async fn serve(lab: &Lab, west: &mut Site) -> Result<()> {
     west.export("bank", "ledger")
 }
 
-/// The pod of east that calls.
+/// Starts the client pod in `east`.
 async fn call(lab: &Lab, east: &mut Site) -> Result<()> {
     let client = PodSpec::client("client", "client", lab.address(8, 10), 15_008);
     let calls = (18_001..).zip(["dead", "hang", "alone", "moved"]);

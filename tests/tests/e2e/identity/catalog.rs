@@ -1,4 +1,4 @@
-//! What an agent's certificate lets it write: its own cluster's catalog, and nothing in another's name.
+//! An agent's certificate authorizes writes only to its own cluster's catalog.
 
 use anyhow::{Context, Result, ensure};
 use sealane_api::{Cluster, Export, Gateway, Service};
@@ -16,7 +16,7 @@ use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::Identity;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the federation has of `west`: its record and its export of `shop/echo`.
+/// The federation's record of `west`, and its export of `shop/echo`.
 async fn of_west(federation: &Federation) -> Result<(Cluster, Option<Export>)> {
     let client = federation.client()?;
     let Service { exports, .. } = client.service("shop/echo").await?.service;
@@ -24,12 +24,12 @@ async fn of_west(federation: &Federation) -> Result<(Cluster, Option<Export>)> {
     Ok((cluster, exports.into_iter().find(|e| e.cluster == "west")))
 }
 
-/// All that a cluster says of itself; what is observed of it changes all the time.
+/// The data that west publishes, without observed fields, which change constantly.
 async fn said_by_west(federation: &Federation) -> Result<impl PartialEq + std::fmt::Debug + use<>> {
     let (c, export) = of_west(federation).await?;
     let export = export.context("west does not export shop/echo")?;
     let gateways = c.gateways.into_iter();
-    // Who reaches them, others say.
+    // Reachability is reported by other clusters.
     let gateways: Vec<Gateway> =
         gateways.map(|g| Gateway { reached_from: vec![], unreached_from: vec![], ..g }).collect();
     Ok((
@@ -66,7 +66,7 @@ fn endpoint(id: &str) -> Result<Endpoint> {
     })
 }
 
-/// The session that is open for a cluster, as its agent tells.
+/// The id of a cluster's open session, from its agent's status.
 async fn session_of(agent: std::net::SocketAddr) -> Result<[u8; 16]> {
     let status: serde_json::Value = http::get(agent, "/status").await?.json()?;
     let id = status["session"]["id"].as_str().context("no session is open")?;
@@ -80,16 +80,16 @@ fn a_cluster_can_not_write_anothers_catalog() {
     in_lab(async |lab| {
         let mut pair = Pair::new(lab, 1).await?;
         let before = said_by_west(&pair.federation).await?;
-        // Whoever runs east has its certificate, and its own agent does not stand in the way.
+        // East's operator has its certificate. Stop its agent, which holds the session.
         pair.east.kill_agent();
         let identity = forge::agent(&pair.east)?;
         let server = pair.federation.servers[0].grpc;
         let roots = forge::roots(&pair.east)?;
         let session = session_of(pair.west.agent_admin()).await?;
-        // Under west's own session id: a session is its cluster's.
+        // Even with west's session id: a session belongs to its cluster.
         let opened =
             async || Ok(Some(Uplink::open(dial(server, &identity, &roots)?, session, [1; 16]).await?));
-        // Its agent's session has to be found dead first.
+        // Wait until the killed agent's session is found dead.
         let (mut uplink, _) = wait::until("a session opens", PATIENCE, opened).await?;
         let west = forge::authority(&pair.west)?;
         let bundle = sealane_core::model::trust_bundle::Bundle {
@@ -134,11 +134,11 @@ fn a_cluster_can_not_write_anothers_catalog() {
     });
 }
 
-/// However its agent asks, it is `east`.
+/// Checks that east's agent cannot obtain another identity.
 async fn only_ever_itself(pair: &Pair, roots: &Bundle) -> Result<()> {
     let server = pair.federation.servers[0].grpc;
     let west = "spiffe://sealane.local/agent/west";
-    // A request for another name is answered with one's own.
+    // A CSR for another name yields a certificate for the requester's own.
     let key = PrivateKey::generate()?;
     let csr = forge::request(&key, west)?;
     let channel = dial(server, &forge::agent(&pair.east)?, roots)?;
@@ -146,14 +146,14 @@ async fn only_ever_itself(pair: &Pair, roots: &Bundle) -> Result<()> {
     let chain = reply.chain.into_iter().map(sealane_trust::CertificateDer::from).collect();
     let renewed = Identity::new(chain, &key)?.current().spiffe_id;
     ensure!(renewed.to_string() == "spiffe://sealane.local/agent/east", "{renewed}");
-    // What east's own authority says of the federation's principals is nothing to the servers.
+    // The servers reject federation identities signed by east's own CA.
     let own = forge::authority(&pair.east)?;
     for root in [&[][..], roots.roots()] {
         let forged = forge::identity(&own, west, root)?;
         let refused = Uplink::open(dial(server, &forged, roots)?, [5; 16], [5; 16]).await;
         ensure!(refused.is_err(), "a forged agent is admitted");
     }
-    // Nor is the certificate of a workload, or of an agent that took the right to sign upon itself.
+    // They also reject a workload's certificate, and one signed by an agent's leaf.
     let domain = TrustDomain::parse("sealane.local")?;
     let signing = forge::signing_leaf(&forge::agent(&pair.east)?, &forge::agent_key(&pair.east)?, &domain)?;
     let forged = forge::identity(&signing, west, &[])?;

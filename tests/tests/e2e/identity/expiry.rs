@@ -1,11 +1,11 @@
-//! An agent that is away for longer than the certificates of its proxies last.
+//! An agent that is down for longer than its proxies' certificates last.
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::{SiteSpec, http, inspect, wait};
 use sealane_tests::{PATIENCE, Pair, call, in_lab};
 use std::net::SocketAddr;
 
-/// How long the certificates last.
+/// The lifetime of the proxies' certificates.
 const LIFE: &str = "4s";
 
 #[test]

@@ -1,4 +1,4 @@
-//! The server names that lead somewhere, and all those that do not.
+//! Which TLS server names (SNI) are routed and which are rejected.
 
 use anyhow::{Context, Result, bail, ensure};
 use sealane_demo::harness::mtls_client::{ALPN, Caller, Refused};
@@ -14,14 +14,14 @@ use tokio_rustls::TlsConnector;
 
 const ECHO: &str = "p80.echo.shop.svc.clusterset.local";
 const LEDGER: &str = "p80.ledger.shop.svc.clusterset.local";
-/// What a proxy says to a name that leads nowhere.
+/// The TLS alert for an unknown server name.
 const UNRECOGNIZED: &str = "UnrecognisedName";
 
-/// Names that lead nowhere in `west`.
+/// Names that `west` must not route.
 const NOWHERE: [&str; 10] = [
-    // Served there, and never exported.
+    // This service runs in the cluster, but is never exported.
     LEDGER,
-    // Of east, and imported by west: a gateway is no way to a third cluster, nor back.
+    // Exported by east and imported by west. A gateway never forwards to another cluster.
     "p80.cart.shop.svc.clusterset.local",
     "p81.echo.shop.svc.clusterset.local",
     "p8080.echo.shop.svc.clusterset.local",
@@ -30,11 +30,11 @@ const NOWHERE: [&str; 10] = [
     "p80.echo.shop.svc.cluster.local",
     "echo.shop.svc.clusterset.local",
     "probe.east.sealane.internal",
-    // No name at all is sent with an address.
+    // With an IP address, no SNI is sent.
     "127.0.0.1",
 ];
 
-/// How a stranger without any certificate is answered: the alert, or that the handshake was begun.
+/// Starts a handshake without a certificate. Returns the alert, or that the handshake began.
 async fn stranger(address: SocketAddr, sni: &str, caller: &Caller) -> Result<String> {
     let policy = FederationPeers::matching(caller.bundle.clone(), |_| true);
     let config = tls::client_config(None, Arc::new(policy), &[ALPN]);
@@ -52,7 +52,7 @@ async fn stranger(address: SocketAddr, sni: &str, caller: &Caller) -> Result<Str
     }
 }
 
-/// The clusters, where `west` serves `shop/ledger` too and does not export it, and `east` exports `shop/cart`.
+/// Starts the two clusters. `west` also runs `shop/ledger` without exporting it, and `east` exports `shop/cart`.
 async fn with_a_ledger(lab: &sealane_demo::harness::Lab, east: SiteSpec, west: SiteSpec) -> Result<Pair> {
     let mut pair = Pair::with(lab, 1, east, west).await?;
     pair.west.serve("shop", "ledger", 80)?;
@@ -87,7 +87,7 @@ fn a_gateway_leads_to_its_own_clusters_exports_and_nowhere_else() {
                 ensure!(alert == UNRECOGNIZED, "{name} at {place}: {alert}");
             }
         }
-        // The same callers with the right name.
+        // The same callers succeed with the correct server name.
         for name in [ECHO, "P80.Echo.Shop.SVC.clusterset.local"] {
             let peer = east.dial(gateway, name, &west.bundle).await??;
             ensure!(peer == "spiffe://west.sealane.local/ns/shop/sa/echo", "{name}: {peer}");
@@ -109,7 +109,7 @@ fn what_is_not_exported_is_refused_in_a_flat_network_too() {
     in_lab(async |lab| {
         let lan = |name: &str, block| SiteSpec::new(name, block).in_network("lan");
         let mut pair = with_a_ledger(lab, lan("east", 1), lan("west", 3)).await?;
-        // Nobody but the pods' own proxies is left to refuse.
+        // Without the gateway, only the sidecars can refuse.
         if let Some(gateway) = pair.west.gateway.take() {
             gateway.kill();
         }
@@ -138,7 +138,7 @@ fn what_is_not_exported_is_refused_in_a_flat_network_too() {
         ensure!(refused(ledger, LEDGER, &east).await? && refused(echo, ECHO, &west).await?);
         wait::until_true("east's call fails", PATIENCE, async || Ok(call(&pair.east, "echo").await.is_err()))
             .await?;
-        // What was open stays open, and back it comes with the export.
+        // Open connections survive the unexport, and new ones work again after a re-export.
         open.ask("after").await.context("an open connection was cut by an un-export")?;
         pair.west.export("shop", "echo")?;
         pair.answered("west/echo-1").await?;

@@ -1,4 +1,4 @@
-//! Who stands in another's place, with certificates of one's own: nothing is delivered there, and nobody is let in.
+//! Impersonation with wrong certificates: an impostor server receives no data, and an impostor client is rejected.
 
 use anyhow::{Context, Result, ensure};
 use sealane_core::identity::SpiffeId;
@@ -52,7 +52,7 @@ impl Three {
     }
 }
 
-/// A stranger, and why it is not taken for whom it stands for.
+/// An impostor's identity, and the reason for which it must be rejected.
 struct Case {
     who: &'static str,
     identity: Identity,
@@ -68,7 +68,8 @@ fn case(who: &'static str, identity: Identity, reason: &'static str) -> Case {
     Case { who, identity, reason }
 }
 
-/// Whatever can be presented at the place of `shop/NAME` of `owner` by itself for another account, and by `thief`.
+/// The wrong identities for `shop/NAME` of `owner`: those that `owner` can issue for another account, and those that another
+/// cluster can issue.
 async fn cases(owner: &Site, thief: &Site, name: &str) -> Result<Vec<Case>> {
     let (theirs, own) = (forge::authority(owner)?, forge::authority(thief)?);
     let id = format!("spiffe://{}/ns/shop/sa/{name}", theirs.trust_domain());
@@ -92,7 +93,7 @@ async fn cases(owner: &Site, thief: &Site, name: &str) -> Result<Vec<Case>> {
     ])
 }
 
-/// Calls until the caller's proxy refuses for this reason; no marker may ever be answered.
+/// Calls until the caller's proxy refuses for the expected reason. No marker request may ever get a response.
 async fn calls_are_refused(three: &Three, service: &str, case: &Case) -> Result<()> {
     let pod = three.east.pod("client")?;
     let entry = pod.calls(&format!("shop/{service}:80"))?;
@@ -111,7 +112,7 @@ async fn calls_are_refused(three: &Three, service: &str, case: &Case) -> Result<
     Ok(())
 }
 
-/// All cases at one place, and then the one that may stand there.
+/// Runs all impostor cases at one address, and then the legitimate identity.
 async fn stand_in(three: &Three, place: SocketAddr, service: &str, cases: &[Case], own: &Site) -> Result<()> {
     let impostor = Impostor::at(place, &cases[0].identity, &[ALPN]).await?;
     for case in cases {
@@ -122,7 +123,7 @@ async fn stand_in(three: &Three, place: SocketAddr, service: &str, cases: &[Case
         ensure!(heard.refused > refused, "{}: nobody came", case.who);
         ensure!(heard.bytes.is_empty(), "{}: {heard:?}", case.who);
     }
-    // It hears what is delivered: as itself.
+    // Control: with the right identity, the same server does receive the data.
     impostor.present(&Caller::enrol(own, "shop", service).await?.identity);
     let entry = three.east.pod("client")?.calls(&format!("shop/{service}:80"))?;
     wait::until_true("the true one hears the marker", PATIENCE, async || {
@@ -140,7 +141,7 @@ fn nothing_is_delivered_to_who_stands_in_anothers_place() {
     in_lab(async |lab| {
         let mut three = Three::new(lab).await?;
         let (gateway, inbound) = (three.west.gateway_address(), three.edge.pod("stock-1")?.inbound());
-        // The thief of west's place is edge, and the other way round: each a member in good standing.
+        // Edge impersonates west and the reverse. Both are legitimate members.
         let at_gateway = cases(&three.west, &three.edge, "echo").await?;
         let at_endpoint = cases(&three.edge, &three.west, "stock").await?;
         three.west.gateway_tap = None;
@@ -149,7 +150,7 @@ fn nothing_is_delivered_to_who_stands_in_anothers_place() {
             stand_in(&three, gateway, "echo", &at_gateway, &three.west),
             stand_in(&three, inbound, "stock", &at_endpoint, &three.edge)
         )?;
-        // With the true ones in their places again, all is as before.
+        // With the real servers back, calls work again.
         let listen = three.west.gateway_listen();
         let back = async || Ok(Relay::start(gateway, listen).await.ok());
         three.west.gateway_tap = Some(wait::until("the place is free", PATIENCE, back).await?.0);
@@ -162,7 +163,7 @@ fn nothing_is_delivered_to_who_stands_in_anothers_place() {
     });
 }
 
-/// A place with a certificate that is not its own costs no call while another one serves.
+/// An endpoint with a wrong certificate fails no call while another endpoint works.
 #[test]
 fn a_call_goes_past_a_place_that_presents_a_wrong_certificate() {
     in_lab(async |lab| {
@@ -183,7 +184,7 @@ fn a_call_goes_past_a_place_that_presents_a_wrong_certificate() {
     });
 }
 
-/// The other side: who presents another's identity is not let in by the one it calls.
+/// On the client side: a caller that presents another cluster's identity is rejected.
 #[test]
 fn nobody_is_let_in_under_another_clusters_identity() {
     in_lab(async |lab| {
@@ -200,7 +201,7 @@ fn nobody_is_let_in_under_another_clusters_identity() {
             ("the same, with west's root behind it", forge::identity(&edge, &id, west.chain())?),
             ("what east's client was", forge::expired(&east, &SpiffeId::parse(&id)?)?),
             ("an agent of the federation", forge::agent(&three.edge)?),
-            // Of a cluster that may call, but no workload.
+            // This identity is from an allowed cluster, but is not a workload's.
             ("east's gateway", Caller::enrol_as(&three.east, &["--gateway"]).await?.identity),
         ];
         let places = [three.west.gateway_address(), three.west.pod("echo-1")?.inbound()];
@@ -210,7 +211,7 @@ fn nobody_is_let_in_under_another_clusters_identity() {
                 let answer = caller.dial(place, sni, &trust).await?;
                 ensure!(matches!(answer, Err(Refused::Alert(_))), "{who} at {place}: {answer:?}");
             }
-            // By its own authority it is served.
+            // Control: the same identity from its own CA is accepted.
             let caller = Caller { identity: forge::identity(&east, &id, &[])?, bundle: trust.clone() };
             let peer = caller.dial(place, sni, &trust).await??;
             ensure!(peer == "spiffe://west.sealane.local/ns/shop/sa/echo", "{peer}");

@@ -1,4 +1,4 @@
-//! Certificates that live for seconds: everybody renews, and nobody who talks notices.
+//! With certificates that last seconds, every component renews without disturbing traffic.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::echo_app::Greeting;
@@ -6,11 +6,11 @@ use sealane_demo::harness::{Federation, Lab, Process, SiteSpec, Traffic, http, w
 use sealane_tests::{Pair, call, in_lab};
 use std::time::Duration;
 
-/// How long every certificate lasts, the servers' and the agents' as well as the proxies'.
+/// The lifetime of all certificates: those of servers, agents and proxies.
 const LIFE: &str = "5s";
-/// How often each is renewed in a test: many times the life of the first ones.
+/// The number of renewals per component, which takes many certificate lifetimes.
 const RENEWALS: usize = 10;
-/// How long that may take.
+/// The timeout for all renewals.
 const LONG: Duration = Duration::from_secs(60);
 
 async fn pair(lab: &Lab) -> Result<Pair> {
@@ -23,7 +23,7 @@ async fn pair(lab: &Lab) -> Result<Pair> {
     Pair::of(lab, federation, short("east", 1), short("west", 3)).await
 }
 
-/// Everybody who has a certificate.
+/// Every process that has a certificate.
 fn holders(pair: &Pair) -> Result<Vec<&Process>> {
     let mut all: Vec<Option<&Process>> = pair.federation.servers.iter().map(|s| s.process.as_ref()).collect();
     for site in [&pair.east, &pair.west] {
@@ -34,7 +34,7 @@ fn holders(pair: &Pair) -> Result<Vec<&Process>> {
 }
 
 fn renewals(holder: &Process) -> usize {
-    // "renewed this server's certificate", "the agent's" and "the proxy's".
+    // Matches the renewal log lines of servers, agents and proxies.
     let renewed = |l: &&str| l.contains(" renewed th") && l.contains("'s certificate");
     holder.said().lines().filter(renewed).count()
 }
@@ -64,16 +64,16 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
         let tally = traffic.stop().await;
         ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
         ensure!(pair.west.ended().is_empty() && pair.east.ended().is_empty());
-        // Renewal is no storm: twice in a life, as the clock says, and not as fast as it goes.
+        // There is no renewal storm: about two renewals per lifetime.
         for holder in holders(&pair)? {
             let count = renewals(holder);
             ensure!(count < 5 * RENEWALS, "{} renewed {count} times", holder.name());
         }
-        // And the control plane lives: a change arrives.
+        // The control plane still works: a change propagates.
         pair.west.unexport("shop", "echo")?;
         wait::until_true("the un-export arrives", LONG, async || Ok(call(&pair.east, "echo").await.is_err()))
             .await?;
-        // Nothing is shared any more, and what is open goes on.
+        // With no exports left, the open connection still works.
         open.ask("after").await.context("the open connection ended with the last export")?;
         Ok(())
     });

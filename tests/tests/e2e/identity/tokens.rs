@@ -1,4 +1,4 @@
-//! Join tokens that open nothing, and servers that may not see one.
+//! Invalid join tokens, and impostor servers that must never receive a token.
 
 use anyhow::{Context, Result, ensure};
 use sealane_core::name::TrustDomain;
@@ -13,7 +13,7 @@ use sealane_trust::tls::{ALPN_H2, ALPN_HTTP1};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A token of a federation, in a file.
+/// Creates a join token in a file.
 async fn token(federation: &Federation, path: &Path, options: &[&str]) -> Result<JoinToken> {
     let out = path.to_string_lossy();
     let create = [&["token", "create"][..], options, &["--out", &out]].concat();
@@ -35,7 +35,7 @@ fn home(lab: &Lab, token: &Path) -> Result<PathBuf> {
     lab.directory(&format!("homes/{}", name_of(token)?))
 }
 
-/// Starts an agent that has nothing but a token.
+/// Starts an agent that has only a join token.
 fn agent(lab: &Lab, token: &Path) -> Result<Process> {
     let (name, home) = (name_of(token)?, home(lab, token)?);
     let manifests = lab.directory(&format!("homes/{name}/manifests"))?;
@@ -49,7 +49,7 @@ fn agent(lab: &Lab, token: &Path) -> Result<Process> {
     lab.launcher().start(name, &arguments)
 }
 
-/// Starts an agent that has nothing but a token, and waits until it says this; it must not have joined by then.
+/// Starts an agent with only a token, and waits until it logs this reason without having joined.
 async fn agent_is_refused(lab: &Lab, token: &Path, reason: &str) -> Result<()> {
     let (name, agent) = (name_of(token)?, agent(lab, token)?);
     let what = format!("the agent with {name} is told: {reason}");
@@ -72,7 +72,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         let theirs = Federation::found(&elsewhere, &[]).await?;
         let path = elsewhere.path().join("east");
         let whole = token(&theirs, &path, &["--cluster", "east"]).await?;
-        // Whoever has a token of theirs and comes to us with it.
+        // A token of the other federation, pointed at our servers.
         let mut foreign = whole.clone();
         foreign.endpoints.clone_from(&late.endpoints);
         let pins = write(lab, "pins-their-root", &foreign)?;
@@ -81,7 +81,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         foreign.root_hash = late.root_hash;
         let known = write(lab, "with-our-root", &foreign)?;
         agent_is_refused(lab, &known, "there is no such join token").await?;
-        // It lives for a second, and all of the above may take less.
+        // The token lasts a second, and the steps above may take less.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         agent_is_refused(lab, &lab.path().join("late"), "the join token expired").await?;
         let server = token(&ours, &lab.path().join("server"), &["--server"]).await?;
@@ -90,14 +90,14 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
             .await?;
         let clusters = ours.client()?.clusters().await?.clusters;
         ensure!(clusters.is_empty(), "somebody joined: {clusters:?}");
-        // The same agent with a good token of ours joins: what was refused was the token.
+        // Control: a valid token joins, so the token was the cause.
         Site::enrol(&ours, lab, SiteSpec::new("east", 1)).await?;
         Ok(())
     });
 }
 
-/// What an attacker can present, who has the true root's certificate (it is no secret) and no key under it but, at the
-/// end, that of a member's agent.
+/// The chains that an impostor can build from the real root certificate, which is public, without its key. The last one uses
+/// a member agent's key.
 fn chains(real: &[CertificateDer<'static>], member: &Site) -> Result<Vec<sealane_trust::tls::Identity>> {
     let domain = TrustDomain::parse("sealane.local")?;
     let server = "spiffe://sealane.local/server/1";
@@ -107,11 +107,11 @@ fn chains(real: &[CertificateDer<'static>], member: &Site) -> Result<Vec<sealane
     let of_a_member = forge::signing_leaf(&forge::agent(member)?, &forge::agent_key(member)?, &domain)?;
     Ok(vec![
         forge::identity(&fake, server, std::slice::from_ref(&root))?,
-        // With the true issuer between, as if it had signed.
+        // With the real issuer in the chain, although it did not sign.
         forge::identity(&fake, server, real)?,
         forge::identity(&key, server, &[root])?,
         forge::identity(&of_a_member, server, &[])?,
-        // A genuine identity of the federation that is no server's.
+        // A real federation identity that is not a server's.
         forge::agent(member)?,
     ])
 }
@@ -149,7 +149,7 @@ fn a_server_that_appends_the_true_root_to_its_chain_learns_nothing() {
             ensure!(heard.refused >= before + 4, "{number}: it was not even asked by all four: {heard:?}");
             ensure!(heard == Heard { refused: heard.refused, ..Heard::default() }, "{number}: {heard:?}");
         }
-        // The same impostor with the true issuer's key is told the secret: it would have been heard.
+        // Control: with the real issuer's key, the same server does receive the secret.
         let true_one = forge::identity(&issuer, "spiffe://sealane.local/server/1", &[])?;
         impostor.present(&true_one);
         let _agent = agent(lab, &write(lab, "told", &of_cluster)?)?;
@@ -161,7 +161,7 @@ fn a_server_that_appends_the_true_root_to_its_chain_learns_nothing() {
     });
 }
 
-/// Why each of [`chains`] is refused.
+/// The expected rejection message for each of [`chains`].
 const REFUSALS: [&str; 5] = [
     "is not signed by a root that is trusted here",
     "is not signed by a root that is trusted here",
@@ -182,7 +182,7 @@ async fn join_server(lab: &Lab, token: &Path, number: usize) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Has the administrator look for the servers at another place.
+/// Points an admin context at another server address.
 fn redirect(context: &Path, place: std::net::SocketAddr) -> Result<()> {
     let path = context.join("context.json");
     let mut file: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;

@@ -1,5 +1,5 @@
-//! In one network without gateways agents find out whether another cluster lives. A database that blocks a host after ten
-//! connections on which nothing was said must not notice it.
+//! On a flat network without gateways, agents probe other clusters' endpoints. That must not trip a database that blocks a
+//! host after ten empty connections.
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -16,10 +16,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// As many connections as these may be made until the cluster is back.
+/// The maximum number of probe connections until the cluster is back.
 const AT_MOST: usize = 5;
 
-/// Greets whoever connects, as MySQL does, and counts them. While it hangs the kernel alone takes connections.
+/// Greets each client as MySQL does, and counts connections. While it hangs, only the kernel accepts them.
 struct Database {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,
@@ -62,12 +62,12 @@ async fn greet(
             }
         };
         connections.fetch_add(1, Ordering::Relaxed);
-        // Whoever has gone already is counted as well.
+        // Clients that have already disconnected count too.
         let _ = stream.write_all(b"J\0\0\0\n8.4.0\0").await;
     }
 }
 
-/// West exports it as `shop/mysql`, by a slice that was made by hand.
+/// Exports the database from `west` as `shop/mysql`, with a manually written EndpointSlice.
 fn export(west: &Site, database: &Database) -> Result<()> {
     let (ip, port) = (database.address.ip(), database.address.port());
     west.apply(
@@ -100,7 +100,7 @@ async fn flat(lab: &Lab) -> Result<(Federation, Site, Site, Database)> {
     Ok((federation, east, west, database))
 }
 
-/// Waits until the servers hear west, and east reaches it.
+/// Waits until west has a live lease and east reaches it.
 async fn is_up(federation: &Federation, east: &Site) -> Result<()> {
     wait::until_true("west is live, and its lane is up", PATIENCE, async || {
         let status = inspect::agent(east.agent_admin()).await?;
@@ -112,7 +112,7 @@ async fn is_up(federation: &Federation, east: &Site) -> Result<()> {
     Ok(())
 }
 
-/// For three times the life of a lease these clusters serve the database to east, and no others.
+/// Checks for three lease TTLs that exactly these clusters serve the database to east.
 async fn stays(federation: &Federation, clusters: &[&str]) -> Result<()> {
     let (client, since) = (federation.client()?, Instant::now());
     while since.elapsed() < 3 * TTL {
@@ -131,7 +131,7 @@ fn a_database_is_not_asked_whether_its_cluster_lives_but_a_few_times_when_its_le
         stays(&federation, &["west"]).await?;
         ensure!(database.connections() == 0, "{} connections in normal times", database.connections());
 
-        // Its agent is gone, its applications are not.
+        // Kill the agent of `west`, but keep its applications running.
         west.kill_agent();
         let client = federation.client()?;
         wait::until_true("west is suspect", PATIENCE, async || {
@@ -144,7 +144,7 @@ fn a_database_is_not_asked_whether_its_cluster_lives_but_a_few_times_when_its_le
         west.start_agent().await?;
         is_up(&federation, &east).await?;
 
-        // All of it hangs, and the kernel goes on.
+        // Everything hangs, but the kernel still accepts connections.
         let before = database.connections();
         database.runs.send_replace(false);
         west.agent.iter().try_for_each(|agent| agent.signal(Signal::STOP))?;

@@ -1,4 +1,4 @@
-//! A gateway that died or drains, as the other clusters are told of it.
+//! How other clusters see a gateway that has died or is draining.
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;

@@ -1,4 +1,4 @@
-//! A member whose agent says of another cluster what is not so.
+//! A member that sends false lane reports about another cluster.
 
 use anyhow::{Context, Result};
 use sealane_core::command::CatalogChange;
@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How often it shows that it lives.
+/// The interval between its heartbeats.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// Joins, uses the namespace `shop`, and says `verdict` of a cluster for as long as the task runs.
+/// Joins with interest in the namespace `shop`, and reports `verdict` for a cluster while the task runs.
 pub(super) async fn joins(
     lab: &Lab,
     federation: &Federation,
@@ -23,7 +23,7 @@ pub(super) async fn joins(
 ) -> Result<JoinHandle<Result<()>>> {
     let mut site = Site::enrol(federation, lab, SiteSpec::new("liar", 13)).await?;
     let (identity, roots) = (forge::agent(&site)?, forge::roots(&site)?);
-    // What speaks from now on under its name is ours.
+    // Stop the real agent, so that the test can use its identity.
     site.kill_all();
     let opened = wait::until("the liar has the session", PATIENCE, async || {
         let server = dial(federation.servers[0].grpc, &identity, &roots)?;

@@ -1,14 +1,14 @@
-//! Packets that the kernel drops, on some roads and both ways: nobody is refused and nothing is closed.
+//! Drops all packets of some relays in both directions with nftables. No connection is refused or closed.
 
 use anyhow::Result;
 use sealane_demo::harness::Relay;
 use sealane_tests::namespace::filter;
 
-/// The roads on which everything is lost.
+/// Controls which relays lose all packets.
 pub(super) struct Loss(());
 
 impl Loss {
-    /// Nothing is lost yet. Only in a network namespace of the test's own.
+    /// Installs the rules without dropping anything yet. Call this only in the test's own network namespace.
     pub(super) fn none() -> Result<Self> {
         filter(
             "table ip loss {

@@ -1,4 +1,4 @@
-//! A server that is lost without a word: whoever was connected to it goes on at another, and nobody notices.
+//! When a server freezes, its agents fail over to another without any disruption.
 
 use super::trio::Trio;
 use anyhow::{Context, Result, ensure};
@@ -9,11 +9,11 @@ use sealane_tests::shim::in_lab_with;
 use sealane_tests::{PATIENCE, TTL};
 use std::time::Instant;
 
-/// How often agents may choose their servers again until a follower has some: it has them every third time.
+/// How often agents may reconnect until a follower has some. Each attempt succeeds about one time in three.
 const CHOICES: usize = 30;
 
-/// A follower stands still, with agents' sessions and views on it. No lease lapses; a cluster that dies later, or in that
-/// very moment, is withdrawn in time.
+/// A follower with agents' sessions and views freezes. No lease lapses, and a cluster that dies then or later is withdrawn
+/// in time.
 #[test]
 fn a_server_that_falls_silent_costs_no_lease_and_delays_no_withdrawal() {
     in_lab_with("route", "a_server_that_falls_silent", async |lab, library| {
@@ -53,8 +53,8 @@ async fn every_lease_lives(federation: &Federation, server: usize) -> Result<()>
     Ok(())
 }
 
-/// The leader, and a follower that has a session and an importer's view. Agents choose their servers at random: the
-/// importers' begin again until it is so.
+/// Finds the leader, and a follower with a session and an importer's view. Agents pick servers at random, so the importers'
+/// agents restart until there is one.
 async fn leader_and_busy_follower(trio: &mut Trio) -> Result<(usize, usize)> {
     for choice in 0..CHOICES {
         let leader = trio.federation.leader().await?;
@@ -65,7 +65,7 @@ async fn leader_and_busy_follower(trio: &mut Trio) -> Result<(usize, usize)> {
             Ok(all.then_some((sessions, views)))
         });
         let ((sessions, views), _) = connected.await?;
-        // Of two views one is an importer's.
+        // Of any two views, one is an importer's.
         let busy = (0..3).find(|at| *at != leader && sessions[*at] > 0 && views[*at] > 1);
         if let Some(busy) = busy {
             trio.answered().await?;
@@ -78,7 +78,7 @@ async fn leader_and_busy_follower(trio: &mut Trio) -> Result<(usize, usize)> {
     anyhow::bail!("no follower had agents in {CHOICES} choices")
 }
 
-/// How many streams of a kind each server has.
+/// The number of streams of one RPC on each server.
 async fn streams(federation: &Federation, call: &str) -> Result<Vec<u64>> {
     let mut all = Vec::new();
     for server in &federation.servers {

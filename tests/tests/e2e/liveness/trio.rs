@@ -1,4 +1,4 @@
-//! Two importers of one exporter, each in a network of its own, with a road of its own to everybody it dials.
+//! Two importers of one exporter, each in its own network, with a separate relay to each peer that it dials.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, PodSpec, Relay, Site, SiteSpec, Tally, Traffic, inspect, wait};
@@ -6,20 +6,20 @@ use sealane_tests::{PATIENCE, TTL, call};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Within what a lost cluster is withdrawn.
+/// The time within which a lost cluster must be withdrawn.
 pub(super) const WITHDRAWN: Duration = Duration::from_secs(10);
 
-/// East and edge call `shop/echo` of west.
+/// A fixture in which `east` and `edge` call `shop/echo` in `west`.
 pub(super) struct Trio {
     pub(super) federation: Federation,
     pub(super) east: Site,
     pub(super) edge: Site,
     pub(super) west: Site,
-    /// From west to each server.
+    /// The relays from west to each server.
     pub(super) to_servers: Vec<Relay>,
-    /// From east to west's gateway.
+    /// The relay from east to west's gateway.
     pub(super) east_to_west: Relay,
-    /// From edge to west's gateway.
+    /// The relay from edge to west's gateway.
     pub(super) edge_to_west: Relay,
 }
 
@@ -85,14 +85,14 @@ impl Trio {
         Ok(())
     }
 
-    /// The tier in which an importer's proxy has west's `shop/echo`, if it has it.
+    /// The tier of west's `shop/echo` in an importer's proxy, or `None` if the proxy does not have it.
     pub(super) async fn tier(&self, importer: &Site) -> Result<Option<String>> {
         let config = inspect::config(importer.pod("client")?.admin).await?;
         Ok(config.candidates("shop/echo").find(|c| c.cluster == "west").map(|c| c.tier.clone()))
     }
 
-    /// Three TTLs under traffic of some importers: neither their proxies nor those of the others lose west for a
-    /// moment, and no request fails. `server` is asked what the store has chosen.
+    /// Checks for three TTLs, under traffic from some importers, that no proxy loses west and no request fails. The store's
+    /// view is read from `server`.
     pub(super) async fn nothing_is_withdrawn(&self, server: usize, callers: &[&Site]) -> Result<()> {
         let roads = callers.iter().map(|site| site.pod("client")?.calls("shop/echo:80"));
         let traffic: Vec<Traffic> = roads.map(|road| Ok(Traffic::start(road?))).collect::<Result<_>>()?;
@@ -121,7 +121,7 @@ impl Trio {
         Ok(())
     }
 
-    /// West, lost at that moment, is withdrawn from both importers and their proxies in time.
+    /// Checks that west, lost at that instant, is withdrawn from both importers and their proxies in time.
     pub(super) async fn is_withdrawn(&self, server: usize, lost: Instant) -> Result<Duration> {
         for site in self.importers() {
             let what = format!("west is withdrawn from {}", site.name());

@@ -1,4 +1,4 @@
-//! Requests of which none may fail. The first that does ends the test, with what the caller's sidecar says of it.
+//! A load in which no request may fail. The first failure ends the test, with the client sidecar's record of it.
 
 use super::world::Route;
 use anyhow::{Context, Result, ensure};
@@ -12,27 +12,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 
-/// How often each route gets a new connection, and a request on its kept one.
+/// How often each route sends one request on a new connection and one on its persistent connection.
 const PACE: Duration = Duration::from_millis(250);
-/// How long a connection is kept. Each has 15 s through a gateway that stops; the rest is for a busy machine.
+/// How long a persistent connection is used. A stopping gateway drains for 15 s, and the difference is slack for a busy
+/// machine.
 const KEPT: Duration = Duration::from_secs(3);
 
-/// What was answered.
+/// Counts of successful requests.
 #[derive(Debug, Default)]
 pub(super) struct Answered {
-    /// Requests that had a connection each.
+    /// Requests on new connections.
     pub(super) single: u64,
-    /// Requests on kept connections.
+    /// Requests on persistent connections.
     pub(super) kept: u64,
 }
 
-/// One request on a new connection; gives who answered.
+/// Sends one request on a new connection. Returns the responding pod.
 pub(super) async fn ask(route: &Route) -> Result<String> {
     let marker = marker();
     judge(route, &marker, http::ask(route.entry, &marker, http::TIMEOUT).await).await
 }
 
-/// One request on a connection that stays open; gives who answered.
+/// Sends one request on a persistent connection. Returns the responding pod.
 pub(super) async fn ask_on(route: &Route, connection: &mut Lasting) -> Result<String> {
     let marker = marker();
     judge(route, &marker, connection.ask(&marker).await).await.context("on a kept connection")
@@ -57,7 +58,7 @@ async fn judge(route: &Route, marker: &str, answer: Result<Answer>) -> Result<St
     Ok(greeting.name)
 }
 
-/// Calls by all routes until it is over. Every pod must have answered by each of its routes then.
+/// Sends load on all routes until stopped. By then every pod must have responded on each of its routes.
 pub(super) async fn steadily(routes: &[Route], is_over: &Cell<bool>) -> Result<Answered> {
     let both =
         routes.iter().map(async |route| tokio::try_join!(singly(route, is_over), keeping(route, is_over)));

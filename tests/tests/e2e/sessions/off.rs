@@ -1,4 +1,4 @@
-//! `sealane.dev/sessions` on a ServiceExport is changed while sessions exist, and the proxies show what they do.
+//! Toggles `sealane.dev/sessions` on a ServiceExport while sessions exist, and checks the proxies' status.
 
 use super::load::ask_on;
 use super::world::{Route, Version, World, config, eventually, without_failure};
@@ -13,14 +13,14 @@ use std::time::Instant;
 const SESSIONS: &str = "sealane_proxy_sessions_active";
 const STREAMS: &str = "sealane_proxy_session_streams_active";
 
-/// How a connection goes from proxy to proxy.
+/// How a connection is carried between proxies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Carried {
     InSession,
     ByItself,
 }
 
-/// A caller with one stream that is open all the time.
+/// A caller that keeps one stream open at all times.
 struct Caller {
     route: Route,
     called: [SocketAddr; 2],
@@ -48,12 +48,12 @@ pub(super) async fn and_on_again(world: &World) -> Result<()> {
 }
 
 impl Caller {
-    /// Opens connections until one to each pod was carried so. Gives after how many milliseconds.
+    /// Opens connections until each pod was reached in the wanted mode. Returns the milliseconds that took per pod.
     async fn until_all_pods(&mut self, wanted: Carried) -> Result<BTreeMap<String, u128>> {
         let (begun, mut pods) = (Instant::now(), BTreeMap::new());
         without_failure(&format!("new connections are {wanted:?}"), async || {
             ask_on(&self.route, &mut self.open).await?;
-            // The last one may not have ended yet.
+            // The last call's stream may still be open.
             if self.streams().await? != 1 {
                 return Ok(false);
             }
@@ -83,7 +83,7 @@ impl Caller {
         Ok(all)
     }
 
-    /// The stream that was open all the time answers, and both ends show so many streams.
+    /// Checks that the long-lived stream still works, and that both ends report this many streams.
     async fn shows(&mut self, streams: u64) -> Result<()> {
         ask_on(&self.route, &mut self.open).await?;
         eventually(&format!("both ends show {streams} streams"), async || {
@@ -100,7 +100,7 @@ impl Caller {
     }
 }
 
-/// Outbound sessions, their streams, inbound sessions, their streams: if the metrics and `/config` agree on them.
+/// The counts of outbound sessions and streams and inbound sessions and streams. The metrics and `/config` must agree.
 async fn shown(admin: SocketAddr) -> Result<[u64; 4]> {
     let of = async |name, direction| inspect::metric(admin, name, &[("direction", direction)]).await;
     let (calling, calling_streams) = (of(SESSIONS, "outbound").await?, of(STREAMS, "outbound").await?);

@@ -1,6 +1,6 @@
-//! Steady load while certificates are renewed, a root is exchanged, gateways are rolled and the configuration changes, all at once.
+//! Steady load while certificates renew, a root rotates, gateways roll and the configuration changes, all at once.
 //!
-//! The load goes on until each of these was seen to happen: a busy machine makes the test longer, and no weaker.
+//! The load continues until each of these has been observed, so a busy machine makes the test longer but not weaker.
 
 use super::load;
 use super::world::{Gateway, Gateways, Route, SERVICES, Version, World, config, each, eventually};
@@ -14,16 +14,15 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The time between two changes of the configuration.
+/// The interval between configuration changes.
 const CHANGE: Duration = Duration::from_millis(20);
-/// How many configurations each sidecar must have had. Only some of the changes concern it, and agents join those that come faster
-/// than the machine takes them.
+/// How many configurations each sidecar must have received. Only some changes affect it, and agents coalesce fast ones.
 const CONFIGURATIONS: u64 = 10;
-/// How many revisions of the federation must have come meanwhile.
+/// The minimum number of federation revisions during the test.
 const REVISIONS: u64 = 150;
-/// How many certificates each sidecar of `west` must have had.
+/// The minimum number of certificates that each sidecar of `west` must have used.
 const CERTIFICATES: usize = 3;
-/// From this age on, in milliseconds, a session through a gateway gets a successor: four fifths of 15 s.
+/// The age at which a session through a gateway gets a successor: four fifths of 15 s.
 const OLD: u64 = 12_000;
 
 pub(super) async fn fails_no_request(world: &World, gateways: &mut Gateways) -> Result<()> {
@@ -32,7 +31,7 @@ pub(super) async fn fails_no_request(world: &World, gateways: &mut Gateways) -> 
     let (routes, is_over, begun) = (world.routes()?, Cell::new(false), Instant::now());
     let before = Progress::of_all(world).await?;
     let ages_and_rolls = async {
-        // The first is a new one, which then has sessions when it is told to stop. Released ones know no slots.
+        // The first gateway is of the new version, so it has sessions when it stops. Released ones do not support slots.
         sessions_age_out(world, north[0].address).await?;
         roll(world, &world.north, north).await
     };
@@ -62,7 +61,7 @@ pub(super) async fn fails_no_request(world: &World, gateways: &mut Gateways) -> 
     Ok(())
 }
 
-/// Gives a cluster one gateway of each version, while nobody calls.
+/// Gives a cluster one gateway of each version, while there is no traffic.
 async fn mix(world: &World, site: &Site, [_, second]: &mut [Gateway; 2]) -> Result<()> {
     second.process.signal(Signal::KILL)?;
     wait::until_true("the gateway is gone", PATIENCE, async || Ok(second.process.ended().is_some())).await?;
@@ -70,7 +69,7 @@ async fn mix(world: &World, site: &Site, [_, second]: &mut [Gateway; 2]) -> Resu
     Ok(())
 }
 
-/// Replaces one gateway after the other by one of the other version. Each ends by itself when its sessions have.
+/// Replaces each gateway in turn with one of the other version. Each exits by itself once its sessions have ended.
 async fn roll(world: &World, site: &Site, gateways: &mut [Gateway; 2]) -> Result<()> {
     for gateway in gateways {
         let name = gateway.process.name().to_owned();
@@ -88,7 +87,7 @@ async fn roll(world: &World, site: &Site, gateways: &mut [Gateway; 2]) -> Result
     Ok(())
 }
 
-/// Exchanges the root of `west`, and waits until no sidecar trusts the former one.
+/// Rotates the root of `west`, and waits until no sidecar trusts the previous one.
 async fn exchange_root(world: &World) -> Result<()> {
     let roots = async |admin| {
         let config = config(admin).await?;
@@ -119,8 +118,8 @@ async fn renews(admin: SocketAddr) -> Result<()> {
     .await
 }
 
-/// Waits until a session that is in use has grown old and is gone, and a younger one through the same gateway is there instead.
-/// Certificates and roots stay the same on this route, so only its age can have ended it.
+/// Waits until an active session has aged out and a newer one through the same gateway has replaced it. Certificates and
+/// roots do not change on this route, so only its age can have ended it.
 async fn sessions_age_out(world: &World, gateway: SocketAddr) -> Result<()> {
     let route = Route::of(&world.east, Version::New, &world.north, "new")?;
     let mut had_both = false;
@@ -134,7 +133,7 @@ async fn sessions_age_out(world: &World, gateway: SocketAddr) -> Result<()> {
     .await
 }
 
-/// Changes the services that are called, one after the other: each has a second port, whose number changes. Gives how often.
+/// Changes the second port of each called service in turn. Returns the number of changes.
 async fn change(world: &World, is_over: &Cell<bool>) -> Result<u64> {
     let services = SERVICES.iter().flat_map(|(kind, _)| [(&world.north, kind), (&world.west, kind)]);
     let (mut pace, mut count) = (tokio::time::interval(CHANGE), 0);
@@ -155,14 +154,14 @@ fn sidecars(world: &World) -> impl Iterator<Item = SocketAddr> {
         .map(|pod| pod.admin)
 }
 
-/// How far a sidecar has come.
+/// A sidecar's configuration and session counters.
 #[derive(Debug)]
 struct Progress {
-    /// How many configurations it has had.
+    /// The number of configurations that the sidecar has received.
     version: u64,
-    /// The federation's revision in the last of them.
+    /// The federation revision of the sidecar's latest configuration.
     revision: u64,
-    /// How many sessions began; `None` for a released one.
+    /// The number of sessions opened. `None` for a sidecar of the released version.
     sessions: Option<u64>,
 }
 
@@ -179,7 +178,8 @@ impl Progress {
         try_join_all(sidecars(world).map(Progress::of)).await
     }
 
-    /// Waits until every sidecar has had many more configurations, and every new one more sessions.
+    /// Waits until every sidecar has received many more configurations, and every new-version sidecar has opened more
+    /// sessions.
     async fn since(world: &World, before: &[Self]) -> Result<Vec<Self>> {
         eventually("the changes have reached every sidecar", async || {
             let all = Progress::of_all(world).await?;

@@ -1,4 +1,4 @@
-//! Calling sidecar, gateway and called sidecar, each of both versions: all eight combinations, with two endpoints each.
+//! Tests all eight version combinations of calling sidecar, gateway and called sidecar, with two endpoints each.
 
 use super::load::ask;
 use super::world::{Gateway, Gateways, Route, Version, World, eventually, without_failure};
@@ -8,7 +8,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// The slots of a service with two endpoints, as server names begin with them.
+/// The SNI slot prefixes of a service with two endpoints.
 const SLOTS: [&str; 2] = ["s0-2", "s1-2"];
 
 pub(super) async fn work_together(world: &World, gateways: &Gateways) -> Result<()> {
@@ -65,7 +65,7 @@ async fn keeps_slots(route: &Route, gateways: &[Gateway; 2]) -> Result<()> {
     Ok(())
 }
 
-/// One of these proxies refused a slot's name. The calls were answered all the same, and by the plain name.
+/// Checks that one of these proxies rejected a slot SNI, and that the calls still succeeded with the plain SNI.
 async fn asked_again(route: &Route, released: &[SocketAddr]) -> Result<()> {
     let plain = format!("p80.{}.shop.svc.clusterset.local", route.service.trim_start_matches("shop/"));
     let numbered = SLOTS.map(|slot| Some(format!("{slot}.{plain}")));

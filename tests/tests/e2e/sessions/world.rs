@@ -1,7 +1,7 @@
-//! Three clusters, each in a network of its own, with sidecars and gateways of both versions.
+//! A fixture of three clusters in separate networks, with sidecars and gateways of both versions.
 //!
-//! `east` calls `north` and `west`, and `west` calls `north`. Only the certificates of `west` last seconds: a session ends with the
-//! certificate of either side, so only those from `east` to `north` grow old.
+//! `east` calls `north` and `west`, and `west` calls `north`. Only west's certificates are short-lived. A session ends with
+//! either side's certificate, so only those from `east` to `north` age out.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{Federation, Lab, PodSpec, Process, Site, SiteSpec, http, inspect, wait};
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long the certificates of `west` last. They are renewed after half of that.
+/// The lifetime of the certificates in `west`. They are renewed at half their lifetime.
 const LIFE: &str = "20s";
 
 /// The services of a called cluster, each with its pods. A pod's name begins with the version of its sidecar.
@@ -21,7 +21,7 @@ pub(super) const SERVICES: [(&str, &[&str]); 3] = [
     ("mixed", &["new-1", "released-1"]),
 ];
 
-/// Which program a proxy is.
+/// The build that a proxy runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     New,
@@ -46,7 +46,7 @@ impl Version {
     }
 }
 
-/// One of the two gateways of a cluster. Its successors have the same addresses.
+/// One of a cluster's two gateways. Its replacements use the same addresses.
 pub(super) struct Gateway {
     pub(super) address: SocketAddr,
     pub(super) admin: SocketAddr,
@@ -54,25 +54,25 @@ pub(super) struct Gateway {
     pub(super) process: Process,
 }
 
-/// They are apart from the [`World`], because they are replaced while others look at that.
+/// Separate from the [`World`], because gateways are replaced while other tasks borrow that.
 pub(super) struct Gateways {
-    /// New ones at first.
+    /// North's gateways, initially of the new version.
     pub(super) north: [Gateway; 2],
-    /// Released ones at first.
+    /// West's gateways, initially of the released version.
     pub(super) west: [Gateway; 2],
 }
 
-/// The calls of one pod to one service.
+/// The route from one calling pod to one service.
 pub(super) struct Route {
-    /// `CLUSTER/POD`.
+    /// The calling pod, as `CLUSTER/POD`.
     pub(super) caller: String,
-    /// Where the caller's sidecar shows its status.
+    /// The admin address of the caller's sidecar.
     pub(super) admin: SocketAddr,
-    /// Where it listens for the service.
+    /// The sidecar's listen address for the service.
     pub(super) entry: SocketAddr,
-    /// `NAMESPACE/NAME`.
+    /// The called service, as `NAMESPACE/NAME`.
     pub(super) service: String,
-    /// Who answers, as `CLUSTER/POD`.
+    /// The service's pods, as `CLUSTER/POD`.
     pub(super) pods: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Starts everything, and waits until every proxy knows what it needs. Nobody has called yet.
+    /// Starts everything and waits until every proxy is configured. Sends no traffic.
     pub(super) async fn start(lab: &Lab, released: PathBuf) -> Result<(Self, Gateways)> {
         let federation = Federation::of(lab, 1).await?;
         let mut west = called(lab, "west", 5);
@@ -113,7 +113,7 @@ impl World {
         Ok((world, gateways))
     }
 
-    /// Starts a gateway with a new identity and an empty directory, as a new pod has them.
+    /// Starts a gateway with a new identity and an empty directory, like a new pod.
     pub(super) async fn gateway(
         &self,
         site: &Site,
@@ -139,7 +139,7 @@ impl World {
         Ok(Gateway { address, admin, version, process })
     }
 
-    /// Every caller with every service that it calls.
+    /// All pairs of a caller and a service that it calls.
     pub(super) fn routes(&self) -> Result<Vec<Route>> {
         let mut routes = Vec::new();
         for (from, to) in [(&self.east, &self.north), (&self.east, &self.west), (&self.west, &self.north)] {
@@ -193,7 +193,7 @@ impl World {
 }
 
 impl Route {
-    /// From the caller of a version in one cluster to one of the [`SERVICES`] of another.
+    /// The route from one cluster's caller of this version to one of another cluster's [`SERVICES`].
     pub(super) fn of(from: &Site, version: Version, to: &Site, kind: &str) -> Result<Self> {
         let pod = from.pod(&format!("{}-caller", version.name()))?;
         let (_, pods) = SERVICES.iter().find(|(name, _)| *name == kind).context("no such service")?;
@@ -207,7 +207,7 @@ impl Route {
         })
     }
 
-    /// The gateways that it can take, as the caller's `/config` shows them.
+    /// The route's candidate gateways, from the caller's `/config`.
     pub(super) async fn candidates(&self) -> Result<Vec<Value>> {
         let config = config(self.admin).await?;
         let imports = each(&config["outbound"]).filter(|import| import["service"] == *self.service);
@@ -215,7 +215,7 @@ impl Route {
         Ok(ports.flat_map(|port| each(&port["candidates"])).cloned().collect())
     }
 
-    /// The sessions that the caller keeps through one gateway.
+    /// The caller's open sessions through one gateway.
     pub(super) async fn sessions(&self, gateway: SocketAddr) -> Result<Vec<Value>> {
         let (candidates, address) = (self.candidates().await?, gateway.to_string());
         let through = candidates.iter().filter(|candidate| candidate["address"] == *address);
@@ -237,7 +237,7 @@ fn addresses(lab: &Lab, block: u8) -> [SocketAddr; 2] {
     [10, 11].map(|host| lab.socket(block, host, 15_443))
 }
 
-/// A cluster whose gateways the test starts itself.
+/// The spec of a called cluster whose gateways the test starts itself.
 fn called(lab: &Lab, name: &str, block: u8) -> SiteSpec {
     let gateways = addresses(lab, block).map(|address| format!("--gateway={address}"));
     SiteSpec { agent: gateways.to_vec(), ..SiteSpec::new(name, block).without_gateway() }
@@ -280,7 +280,7 @@ async fn call(
     Ok(())
 }
 
-/// Waits until a proxy leads the callers of a service to so many endpoints.
+/// Waits until a proxy has this many inbound endpoints for a service.
 async fn serves(admin: SocketAddr, service: &str, endpoints: usize) -> Result<()> {
     eventually(&format!("the proxy at {admin} serves {service}"), async || {
         let config = config(admin).await?;
@@ -295,22 +295,22 @@ async fn serves(admin: SocketAddr, service: &str, endpoints: usize) -> Result<()
     .await
 }
 
-/// Released proxies know nothing of sessions.
+/// Detects the version: released proxies have no `sessions` in `/config`.
 async fn version_of(admin: SocketAddr) -> Result<Version> {
     Ok(if config(admin).await?["sessions"].is_null() { Version::Released } else { Version::New })
 }
 
-/// A proxy's `/config`, with what only one of the versions shows.
+/// A proxy's `/config` as raw JSON, including fields that only one version has.
 pub(super) async fn config(admin: SocketAddr) -> Result<Value> {
     http::get(admin, "/config").await?.json()
 }
 
-/// The items of a list; none of anything else.
+/// The items of a JSON array, or none for any other value.
 pub(super) fn each(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Polls until a check passes. It does so seldom, because a proxy that shows its configuration works harder than for a call.
+/// Polls slowly until a check passes, because serving `/config` costs a proxy more than a call.
 pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut looks = tokio::time::interval(Duration::from_millis(300));
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -321,7 +321,8 @@ pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Re
     Ok(looked.await?.0)
 }
 
-/// Polls until a condition holds, and gives how long that took. An error ends it: here each look is a call, which must not fail.
+/// Polls until a condition holds, and returns how long that took. Fails on the first error, because each poll is a call that
+/// must succeed.
 pub(super) async fn without_failure(
     what: &str,
     mut holds: impl AsyncFnMut() -> Result<bool>,

@@ -1,4 +1,4 @@
-//! Pods that call without a pause, and what fails of that.
+//! Client pods that send steady traffic, and their failures.
 
 use super::NAME;
 use super::sidecars::{GUARDED, LABEL};
@@ -12,14 +12,14 @@ use sealane_tests::traffic::{Count, failures};
 use serde_json::json;
 use std::time::Duration;
 
-/// So many answers take longer than the longest request, so that one that hangs is counted too.
+/// This many responses take longer than the request timeout, so a hanging request is counted too.
 const ANSWERS: u64 = 40;
-/// The pod without a proxy, which calls pods without one.
+/// The client pod without a sidecar, which calls pods without a sidecar.
 const BARE: &str = "caller";
-/// The pod with a sidecar, which calls one with a sidecar.
+/// The client pod with a sidecar, which calls a pod with a sidecar.
 const SIDED: &str = "sided";
 
-/// The pods of `east` that call four times a second each, and how many failures of their logs are known.
+/// The client pods of `east`, which each call four times a second, and how many of their logged failures were already seen.
 pub(super) struct Load<'a> {
     environment: &'a Environment,
     callers: [(&'static str, usize); 2],
@@ -43,7 +43,7 @@ impl<'a> Load<'a> {
         Ok(load)
     }
 
-    /// Waits for more answers; what failed since somebody looked last.
+    /// Waits for more responses, and returns the failures since the last check.
     pub(super) async fn lost(&mut self) -> Result<Vec<String>> {
         let enough = self.answered().await?.map(|count| count + ANSWERS);
         until_true("more is answered", POD, async || {
@@ -63,14 +63,14 @@ impl<'a> Load<'a> {
         Ok(lost)
     }
 
-    /// The same, where nothing may have failed.
+    /// Waits for more responses, and fails if any request failed.
     pub(super) async fn lost_nothing(&mut self, meanwhile: &str) -> Result<()> {
         let lost = self.lost().await?;
         ensure!(lost.is_empty(), "requests failed while {meanwhile}: {lost:#?}");
         Ok(())
     }
 
-    /// How many requests of each were answered.
+    /// The number of successful requests of each client pod.
     async fn answered(&self) -> Result<[u64; 2]> {
         let count = async |caller: &str| -> Result<u64> {
             Ok(Count::last_of(&self.log(caller, "--tail=300").await?)?.answered)
@@ -84,14 +84,14 @@ impl<'a> Load<'a> {
     }
 }
 
-/// For how long requests failed: from when the first one of them was begun until the last one was.
+/// The time between the starts of the first and the last failed request.
 pub(super) fn spell(lost: &[String]) -> Result<Duration> {
     let begun: Vec<i64> = lost.iter().map(|line| begun(line)).collect::<Result<_>>()?;
     let lasted = begun.iter().max().zip(begun.iter().min()).map_or(0, |(last, first)| last - first);
     Ok(Duration::from_millis(lasted.unsigned_abs()))
 }
 
-/// When a request was begun, in milliseconds: its line has the time of its end, and how long it took.
+/// A request's start time in milliseconds, from its log line's end time and duration.
 fn begun(line: &str) -> Result<i64> {
     let mut words = line.split(' ');
     let ended = words.next().context("an empty line")?.parse::<Timestamp>();

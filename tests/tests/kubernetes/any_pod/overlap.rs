@@ -1,4 +1,4 @@
-//! Clusters whose pods have the same addresses do not belong into one network.
+//! Clusters with overlapping pod addresses must not be put in one network.
 
 use super::load::Load;
 use crate::clusters::POD;
@@ -6,7 +6,7 @@ use crate::first_call::{User, add};
 use anyhow::{Result, ensure};
 use sealane_demo::harness::wait::until_true;
 
-/// Somebody puts both clusters into one network. The command for the second one is refused, and no call fails by it.
+/// A user puts both clusters in one network. The command for the second is refused, and no call fails.
 pub(super) async fn one_network_is_refused_before_calls_fail(
     user: &User<'_>,
     load: &mut Load<'_>,

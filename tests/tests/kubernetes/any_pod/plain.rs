@@ -1,5 +1,5 @@
-//! Pods without a proxy call by Services with an address and by headless ones; nobody else does it in their name, and nobody
-//! reads what they say.
+//! Pods without a proxy call ClusterSetIP and headless Services. No other client can use their identity, and their traffic
+//! between clusters is encrypted.
 
 use super::NAME;
 use crate::clusters::{POD, exec};
@@ -12,7 +12,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 const HEADLESS: &str = "nodes.shop.svc.clusterset.local.";
-/// How the addresses of both clusters' Services begin: no pod has such a one, in whatever cluster.
+/// The prefix of both clusters' Service addresses, which no pod has.
 const SERVICES: &str = "10.120.";
 
 pub(super) async fn pods_without_a_proxy_call(
@@ -25,19 +25,19 @@ pub(super) async fn pods_without_a_proxy_call(
     unread(environment).await
 }
 
-/// One connection, on which the other side speaks.
+/// A command that opens one connection and reads the server's greeting.
 fn call(address: &str, port: u16) -> String {
     format!("nc -w 3 {address} {port} </dev/null")
 }
 
-/// Who answers one call of a pod of `east`.
+/// The pod that answers one call from `east`.
 async fn who(environment: &Environment, address: &str, port: u16) -> Result<String> {
     let said = environment.shell("east", &call(address, port)).await?;
     let name = said.trim().strip_prefix("here is ").with_context(|| format!("{address} says {said:?}"))?;
     Ok(name.to_owned())
 }
 
-/// All pods that are exported answer, and no others.
+/// Checks that all exported pods respond, and no others.
 async fn called(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
     let mut answered = BTreeSet::new();
     until_true(&format!("{pods:?} answer"), POD, async || {
@@ -50,8 +50,8 @@ async fn called(environment: &Environment, pods: &BTreeSet<String>) -> Result<()
     .map(drop)
 }
 
-/// From its beginning on a headless name has no address that is a pod's of elsewhere; in the end it has one for each pod, which
-/// leads to it.
+/// A headless name never resolves to a remote pod's address. Eventually it has one address per pod, which forwards to that
+/// pod.
 async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<()> {
     environment.apply("west", &export("nodes").to_string()).await?;
     let mut addresses = BTreeSet::new();
@@ -76,8 +76,8 @@ async fn headless(environment: &Environment, pods: &BTreeSet<String>) -> Result<
     .map(drop)
 }
 
-/// A pod on its node's network has the node's address, which does not tell who calls: nobody answers it, while others are
-/// answered. An Event says why.
+/// A host-network pod has the node's address, which does not identify it, so its calls are refused while others succeed. An
+/// Event says why.
 async fn refused(environment: &Environment) -> Result<()> {
     let mut pod = shop("another")["items"][2].clone();
     pod["metadata"]["name"] = json!("host");
@@ -107,7 +107,7 @@ async fn refused(environment: &Environment) -> Result<()> {
     .map(drop)
 }
 
-/// Whoever listens between the clusters reads neither question nor answer; without the gateways he reads both.
+/// A packet capture between the clusters shows neither request nor response. Without the gateways it shows both.
 async fn unread(environment: &Environment) -> Result<()> {
     let mut letters = export(APART);
     letters["metadata"]["namespace"] = json!(APART);

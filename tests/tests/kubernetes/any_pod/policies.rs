@@ -1,4 +1,4 @@
-//! An AccessPolicy, from its trial to the end of open connections.
+//! An AccessPolicy, from audit mode to enforcement on open connections.
 
 use super::sidecars::{GUEST, hear};
 use crate::clusters::POD;
@@ -10,12 +10,12 @@ use sealane_tests::clusters::Environment;
 use serde_json::json;
 use std::time::Duration;
 
-/// How long a policy may take until it holds. The guest tries again within two of these seconds.
+/// The time for a policy to take effect. It includes up to two seconds for the guest's retry.
 const SECONDS: Duration = Duration::from_secs(10);
-/// What `guarded` says first.
+/// The greeting of `guarded`.
 const GREETING: &str = "here is guarded\n";
 
-/// It names the ServiceAccount of `client`, and not that of `guest`.
+/// The policy allows the ServiceAccount of `client`, but not that of `guest`.
 pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) -> Result<()> {
     until_true("the guest keeps a connection", POD, async || Ok(log(environment).await?.ends_with(GREETING)))
         .await?;
@@ -62,7 +62,7 @@ async fn write(environment: &Environment, mode: &str) -> Result<()> {
     environment.apply("west", &policy.to_string()).await
 }
 
-/// Whether an agent tells that the policy would keep the guest out: the one that the called sidecar is connected to.
+/// Whether an agent reports that the policy would deny the guest. Only the agent of the called sidecar does.
 async fn is_reported(environment: &Environment) -> Result<bool> {
     for agent in ["sealane-agent-0", "sealane-agent-1"] {
         let status = from_within(environment, ("west", NAMESPACE, agent, 7451), "/status").await?;
@@ -73,7 +73,7 @@ async fn is_reported(environment: &Environment) -> Result<bool> {
     Ok(false)
 }
 
-/// What became of the guest's connection.
+/// The guest's log of its connection.
 async fn log(environment: &Environment) -> Result<String> {
     environment.kubectl("east", &["logs", "--namespace=shop", "guest", "--container=guest"]).await
 }

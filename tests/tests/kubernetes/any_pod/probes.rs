@@ -1,5 +1,5 @@
-//! Kubernetes' probes of pods with a sidecar: of each kind, while the application lives and after it died; also where the pod
-//! keeps out whoever does not encrypt, as the kubelet does not.
+//! Each kind of Kubernetes probe on pods with a sidecar, with a live and a dead application. Also with strict mTLS, although
+//! the kubelet sends plaintext.
 
 use super::sidecars::LABEL;
 use crate::clusters::POD;
@@ -11,7 +11,7 @@ use sealane_tests::traffic::PATH;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The container with the application, and one for each kind of probe.
+/// The names of the application container, and of one container per kind of probe.
 const ALL: [&str; 5] = ["app", "exec", "grpc", "http", "tcp"];
 
 pub(super) async fn probes_tell_the_living_from_the_dead(environment: &Environment) -> Result<()> {
@@ -29,7 +29,7 @@ pub(super) async fn probes_tell_the_living_from_the_dead(environment: &Environme
     Ok(())
 }
 
-/// Looks at a pod whose application has this port, as no other has, and answers somebody without a proxy so.
+/// Tests a pod whose application has this unique port. `answer` is what a client without a proxy gets.
 async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) -> Result<()> {
     environment.apply("west", &pod(name, port).to_string()).await?;
     ready(environment, name, &ALL).await?;
@@ -43,7 +43,7 @@ async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) 
     ready(environment, name, &[]).await
 }
 
-/// Waits until these containers of a pod are ready, and no others.
+/// Waits until exactly these containers of a pod are ready.
 async fn ready(environment: &Environment, pod: &str, expected: &[&str]) -> Result<()> {
     let (object, expected) = (format!("pod/{pod}"), expected.iter().copied().collect::<BTreeSet<_>>());
     let path = "--output=jsonpath={range .status.containerStatuses[?(@.ready==true)]}{.name} {end}";
@@ -61,7 +61,7 @@ fn listen(port: u16) -> String {
     format!("--listen=0.0.0.0:{port}")
 }
 
-/// A pod whose application stays dead, while the containers that are probed for it go on.
+/// A pod whose application is not restarted, while the probed containers keep running.
 fn pod(name: &str, port: u16) -> Value {
     let mut pod = shop("west")["items"][2].clone();
     pod["metadata"]["name"] = json!(name);

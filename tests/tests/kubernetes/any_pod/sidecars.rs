@@ -1,4 +1,4 @@
-//! Pods with a sidecar beside pods without a proxy, on both sides: all of them call all, and the called side knows who calls.
+//! Pods with and without sidecars on both sides: every combination works, and the called side knows the caller's identity.
 
 use crate::clusters::POD;
 use crate::forward::from_within;
@@ -10,18 +10,18 @@ use sealane_tests::clusters::{Environment, export, shop};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// What asks for a sidecar.
+/// The label that requests a sidecar.
 pub(super) const LABEL: &str = "sealane.dev/inject";
-/// Its pod has a sidecar.
+/// The name of a Service whose pod has a sidecar.
 pub(super) const GUARDED: &str = "guarded.shop.svc.clusterset.local.";
-/// Who `guest` is to others.
+/// The SPIFFE ID of `guest`.
 pub(super) const GUEST: &str = "spiffe://east.sealane.local/ns/shop/sa/guest";
-/// Who `client` is to others, by the word of its cluster's gateway.
+/// The SPIFFE ID of `client`, attested by its cluster's gateway.
 const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/default";
-/// Where sidecars and gateways tell who called.
+/// The admin ports of sidecars and gateways, which list recent callers.
 const ADMIN: [u16; 2] = [15_020, 15_100];
 
-/// Waits until a pod that asks for a sidecar would get this status, which is empty where nobody is asked.
+/// Waits until a new pod would get this injection status. Empty means that no webhook ran.
 pub(super) async fn come(environment: &Environment, cluster: &str, status: &str) -> Result<()> {
     until_true(&format!("a new pod of {cluster} has the status {status:?}"), POD, async || {
         let said = environment.injection(cluster, "shop").await?;
@@ -32,7 +32,8 @@ pub(super) async fn come(environment: &Environment, cluster: &str, status: &str)
     .map(drop)
 }
 
-/// A pod of `west` with a sidecar. At port 80 it greets and keeps the connection, at 81 it greets and ends it.
+/// A pod in `west` with a sidecar. Port 80 sends a greeting and keeps the connection open; port 81 sends a greeting and
+/// closes it.
 pub(super) fn guarded() -> Value {
     let mut pod = shop("west")["items"][1].clone();
     pod["metadata"]["name"] = json!("guarded");
@@ -56,8 +57,8 @@ pub(super) fn guarded() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [pod, service, export("guarded")]})
 }
 
-/// A pod of `east` with a sidecar and a ServiceAccount of its own. It keeps a connection to `guarded`, says what it hears there,
-/// and when it is over.
+/// A pod of `east` with a sidecar and its own ServiceAccount. It keeps a connection to `guarded`, and logs the received data
+/// and the disconnect.
 pub(super) fn guest() -> Value {
     let account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "guest", "namespace": "shop"},
@@ -73,7 +74,7 @@ pub(super) fn guest() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [account, pod]})
 }
 
-/// What a pod of `east` hears from a service of `west`; nothing where it is turned away.
+/// The response that a pod of `east` gets from a service of `west`. Empty if it is denied.
 pub(super) async fn hear(environment: &Environment, pod: &str, service: &str) -> Result<String> {
     let container = format!("--container={pod}");
     let ask = format!("nc -N -w 3 {service}.shop.svc.clusterset.local. 80 </dev/null || true");
@@ -97,7 +98,7 @@ pub(super) async fn the_called_side_knows_who_calls(environment: &Environment) -
     Ok(())
 }
 
-/// A pod of `east` whose connections are not captured calls `guarded` at a port of its own, as its annotation says.
+/// A pod of `east` without traffic capture calls `guarded` through an explicit local port from its annotation.
 pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environment) -> Result<()> {
     let mut pod = shop("east")["items"][2].clone();
     pod["metadata"]["name"] = json!("explicit");
@@ -120,7 +121,7 @@ pub(super) async fn a_port_of_the_pod_leads_to_an_import(environment: &Environme
     Ok(())
 }
 
-/// Who called a service of `west`, as its sidecar tells it, or the gateways that answer for pods without one.
+/// The callers of a service of `west`, from its sidecar or from the gateways that terminate TLS for it.
 async fn callers(environment: &Environment, service: &str) -> Result<BTreeSet<String>> {
     let gateways = "--selector=app.kubernetes.io/component=gateway";
     let names = "--output=jsonpath={.items[*].metadata.name}";

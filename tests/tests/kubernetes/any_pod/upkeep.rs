@@ -1,4 +1,4 @@
-//! What happens to clusters that are looked after: certificates and versions change, and parts are away for a while.
+//! Routine maintenance: root rotation, upgrades and temporary outages.
 
 use super::load::Load;
 use super::{AGENTS, GATEWAYS, sidecars};
@@ -11,11 +11,11 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 const STORE: &str = "statefulset/sealane-federation";
-/// For how long the store is away, at least.
+/// The minimum duration of the store's outage.
 const AWAY: Duration = Duration::from_secs(60);
 
-/// A cluster begins to exchange its root: every certificate that its proxies get from then on is signed by the new one, and each
-/// of them gets one within ten seconds. The former root stays trusted for as long as certificates may last.
+/// A cluster starts a root rotation. All new proxy certificates are signed by the new root, and each proxy gets one within
+/// ten seconds. The previous root stays trusted for the maximum certificate lifetime.
 pub(super) async fn a_root_is_exchanged(environment: &Environment, cluster: &str) -> Result<()> {
     let rotate = ["exec", "--namespace", NAMESPACE, "sealane-agent-0", "--", "/sealane", "agent"];
     let rotate = [&rotate[..], &["rotate-root", "--dir", "/var/lib/sealane"]].concat();
@@ -26,7 +26,7 @@ pub(super) async fn a_root_is_exchanged(environment: &Environment, cluster: &str
     Ok(())
 }
 
-/// The API server of `east` asks at a port that the webhook's Service does not have.
+/// Breaks the webhook by pointing the API server of `east` at a port that its Service lacks.
 pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhook(
     environment: &Environment,
 ) -> Result<()> {
@@ -40,7 +40,7 @@ pub(super) async fn pods_start_without_a_sidecar_while_nobody_answers_the_webhoo
     Ok(())
 }
 
-/// The store is away for a minute, which is longer than any lease lasts.
+/// Takes the federation servers down for a minute, which is longer than any lease lasts.
 pub(super) async fn without_the_store(environment: &Environment, load: &mut Load<'_>) -> Result<()> {
     scale(environment, "east", STORE, "--replicas=0").await?;
     let get = ["get", "pod/sealane-federation-0", "--namespace", NAMESPACE, "--ignore-not-found"];
@@ -48,14 +48,14 @@ pub(super) async fn without_the_store(environment: &Environment, load: &mut Load
         .await?;
     let since = Instant::now();
     while since.elapsed() < AWAY {
-        // Each look waits for more answers.
+        // Each check waits for more responses.
         load.lost_nothing("the store was away").await?;
     }
     scale(environment, "east", STORE, "--replicas=1").await?;
     load.lost_nothing("the store came back").await
 }
 
-/// Other agents and gateways by the chart; then more gateways, and fewer again.
+/// Rolls agents and gateways with a chart upgrade, then scales the gateways up and down.
 pub(super) async fn upgrade(environment: &Environment, cluster: &str) -> Result<()> {
     let chart = charts::path("sealane-cluster").display().to_string();
     let changed = "--set-string=agent.podAnnotations.upgraded=yes,gateway.podAnnotations.upgraded=yes";

@@ -14,11 +14,11 @@ const QOS: &str = "/status/qosClass";
 const FIRST: &str = "/spec/initContainers/0/name";
 const SECOND: &str = "/spec/initContainers/1/name";
 
-/// A pod, and what the API server must make of it.
+/// A pod and its expected admission result.
 struct Case {
     namespace: &'static str,
     pod: Value,
-    /// Values by JSON pointer in the admitted pod, or a part of the refusal.
+    /// The expected values in the admitted pod, by JSON pointer, or a substring of the expected rejection.
     expected: Result<Value, &'static str>,
 }
 
@@ -66,7 +66,7 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// The namespaces of the cases with their limits, and a policy that stands in for OpenShift's UID ranges and for a policy engine.
+/// The test namespaces with their limits, and a policy that emulates OpenShift's UID ranges and a policy engine.
 fn objects() -> Vec<Value> {
     let mut names: Vec<&str> = cases().iter().map(|case| case.namespace).collect();
     names.dedup();
@@ -131,7 +131,7 @@ pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
     plane.kubectl(&words).await.map(drop)
 }
 
-/// Lets the API server reach the webhook on loopback, which no endpoint may name.
+/// Lets the API server reach the webhook on loopback, which is not allowed as an endpoint address.
 pub(super) async fn connect(plane: &ControlPlane, webhook: SocketAddr) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "sealane-webhook", "namespace": "sealane-system"},
@@ -174,7 +174,7 @@ impl Case {
     }
 }
 
-/// A pod as another cluster saved it must get the sidecar that a new pod gets here.
+/// A pod saved from another cluster must get the same sidecar as a new pod here.
 async fn saved_pod(lab: &Lab, plane: &ControlPlane) -> Result<Case> {
     let mut admitted = Value::Null;
     until_true("a plain pod gets a sidecar", PATIENCE, async || {

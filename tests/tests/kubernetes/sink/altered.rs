@@ -1,11 +1,11 @@
-//! What the sink wrote and others change: by hand, or by a policy of the cluster each time that it is written.
+//! Drift in the sink's objects: manual edits, and admission policies that change every write.
 
 use super::*;
 use sealane_agent_sink::kubernetes::objects::derived;
 
-/// How soon a change by hand is put right.
+/// The time allowed to repair a manual edit.
 const SOON: Duration = Duration::from_secs(5);
-/// How long the agent waits before it repairs the same Service for the fourth time.
+/// The agent's backoff before it repairs the same Service for the fourth time.
 const PAUSE: Duration = Duration::from_secs(4);
 
 const LOCAL: &str = r#"spec.internalTrafficPolicy is "Local" instead of "Cluster""#;
@@ -15,7 +15,7 @@ fn service() -> String {
     format!("service/{}", derived::name(&ServiceKey::parse("shop/web").unwrap()))
 }
 
-/// The import `shop/web` at this port.
+/// The import `shop/web` with this port.
 fn at_port(port: u16) -> Import {
     let mut web = import("web", &["10.2.0.1"]);
     web.ports[0].port = port;
@@ -28,7 +28,7 @@ impl Bench {
         self.plane.kubectl(&["patch", what, "--namespace=shop", &kind, "--patch", &patch]).await.map(drop)
     }
 
-    /// Waits until the derived Service has this port alone, leads nowhere else, and has its address.
+    /// Waits until the derived Service has only this port, routes nowhere else, and has this address.
     async fn serves(&self, what: &str, port: u16, address: &str) -> Result<()> {
         let began = Instant::now();
         until_true(what, PATIENCE, async || {
@@ -44,7 +44,7 @@ impl Bench {
         benchmark::check_duration(what, began.elapsed(), PAUSE + SOON)
     }
 
-    /// Waits until the import is not ready for a reason that says this.
+    /// Waits until the import is not ready, with a message that contains this text.
     async fn unready(&self, said: &str) -> Result<()> {
         until_true(&format!("the import says {said:?}"), PATIENCE, async || {
             let ready = self.get("serviceimport/web").await?["status"]["conditions"][0].clone();
@@ -59,7 +59,7 @@ impl Bench {
         .map(drop)
     }
 
-    /// Waits until an Event and what `sealane explain` shows say this of `shop/web`.
+    /// Waits until an Event and `sealane explain` both report this text for `shop/web`.
     async fn told(&self, said: &str) -> Result<()> {
         let web = ServiceKey::parse("shop/web")?;
         let mut troubles = self.troubles.subscribe();
@@ -75,7 +75,7 @@ impl Bench {
         .map(drop)
     }
 
-    /// Puts a policy in place that is asked about every Service, and waits until it is.
+    /// Installs an admission policy for all Services, and waits until it takes effect.
     async fn police(
         &self,
         kind: &str,
@@ -125,7 +125,7 @@ fn a_derived_service_that_somebody_edits_is_put_right_and_follows_its_exporter()
         bench.patch(&service(), "strategic", &more).await?;
         bench.serves("what was added goes", 80, &address).await?;
 
-        // Somebody who applies the same owns it as well.
+        // Another field manager that applies the same value becomes a co-owner.
         let same = json!({"apiVersion": "v1", "kind": "Service",
             "metadata": {"name": derived::name(&ServiceKey::parse("shop/web")?), "namespace": "shop"},
             "spec": {"ports": [{"name": "http", "port": 80, "protocol": "TCP"}]}});
@@ -185,7 +185,7 @@ fn what_a_policy_makes_of_a_derived_service_is_told_until_the_policy_is_gone() {
     });
 }
 
-/// Demands a label of every Service.
+/// Installs a policy that requires a label on every Service.
 async fn demand_an_owner(bench: &Bench) -> Result<()> {
     let demand = json!({"expression": "has(object.metadata.labels) && 'owner' in object.metadata.labels",
         "message": "a Service needs an owner"});
@@ -198,7 +198,7 @@ fn a_label_that_a_policy_demands_is_given_by_the_owner_of_the_cluster() {
     with_plane("a_label_that_a_policy_demands_is_given_by_the_owner_of_the_cluster", async |lab| {
         let mut bench = Bench::new(lab, 25).await?;
         demand_an_owner(&bench).await?;
-        // Who begins under the policy finds out all the same what the cluster serves.
+        // A sink that starts under the policy still discovers what the cluster serves.
         bench.stop().await?;
         bench.start().await?;
         bench.imports(&[at_port(80)]);

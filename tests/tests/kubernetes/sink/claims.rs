@@ -1,11 +1,12 @@
-//! Who writes the status of a ServiceExport: another controller's is left alone, and everything else is written all the same.
+//! Ownership of a ServiceExport's status: the sink leaves another controller's status alone, and still writes everything
+//! else.
 
 use super::*;
 use sealane_agent_model::catalog::Shard;
 use sealane_core::model::service::{Export, Invalid};
 use sealane_core::time::Millis;
 
-/// The export `shop/web`, invalid for this reason.
+/// Sets the export `shop/web` to be invalid for this reason.
 fn exported(bench: &mut Bench, reason: Invalid) {
     bench.imports(&[import("cart", &["10.2.0.3"])]);
     let export = Export { spec: Err(reason), importers: None, created: Millis(1) };
@@ -24,7 +25,7 @@ fn exported(bench: &mut Bench, reason: Invalid) {
     });
 }
 
-/// Somebody else writes the condition `Valid`.
+/// Writes the condition `Valid` as another field manager.
 pub(super) async fn write_status(plane: &ControlPlane, what: &str, who: &str, message: &str) -> Result<()> {
     let condition = json!({"type": "Valid", "status": "True", "reason": "Valid", "message": message,
         "lastTransitionTime": "2026-01-02T03:04:05Z"});
@@ -46,7 +47,7 @@ async fn until_it_says(bench: &Bench, message: &str) -> Result<()> {
     .map(drop)
 }
 
-/// The way out that is told of an export, without the word for kubectl itself.
+/// The arguments of the kubectl command that the report on an export suggests.
 fn way_out(told: &str) -> Vec<String> {
     let (_, words) = told.split_once("kubectl ").unwrap_or_default();
     let (words, patch) = words.split_once(" --patch ").unwrap_or_default();
@@ -61,7 +62,7 @@ fn another_controller_s_export_is_left_alone_and_nothing_else_waits_for_it() {
     with_plane(name, async |lab| {
         let mut bench = Bench::new(lab, 20).await?;
         let web = ServiceKey::parse("shop/web")?;
-        // The API server records who writes an object only if it has fields that somebody owns.
+        // The API server tracks field managers only on objects that already have managed fields.
         for (metadata, who) in [
             (json!({"name": "web", "namespace": "shop", "labels": {"team": "a"}}), "lighthouse-agent"),
             (json!({"name": "web", "namespace": "shop"}), "somebody unnamed"),
@@ -113,7 +114,7 @@ fn what_an_export_said_is_ours_though_its_writers_were_taken_out_or_a_person_cha
         let message = "Service shop/web is of a type that can not be exported";
         until_it_says(&bench, message).await?;
 
-        // A person's word for `Ready`, which is ours.
+        // A manual edit of the `Ready` condition, which the sink owns.
         let patch = r#"[{"op": "replace", "path": "/status/conditions/1/message", "value": "never"}]"#;
         let words = ["patch", "serviceexport/web", "--namespace=shop", "--subresource=status", "--type=json"];
         bench.plane.kubectl(&[&words[..], &["--patch", patch]].concat()).await?;

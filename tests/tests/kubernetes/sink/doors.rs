@@ -1,9 +1,10 @@
-//! Imports from other networks: what the API server makes of slices that record doors and have gateways for endpoints.
+//! Imports from other networks, against a real API server: EndpointSlices that record gateway ports and have gateways as
+//! endpoints.
 
 use super::*;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 
-/// One of this cluster's gateways.
+/// The address of one of this cluster's gateways.
 const GATEWAY: &str = "10.1.0.8";
 
 /// An import that west exports from another network, with one endpoint.
@@ -34,7 +35,7 @@ fn gateways_serve_what_is_in_other_networks_and_a_restart_takes_them_from_nobody
         let open: BTreeSet<u16> = told.values().copied().collect();
         let listening = Arc::new(Listening::from([(GATEWAY.parse()?, open)]));
         bench.listening.send_replace(listening.clone());
-        // Its name answers with the address of a Service of this cluster, which leads to the gateway.
+        // Its name resolves to the address of a local Service, which routes to the gateway.
         let found = bench.ready("pets").await?;
         assert_eq!(found["spec"]["ips"], Value::Null);
         let slices = async |label: &str| -> Result<Vec<Value>> {
@@ -55,7 +56,7 @@ fn gateways_serve_what_is_in_other_networks_and_a_restart_takes_them_from_nobody
         .await?;
         bench.ready("web").await?;
 
-        // Another sink knows of no gateway when it starts.
+        // A restarted sink knows no gateways at first.
         let before = bench.versions().await?;
         bench.stop().await?;
         bench.listening.send_replace(Arc::default());

@@ -1,5 +1,5 @@
-//! Requests that hang: of a holder of the Lease that is stopped between its look at the time and its write (SIGSTOP, a long
-//! swap), and goes on when the next holder has written; and of one whose API server is slow.
+//! Requests that hang. In one case the lease holder is paused (SIGSTOP, a long swap) between its lease check and its write,
+//! and resumes after the next holder has written. In the other the API server is slow.
 
 use super::*;
 use http::{Method, Request, Response, StatusCode};
@@ -7,13 +7,13 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchP
 use kube::client::Body;
 use tokio::sync::{mpsc, oneshot};
 
-/// A request that is not sent yet.
+/// A request that is held back before it is sent.
 struct Frozen {
     go: oneshot::Sender<()>,
     answered: oneshot::Receiver<StatusCode>,
 }
 
-/// A client whose first request of this method to such a path freezes.
+/// A client that holds back its first request with this method and a matching path.
 fn freezing(client: Client, method: Method, path: &'static str) -> (Client, mpsc::Receiver<Frozen>) {
     let (first, frozen) = mpsc::channel(1);
     let first = Arc::new(std::sync::Mutex::new(Some(first)));
@@ -40,7 +40,7 @@ fn service_imports(client: Client) -> Api<DynamicObject> {
     Api::namespaced_with(client, "shop", &ApiResource::from_gvk_with_plural(&kind, "serviceimports"))
 }
 
-/// An import that somebody applies, with this address.
+/// A ServiceImport patch from another writer, with this address.
 fn applied(name: &str, address: &str) -> Patch<Value> {
     Patch::Apply(json!({
         "apiVersion": "multicluster.x-k8s.io/v1beta1",

@@ -1,6 +1,7 @@
-//! Tokens of people: what an issuer says of who signed in, for whoever serves them.
+//! OIDC ID tokens, which identify a signed-in user.
 //!
-//! Law: a token counts for one audience, which the operator names: one that was made for another program opens nothing here.
+//! Invariant: a token must name the audience that the operator configured. A token issued for another application is
+//! rejected.
 
 use super::{Audience, MAX_LIFE_MS, Token, TokenRefusal, json, millis, shown};
 use crate::clock::spoken;
@@ -8,34 +9,35 @@ use sealane_core::state::IssuerKey;
 use sealane_core::time::Millis;
 use serde_json::{Map, Value};
 
-/// The longest ID token. Entra ID lists up to 200 groups: about 12 KiB as object IDs, and more as names.
+/// The maximum size of an ID token, in bytes. Entra ID lists up to 200 groups: about 12 KiB as object IDs, and more as
+/// names.
 pub const MAX_ID_TOKEN: usize = 32 * 1024;
 
-/// What somebody is called, best first: claims that some issuers give, and the one that all give.
+/// The claims for a user's name, in order of preference. Only `sub` is always present.
 const NAMES: [&str; 3] = ["preferred_username", "email", "sub"];
 
-/// Why a person's token is refused.
+/// Why an ID token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PersonRefusal {
-    /// It is no token that is read here.
+    /// The token is malformed or unsupported.
     #[error("the token cannot be read: {0}")]
     Malformed(String),
-    /// No key of the issuer is meant, or another one signed.
+    /// No key of the issuer verifies the signature.
     #[error("the token is not signed with a key of the configured issuer")]
     Signature,
-    /// It is of another issuer.
+    /// The `iss` claim does not match.
     #[error("the token comes from the issuer {0:?}, which is not the configured one")]
     Issuer(String),
-    /// It is for another program.
+    /// The `aud` claim lacks the configured audience.
     #[error("the token's audience is {0:?}, and the configured one is not among them")]
     Audience(Vec<String>),
-    /// It ran out.
+    /// The token has expired.
     #[error("the token expired {} ago: sign in again", spoken(*.0))]
     Expired(u64),
-    /// It is not valid yet.
+    /// The token is not valid yet.
     #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", spoken(*.0))]
     Early(u64),
-    /// It lives too long.
+    /// The token's lifetime is too long.
     #[error("the token is valid for {0} s; at most {max} s are allowed", max = MAX_LIFE_MS / 1000)]
     LongLived(u64),
     /// The issuer left out the groups claim, and says so (Entra ID's groups overage claim).
@@ -48,7 +50,7 @@ pub enum PersonRefusal {
 }
 
 impl PersonRefusal {
-    /// What is wrong with a token that can not be read.
+    /// Converts a parse error.
     fn unread(refusal: &TokenRefusal) -> Self {
         PersonRefusal::Malformed(match refusal {
             TokenRefusal::TooLarge(bytes) => {
@@ -69,45 +71,45 @@ impl PersonRefusal {
     }
 }
 
-/// What is expected of a person's token.
+/// The claims that an ID token must have.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpectedPerson<'a> {
-    /// Its issuer.
+    /// The issuer.
     pub issuer: &'a str,
-    /// For whom it must be, alone or among others.
+    /// An audience that the token must include.
     pub audience: &'a str,
-    /// The claim that names the person's groups.
+    /// The name of the claim that lists the user's groups.
     pub groups: &'a str,
-    /// What time it is.
+    /// The current time.
     pub now: Millis,
 }
 
-/// Who signed in.
+/// A signed-in user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Person {
-    /// What the issuer calls them.
+    /// The user's name.
     pub name: String,
-    /// Their groups.
+    /// The user's groups.
     pub groups: Vec<String>,
-    /// When the token runs out.
+    /// The token's expiry.
     pub expires: Millis,
 }
 
 impl Person {
-    /// Takes a token apart, for [`Token::person`].
+    /// Parses an ID token, for [`Token::person`].
     ///
     /// # Errors
-    /// When it is none, or of an algorithm that is not taken.
+    /// Fails if the text is not a JWT or uses an unsupported algorithm.
     pub fn read(text: &str) -> Result<Token<'_>, PersonRefusal> {
         Token::parse_up_to(text, MAX_ID_TOKEN).map_err(|refusal| PersonRefusal::unread(&refusal))
     }
 }
 
 impl Token<'_> {
-    /// Verifies the signature by the issuer's keys, and then whom the token speaks for.
+    /// Verifies the signature and the claims, and returns the user.
     ///
     /// # Errors
-    /// With the first thing that is wrong.
+    /// Returns the first failed check.
     pub fn person(&self, keys: &[IssuerKey], expected: &ExpectedPerson<'_>) -> Result<Person, PersonRefusal> {
         if !self.candidates(keys).any(|key| self.is_signed_by(key)) {
             return Err(PersonRefusal::Signature);
@@ -137,7 +139,7 @@ impl Token<'_> {
         })
     }
 
-    /// Everything that the token says, once its signature was verified.
+    /// All claims of the token. Call this only after verifying the signature.
     fn claims(&self) -> Result<Map<String, Value>, TokenRefusal> {
         let payload = self.signed.split_once('.').map_or("", |(_, payload)| payload);
         json(payload, "its claims cannot be read")
@@ -152,7 +154,7 @@ fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
     !claims.contains_key(claim) && (is_distributed || is_flagged)
 }
 
-/// One group, or several.
+/// Reads a groups claim, which is a string or an array.
 fn groups(claim: &Value) -> Vec<String> {
     match claim {
         Value::String(one) => vec![one.clone()],

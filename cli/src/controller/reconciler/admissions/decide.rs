@@ -1,4 +1,4 @@
-//! What is to be done about one Admission, from what it asks for and what the servers know.
+//! Decides the action for one Admission, from its spec and the servers' state.
 
 use crate::install::cluster_add::AGENT;
 use sealane_agent_model::desired::Condition;
@@ -7,7 +7,7 @@ use sealane_core::command::DECLARED;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// What an object asks for.
+/// The spec of an Admission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Spec {
@@ -17,12 +17,12 @@ pub(super) struct Spec {
     pub(super) exports: Vec<String>,
     pub(super) imports: Vec<String>,
     pub(super) removed: bool,
-    /// Why the spec is invalid. The servers then keep what its last valid version said.
+    /// Why the spec is invalid. The last valid version then stays in effect.
     #[serde(skip)]
     pub(super) mistake: Option<String>,
 }
 
-/// An object, by the name of its cluster.
+/// An Admission, which is named after its cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Wanted {
     pub(super) name: String,
@@ -32,41 +32,42 @@ pub(super) struct Wanted {
     pub(super) status: Value,
 }
 
-/// The reason of a condition that says that the cluster was removed.
+/// The condition reason for a cluster that was removed.
 pub(super) const REMOVED: &str = "Removed";
-/// The reason of a condition that says that the cluster was removed, and is there again because the servers were restored.
+/// The condition reason for a removed cluster that returned because the servers were restored.
 pub(super) const RETURNED: &str = "Returned";
 
-/// What is to be done.
+/// The action for an Admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing: all is as it should be.
+    /// Nothing to do.
     Keep,
-    /// Let the cluster join, or change by which tokens it may.
+    /// Admit the cluster, or update its admission.
     Add,
     /// Remove the cluster.
     Remove,
 }
 
 impl Spec {
-    /// Parses a spec. A `null` or an unknown field is a mistake: the default of `exports` and `imports` is almost everything.
+    /// Parses a spec. A `null` or an unknown field is an error, because `exports` and `imports` default to almost
+    /// everything.
     pub(super) fn parse(written: &Value) -> Self {
         let mut fields = written.as_object().into_iter().flatten();
         let parsed = match fields.find(|(_, value)| value.is_null()) {
             Some((name, _)) => Err(format!("spec.{name} has no value: give it one, or remove the field")),
             None => Spec::deserialize(written).map_err(|error| format!("spec is invalid: {error}")),
         };
-        // A mistake must not delay a removal.
+        // An invalid spec must not delay a removal.
         let removed = written["removed"] == true;
         parsed.unwrap_or_else(|mistake| Spec { removed, mistake: Some(mistake), ..Spec::default() })
     }
 
-    /// Whom the tokens must speak for.
+    /// The subject that the tokens must have.
     pub(super) fn subject(&self) -> &str {
         self.subject.as_deref().unwrap_or(AGENT)
     }
 
-    /// Whether this is what the servers know. They do not say which keys they were given.
+    /// Whether the spec matches the servers' state. They do not report the keys, so those are not compared.
     fn is(&self, known: &Added) -> bool {
         let same = |wanted: &[String], has: &[String]| wanted.is_empty() || wanted == has;
         self.mistake.is_none()
@@ -80,7 +81,7 @@ impl Spec {
 }
 
 impl Wanted {
-    /// The same object, without what the servers of another federation said of it.
+    /// Drops a status that another federation's servers wrote.
     pub(super) fn told_by(mut self, federation: &str) -> Self {
         if self.status["federation"] != federation {
             self.conditions.clear();
@@ -89,46 +90,46 @@ impl Wanted {
         self
     }
 
-    /// Whether the servers took this very version of the object, in this epoch.
+    /// Whether the servers applied this generation of the object, in this epoch.
     fn is_done(&self, epoch: &str) -> bool {
         self.status["epoch"] == epoch && self.says(|c| c.status == "True" || c.reason == REMOVED)
     }
 
-    /// Whether somebody removed the cluster since this version of the object was written, in whichever epoch.
+    /// Whether the cluster was removed since this generation was written, in any epoch.
     fn was_removed(&self) -> bool {
         self.says(|c| c.reason == REMOVED || c.reason == RETURNED)
     }
 
-    /// Whether a cluster that the servers know was removed in a former epoch, so that they know it from their backup alone.
+    /// Whether the cluster was removed in an earlier epoch, so that the servers know it only from their backup.
     pub(super) fn came_back(&self, epoch: &str) -> bool {
         let is_former = self.status["epoch"] != epoch;
         self.says(|c| c.reason == RETURNED || (is_former && c.reason == REMOVED))
     }
 
-    /// Whether the servers said this of this very version of the object.
+    /// Whether the Accepted condition of this generation satisfies the predicate.
     fn says(&self, what: impl Fn(&Condition) -> bool) -> bool {
         let about = |c: &Condition| c.kind == "Accepted" && c.observed_generation == self.generation;
         self.conditions.iter().any(|c| about(c) && what(c))
     }
 }
 
-/// What is to be done. An epoch ends when the servers are restored from a backup, which may not know what was done in it.
+/// Decides the action. An epoch ends when the servers are restored from a backup, which may lack that epoch's changes.
 pub(super) fn decide(wanted: &Wanted, known: Option<&Added>, is_member: bool, epoch: &str) -> Step {
     match (wanted.spec.removed, known) {
         (true, None) if !is_member => Step::Keep,
         (true, _) => Step::Remove,
-        // Somebody removed the cluster by the command, and it must not come back by itself.
+        // The cluster was removed with the CLI, and must not return automatically.
         (false, None) if wanted.is_done(epoch) || wanted.was_removed() => Step::Keep,
-        // The backup is older than that. It may also be older than a join token by which the cluster came back, so only a person
-        // knows whether it is to go.
+        // The backup predates the removal. It may also predate a rejoin by token, so a person must decide whether to remove
+        // the cluster.
         (false, Some(_)) if wanted.came_back(epoch) => Step::Keep,
         (false, Some(known)) if wanted.is_done(epoch) && wanted.spec.is(known) => Step::Keep,
         (false, _) => Step::Add,
     }
 }
 
-/// Why the servers can not follow an object yet. An older one among them would take what it says for the command of a person, and
-/// keep it when the object is gone.
+/// Why the servers cannot apply Admissions yet. An older server would treat one as a manual command, and keep it after the
+/// object is deleted.
 pub(super) fn too_early(version: u32) -> Option<String> {
     (version < DECLARED).then(|| {
         format!(
@@ -276,7 +277,7 @@ mod tests {
             "{told:?}"
         );
 
-        // What the status says from then on.
+        // The status from then on.
         removed.status = json!({"epoch": "7"});
         removed.conditions[0].reason = told.reason.clone();
         assert_eq!(decide(&removed, Some(&known()), true, "7"), Step::Keep);

@@ -7,7 +7,7 @@ fn east() -> TrustDomain {
     TrustDomain::parse("east.fed").unwrap()
 }
 
-/// A company's root, which signs the authorities of its clusters.
+/// A corporate root CA that signs the intermediate CAs of its clusters.
 pub(crate) fn company() -> Authority {
     Authority::root(&east(), "Company", Validity::starting(clock::now(), Duration::from_secs(86_400)))
         .unwrap()
@@ -18,7 +18,7 @@ pub(crate) fn below(company: &Authority) -> Authority {
     company.intermediate(key, "Clusters", validity).unwrap()
 }
 
-/// Writes what cert-manager writes: the authority, and all that is above it.
+/// Writes the CA and its issuer chain, as cert-manager does.
 pub(crate) fn write(directory: &Path, authority: &Authority) {
     std::fs::create_dir_all(directory).unwrap();
     let key = authority.key().to_pem();

@@ -61,34 +61,34 @@ fn a_root_that_is_given_waits_for_the_exchange_before_it_unless_the_present_one_
     assert_eq!(next(&Facts { end: Millis(105), ..trusted }), Step::Replace);
 }
 
-/// What can happen, in any order.
+/// Events of the model, applied in any order.
 #[derive(Debug, Clone)]
 enum Event {
-    /// Time passes.
+    /// The simulated clock advances.
     Pass(u64),
-    /// Somebody wants another root.
+    /// An operator requests a rotation.
     Wish,
-    /// Somebody gives another root.
+    /// The external CA is replaced.
     Offer,
     /// A proxy gets a certificate.
     Issue,
     /// An importer receives the published roots, if it is connected.
     Hear(usize),
-    /// It loses its connection, and its lease.
+    /// An importer loses its connection and its lease.
     Leave(usize),
-    /// It is back, with what it had.
+    /// An importer reconnects with its old roots.
     Return(usize),
 }
 
 struct Importer {
     live: bool,
-    /// Whether it has heard of the published roots since it was last back.
+    /// Whether it has received the published roots since it last reconnected.
     heard: bool,
     roots: BTreeSet<u64>,
     sequence: u64,
 }
 
-/// Roots by their numbers, of which each vouches for the next one.
+/// A model in which roots are numbers and each cross-signs the next.
 struct World {
     now: u64,
     root: u64,
@@ -96,7 +96,7 @@ struct World {
     sequence: u64,
     wish: bool,
     is_offered: bool,
-    /// Who signed it, whose word is shown with it, and its end.
+    /// For each certificate: its root, the cross-signing root, and its expiry.
     certificates: Vec<(u64, Option<u64>, u64)>,
     importers: Vec<Importer>,
 }
@@ -143,7 +143,7 @@ impl World {
         self.step();
     }
 
-    /// What the agent does each time that it looks.
+    /// One reconcile of the agent.
     fn step(&mut self) {
         let missing = self.importers.iter().filter(|i| i.live && i.sequence < self.sequence);
         let missing = missing.map(|_| "one of them".to_owned()).collect();
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    /// Whoever is connected, or knows the root before this one, can verify every certificate that is valid.
+    /// Checks that each importer that is connected or knows the previous root can verify every valid certificate.
     fn check(&self) {
         for Importer { live, heard, roots, .. } in &self.importers {
             let knows_enough = roots.last().is_some_and(|newest| newest + 1 >= self.root);

@@ -1,6 +1,6 @@
-//! Workload tokens in the Secret of the agent's identity: made by one replica, taken by any, by one of them once.
+//! Workload tokens in the agent's identity Secret. One replica creates a token, and any one replica redeems it once.
 //!
-//! No secret of a token is in it, only its hash. What expired goes when the next one is made.
+//! Only the hash of a token's secret is stored. Expired tokens are removed when the next one is added.
 
 use super::{Contents, IDENTITY, SecretError, Secrets, damaged};
 use crate::token_grant::{Grant, Redeemed};
@@ -8,14 +8,14 @@ use k8s_openapi::ByteString;
 use sealane_core::time::Millis;
 
 const PREFIX: &str = "token.";
-/// How many tokens may wait to be used: a Secret has a mebibyte, and one of them some hundred bytes.
+/// A Secret holds 1 MiB, and a token takes a few hundred bytes.
 const MOST: usize = 512;
 
 impl Secrets {
-    /// Keeps a token's half.
+    /// Stores a token's record.
     ///
     /// # Errors
-    /// When it can not be written, or too many wait.
+    /// Fails if the Secret cannot be written or has too many pending tokens.
     pub(crate) async fn grant(&self, secret: &[u8], grant: &Grant, now: Millis) -> Result<(), SecretError> {
         let text = grant.to_json().map_err(|e| damaged(IDENTITY, &e.to_string()))?;
         self.fill(IDENTITY, "Opaque", |contents| {
@@ -26,10 +26,10 @@ impl Secrets {
         Ok(())
     }
 
-    /// Takes a token for a key. Of two replicas that do so at the same time one reads what the other wrote.
+    /// Redeems a token for a key. If two replicas race, one sees the other's write.
     ///
     /// # Errors
-    /// When the Secret can not be read or written.
+    /// Fails if the Secret cannot be read or written.
     pub(crate) async fn redeem(
         &self,
         secret: &[u8],
@@ -57,7 +57,7 @@ fn add(contents: &mut Contents, name: &str, grant: &[u8], now: Millis) -> Result
     Ok(())
 }
 
-/// What becomes of an attempt, and whether the Secret changed.
+/// The outcome of redeeming a token, and whether the Secret changed.
 fn take(
     contents: &mut Contents,
     name: &str,

@@ -13,7 +13,7 @@ fn east() -> TrustDomain {
     name("east.fed")
 }
 
-/// An agent that starts on a directory, whose servers say that everybody has its roots.
+/// An agent started on a directory. Its servers report that all clusters have its roots.
 struct Agent {
     keeping: Keeping,
     holders: watch::Sender<Option<Holders>>,
@@ -47,7 +47,7 @@ impl Agent {
         Agent { keeping, holders }
     }
 
-    /// Looks once, after the servers have said who does not have the roots.
+    /// Reconciles once, after the servers reported `missing` as lacking the roots.
     async fn look(&self, missing: &[&str]) -> RootReport {
         let sequence = self.keeping.ca.roots().sequence();
         let missing = missing.iter().map(ToString::to_string).collect();
@@ -169,7 +169,7 @@ async fn a_root_that_is_given_is_taken_and_its_replacement_begins_an_exchange_by
     agent.look(&[]).await;
     assert_eq!(agent.published(), 1);
 
-    // Nobody but its owner renews it.
+    // Only its owner renews an external CA.
     let (said, ()) = tokio::join!(rotate(directory.path(), false), async {
         while agent.keeping.ca.roots().done().is_none() {
             agent.look(&[]).await;

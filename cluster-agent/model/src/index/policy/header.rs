@@ -1,4 +1,5 @@
-//! Mistakes of an AccessPolicy outside its spec. Each may be a misspelled or misplaced line that was meant to restrict access.
+//! Validates the parts of an AccessPolicy outside its spec. Any error there may be a misspelled or misplaced line that was
+//! meant to restrict access.
 
 use super::raw::NO_VALUE;
 use crate::index::{FieldError, Flaws};
@@ -29,7 +30,7 @@ const METADATA_FIELDS: [&str; 16] = [
 
 const UNKNOWN_FIELD: &str = "is not a field of an AccessPolicy; check its spelling and indentation";
 
-/// The mistakes among the top-level fields of a policy and in its metadata.
+/// The errors in a policy's top-level fields and metadata.
 #[must_use]
 pub fn header_flaws(object: &Map<String, Value>) -> Flaws {
     let unknown = object.keys().filter(|name| !TOP_LEVEL_FIELDS.contains(&name.as_str()));
@@ -52,7 +53,7 @@ pub fn header_flaws(object: &Map<String, Value>) -> Flaws {
     flaws
 }
 
-/// Labels and annotations that look like a field which the policy lacks.
+/// Finds labels and annotations that look like a misplaced field that the policy lacks.
 pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> Flaws {
     let mut flaws = Flaws::new();
     for (map, entries) in [("labels", &meta.labels), ("annotations", &meta.annotations)] {

@@ -1,4 +1,4 @@
-//! An AccessPolicy as people write it. An API server refuses most of what is wrong here; files may hold anything.
+//! Parses user-written AccessPolicies. An API server rejects most of these errors, but manifest files may contain anything.
 
 use super::header::misplaced_labels;
 use super::{Access, Mode, Mtls, PodSelector, Policy, PolicyKey, Rule};
@@ -11,26 +11,26 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// The most rules of a policy, and items of a list: every proxy holds them, and looks through them for each connection. The
-/// CRD has the same number.
+/// Limit on a policy's rules and on the items of each list, because every proxy stores them and scans them per connection.
+/// The CRD has the same limit.
 const MOST: usize = 64;
 
-/// An identity that no caller has: their paths begin with `ns/` or `sealane/gateway/`.
+/// An identity that matches no caller, since real paths begin with `ns/` or `sealane/gateway/`.
 const NOBODY: &str = "spiffe://nobody/nobody";
 
-/// Why `null` is invalid. A template that loops over an empty list writes it, and it must not mean "any".
+/// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".
 pub(super) const NO_VALUE: &str = "has no value; give it one, or remove the field";
 
-/// An AccessPolicy; its status is ours and is not read.
+/// An AccessPolicy. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct AccessPolicyObject {
-    /// Its metadata.
+    /// The AccessPolicy's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// Its spec, not typed yet: a slip in it refuses callers, and not the object.
+    /// The untyped spec. An error in it denies callers instead of rejecting the object.
     #[serde(default)]
     pub spec: Option<Value>,
-    /// The mistakes outside the spec, which only the source sees: see [`header_flaws`](super::header_flaws).
+    /// The errors outside the spec, which only the source sees: see [`header_errors`](super::header_errors).
     #[serde(skip)]
     pub header_flaws: Flaws,
 }
@@ -45,13 +45,13 @@ struct WrittenRule {
 }
 
 impl Policy {
-    /// The end of the reason of each mistake that makes a policy invalid.
+    /// The suffix of every error that makes a policy invalid.
     pub const INVALID: &str = "; until this is corrected the policy admits nobody";
 
-    /// Reduces a policy. What of it is not understood is told, and then it admits nobody.
+    /// Reduces a policy. Any invalid field is reported and makes the policy deny all callers.
     ///
     /// # Errors
-    /// When it has no name, or a namespace that none can have.
+    /// Fails if the name is missing or the namespace is invalid.
     pub fn reduce(object: AccessPolicyObject, flaws: &mut Flaws) -> Result<(PolicyKey, Self), FieldError> {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
@@ -84,7 +84,7 @@ impl Policy {
     }
 }
 
-/// The fields that are not read yet, and what was wrong with the others.
+/// The spec fields not parsed yet, and the errors so far.
 struct Spec {
     fields: Map<String, Value>,
     flaws: Flaws,
@@ -102,7 +102,7 @@ impl Spec {
         }
     }
 
-    /// The selector; that of all pods if it is invalid. Call it before the other fields are taken.
+    /// Parses the selector. An invalid one selects all pods. Call this before the other fields are taken.
     fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
         let is_empty =
             |v: &Value| v.as_object().is_some_and(Map::is_empty) || v.as_array().is_some_and(Vec::is_empty);
@@ -123,7 +123,7 @@ impl Spec {
         self.checked("podSelector", selector, |selector| misplaced.clone().or_else(|| selector.flaw()))
     }
 
-    /// A field; its default where it is missing, or not of its type.
+    /// Takes a field. Returns the default if it is missing or has the wrong type.
     fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         match self.fields.remove(name) {
             None => T::default(),
@@ -138,7 +138,7 @@ impl Spec {
         }
     }
 
-    /// The same for a struct, which serde would also read from a list.
+    /// Takes a struct field. Rejects a list, which serde would accept.
     fn take_object<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         if self.fields.get(name).is_some_and(Value::is_array) {
             self.fields.remove(name);
@@ -150,7 +150,7 @@ impl Spec {
         self.take(name)
     }
 
-    /// The same value, or its default where something is wrong with it.
+    /// Returns `value`, or records its error and returns the default.
     fn checked<T: Default>(&mut self, name: &str, value: T, flaw: impl Fn(&T) -> Option<String>) -> T {
         match flaw(&value) {
             None => value,
@@ -161,7 +161,7 @@ impl Spec {
         }
     }
 
-    /// One of several words, where it is given; another word means the strictest of them.
+    /// Takes an optional enum field. An unknown value is an error and yields `strictest`.
     fn choice<T: Copy, const N: usize>(
         &mut self,
         name: &str,
@@ -195,7 +195,7 @@ impl Spec {
         rules
     }
 
-    /// What was wrong, with the fields that no policy has: they may have said who must stay out.
+    /// Returns all errors. Unknown fields are errors too, since they may have been meant to restrict access.
     fn end(mut self) -> Flaws {
         let unknown = self.fields.keys().map(|name| {
             FieldError::new(format!("spec.{name}"), "is not a field that this version of Sealane knows")
@@ -210,7 +210,7 @@ fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
     if let Some((name, _)) = fields.find(|(_, value)| value.is_null()) {
         return Err(FieldError::new(format!("{place}.{name}"), NO_VALUE));
     }
-    // Serde would read a list as the fields in their order.
+    // Reject non-objects: serde would read a list as the struct's fields in order.
     if !value.is_object() {
         return Err(FieldError::new(place, "must be an object with fields"));
     }
@@ -233,7 +233,7 @@ fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
     })
 }
 
-/// The items of a list. An empty one looks as if it fitted nobody, and would fit all.
+/// Validates a list. An empty list is an error: it looks as if it matched nothing, but would match everything.
 fn items<T>(
     given: Option<Vec<T>>,
     field: &str,
@@ -250,7 +250,7 @@ fn items<T>(
     }
 }
 
-/// What keeps a text from being a SPIFFE ID, or a pattern for some.
+/// Why `text` is not a SPIFFE ID or a pattern; `None` if it is valid.
 fn flaw_of_identity(text: &str) -> Option<String> {
     let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');

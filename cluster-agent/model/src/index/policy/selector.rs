@@ -1,16 +1,16 @@
-//! Which pods a policy selects, by their labels.
+//! The label selector that decides which pods a policy applies to.
 
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of a pod with more labels than this none are kept: whoever may make pods could fill the agent's memory with them.
+/// A pod with more labels has none stored, so that pod authors cannot exhaust the agent's memory.
 const LABELS: usize = 128;
 
 /// The labels of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodLabels {
     known: BTreeMap<String, String>,
-    /// Whether there are too many to keep. Then every selector fits, so that no pod escapes its policy by them.
+    /// Whether there are too many labels to store. Then every selector matches, so a pod cannot escape its policy this way.
     too_many: bool,
 }
 
@@ -24,25 +24,25 @@ impl From<BTreeMap<String, String>> for PodLabels {
 }
 
 impl PodLabels {
-    /// The value of one.
+    /// The value of a label.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
         self.known.get(key).map(String::as_str)
     }
 }
 
-/// A label selector as Kubernetes has it; the empty one selects all pods.
+/// A Kubernetes label selector. An empty selector matches all pods.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct PodSelector {
     match_labels: BTreeMap<String, String>,
     match_expressions: Vec<Requirement>,
-    /// Whether it, or one of its two fields, was written as `{}` or `[]`.
+    /// Whether the selector, or one of its two fields, was written as `{}` or `[]`.
     #[serde(skip)]
     pub(super) has_empty_field: bool,
 }
 
-/// What one label must be.
+/// One entry of `matchExpressions`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Requirement {
@@ -61,13 +61,13 @@ enum Operator {
 }
 
 impl PodSelector {
-    /// Whether it selects all pods.
+    /// Whether the selector is empty and thus matches all pods.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.match_labels.is_empty() && self.match_expressions.is_empty()
     }
 
-    /// Whether it selects a pod with these labels.
+    /// Whether the selector matches a pod with these labels.
     #[must_use]
     pub fn selects(&self, labels: &PodLabels) -> bool {
         let known = &labels.known;
@@ -76,12 +76,12 @@ impl PodSelector {
                 && self.match_expressions.iter().all(|wanted| wanted.fits(known.get(&wanted.key))))
     }
 
-    /// The value that a label must have.
+    /// The value that `matchLabels` requires for a label key.
     pub(super) fn label(&self, key: &str) -> Option<&str> {
         self.match_labels.get(key).map(String::as_str)
     }
 
-    /// Whether it has `{}`, `[]` or `""` where the previous version had a value.
+    /// Whether the selector has `{}`, `[]` or `""` where its previous version had a value.
     pub(super) fn is_emptied(&self, previous: &PodSelector) -> bool {
         let lost_labels = self.match_labels.is_empty() && !previous.match_labels.is_empty();
         let lost_expressions = self.match_expressions.is_empty() && !previous.match_expressions.is_empty();
@@ -93,7 +93,7 @@ impl PodSelector {
             || (has_blank(self) && !has_blank(previous))
     }
 
-    /// A key or value that no label can have. A selector with one selects no pod, and so leaves its pods open.
+    /// Finds an invalid label key or value. Such a selector matches no pod and would leave its pods unprotected.
     fn invalid_label(&self) -> Option<String> {
         let is_value =
             |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
@@ -106,7 +106,7 @@ impl PodSelector {
         Some(format!("{shown:?} is not a valid label key or value"))
     }
 
-    /// What of it selects nothing, or not what its author meant.
+    /// Finds an error that makes the selector match nothing, or not what its author meant.
     pub(super) fn flaw(&self) -> Option<String> {
         if let Some(invalid) = self.invalid_label() {
             return Some(invalid);

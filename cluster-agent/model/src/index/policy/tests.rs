@@ -41,7 +41,7 @@ fn index() -> Index {
     index
 }
 
-/// The policies that keep callers from a pod of `shop`, or from an endpoint without one.
+/// The policies that restrict the callers of a pod in `shop`, or of an endpoint without a pod.
 fn applying(index: &Index, name: Option<&str>) -> Vec<String> {
     let namespace = Namespace::parse("shop").unwrap();
     let pod = name.map(|name| &index.pods[&PodKey { namespace: namespace.clone(), name: name.to_owned() }]);
@@ -129,7 +129,7 @@ fn a_policy_applies_to_the_pods_that_it_selects_to_its_namespace_or_to_the_clust
     assert_eq!(applying(&index, Some("web")), ["shop/all", "sealane-system/all"]);
     assert_eq!(applying(&index, None), ["shop/all", "sealane-system/all"], "it has no labels");
 
-    // Without rules it keeps nobody out.
+    // A policy without rules denies no caller.
     index.apply(put("shop/all", json!({ "mode": "Enforce" })));
     assert_eq!(applying(&index, Some("web")), ["sealane-system/all"]);
 }
@@ -148,7 +148,7 @@ fn the_namespace_of_the_agent_is_the_one_whose_policies_apply_to_the_cluster() {
 #[test]
 fn a_policy_touches_the_services_that_it_can_apply_to_and_the_same_again_nothing() {
     let mut index = index();
-    // A service of another namespace that the pod backs as well.
+    // The pod also backs a service in another namespace.
     let Part::Slice(_, mut abroad) = slice("front", "10.0.0.2", None) else { unreachable!() };
     let web = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "web".to_owned() };
     abroad.endpoints[0].pod = Some(PodRef { key: web, uid: None });

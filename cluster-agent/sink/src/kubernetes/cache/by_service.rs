@@ -1,4 +1,4 @@
-//! What the API server holds of the sink's objects, by the service that they are about.
+//! The cache of the sink's observed Kubernetes objects, by service.
 
 use super::condition_counts::{self, Standings};
 use super::object::{Kind, ObjectKey, Seen};
@@ -7,7 +7,7 @@ use sealane_core::name::{EndpointId, Namespace, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Every object that was seen, by service.
+/// All observed objects, by service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observed {
     scenes: BTreeMap<ServiceKey, Scene>,
@@ -16,27 +16,27 @@ pub struct Observed {
     standings: Standings,
 }
 
-/// The objects about one service.
+/// The observed objects of one service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Scene {
-    /// Its objects.
+    /// The service's observed objects, by key.
     pub objects: BTreeMap<ObjectKey, Seen>,
 }
 
 impl Scene {
-    /// The ServiceImport.
+    /// The service's observed ServiceImport.
     #[must_use]
     pub fn import(&self) -> Option<&Seen> {
         self.first(Kind::Import)
     }
 
-    /// The ServiceExport.
+    /// The service's observed ServiceExport.
     #[must_use]
     pub fn export(&self) -> Option<&Seen> {
         self.first(Kind::Export)
     }
 
-    /// The objects of a kind.
+    /// The service's observed objects of one kind.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = (&ObjectKey, &Seen)> {
         self.objects.iter().filter(move |(key, _)| key.kind == kind)
     }
@@ -47,41 +47,41 @@ impl Scene {
 }
 
 impl Observed {
-    /// The objects about a service.
+    /// The objects of a service.
     #[must_use]
     pub fn scene(&self, service: &ServiceKey) -> Scene {
         self.scenes.get(service).cloned().unwrap_or_default()
     }
 
-    /// The services that objects were seen of.
+    /// The services that have observed objects.
     pub fn services(&self) -> impl Iterator<Item = &ServiceKey> {
         self.scenes.keys()
     }
 
-    /// Every object.
+    /// All observed objects of all services.
     pub fn objects(&self) -> impl Iterator<Item = (&ObjectKey, &Seen)> {
         self.scenes.values().flat_map(|scene| &scene.objects)
     }
 
-    /// How many objects are there, but for ServiceExports.
+    /// The number of objects, excluding ServiceExports.
     #[must_use]
     pub fn len(&self) -> usize {
         self.service_of.len() - self.exports
     }
 
-    /// How many conditions stand where.
+    /// The number of conditions in each state.
     pub(crate) fn standings(&self) -> &Standings {
         &self.standings
     }
 
-    /// Whether nothing was seen.
+    /// Whether no object was observed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.service_of.is_empty()
     }
 
-    /// Takes in how an object is now. Gives the services that this is about: none when it is older than what is known
-    /// (an answer to a request is often ahead of the watch) or the same.
+    /// Stores an object and returns the affected services. Ignores an unchanged object, and an older one: a write response
+    /// is often ahead of the watch.
     pub fn put(&mut self, key: ObjectKey, service: ServiceKey, seen: Seen) -> BTreeSet<ServiceKey> {
         match self.get(&key).is_some_and(|before| before.newer_than(&seen)) {
             true => BTreeSet::new(),
@@ -89,7 +89,7 @@ impl Observed {
         }
     }
 
-    /// The same, even where it is older than what is known: after its etcd was restored from a backup, a cluster is as it was.
+    /// Stores an object even if it is older than the cached one, as happens after etcd is restored from a backup.
     pub fn believe(&mut self, key: ObjectKey, service: ServiceKey, mut seen: Seen) -> BTreeSet<ServiceKey> {
         let mut touched = BTreeSet::new();
         if let Some(before) = self.get(&key) {
@@ -119,7 +119,7 @@ impl Observed {
         self.scenes.get(service)?.export()
     }
 
-    /// The doors that the slices of a service record.
+    /// The gateway ports that the slices of a service record.
     #[must_use]
     pub fn doors(&self, service: &ServiceKey) -> Doors {
         let slices = self.scenes.get(service).into_iter().flat_map(|scene| scene.of(Kind::Slice));
@@ -133,7 +133,7 @@ impl Observed {
         doors
     }
 
-    /// The addresses that endpoints of a headless import in other networks have here, while a gateway leads there.
+    /// The local addresses of a headless import's endpoints in other networks, while a gateway routes to them.
     #[must_use]
     pub fn instances(&self, service: &ServiceKey) -> BTreeMap<EndpointId, IpAddr> {
         let Some(scene) = self.scenes.get(service) else { return BTreeMap::new() };
@@ -147,13 +147,13 @@ impl Observed {
         known.collect()
     }
 
-    /// An object.
+    /// Looks up an observed object by key.
     #[must_use]
     pub fn get(&self, key: &ObjectKey) -> Option<&Seen> {
         self.scenes.get(self.service_of.get(key)?)?.objects.get(key)
     }
 
-    /// An object is gone. Gives the service that it was about.
+    /// Removes an object. Returns its service.
     pub fn remove(&mut self, key: &ObjectKey) -> Option<ServiceKey> {
         let service = self.service_of.remove(key)?;
         self.exports -= usize::from(key.kind == Kind::Export);
@@ -168,7 +168,7 @@ impl Observed {
         Some(service)
     }
 
-    /// A kind was listed whole: what was not listed is gone. Gives the services that lost something.
+    /// Removes the objects of a kind that a full list did not contain. Returns the affected services.
     pub fn retain(&mut self, kind: Kind, listed: &BTreeSet<(Namespace, String)>) -> BTreeSet<ServiceKey> {
         let gone = self
             .service_of

@@ -1,12 +1,12 @@
-//! How many conditions stand where, counted as objects come and go. Labels are from fixed lists: nobody who may write an
-//! object can make new ones.
+//! Counts conditions by kind, type, status and reason for metrics. Label values come from fixed lists, so object writers
+//! cannot inflate the cardinality.
 
 use super::object::{Kind, ObjectKey, Owner, Seen};
 use prometheus_client::encoding::EncodeLabelSet;
 use sealane_agent_model::desired::Condition;
 use std::collections::BTreeMap;
 
-/// What is not in a list.
+/// The label value for anything not in its list.
 const OTHER: &str = "Other";
 const TYPES: [&str; 3] = ["Valid", "Ready", "Conflict"];
 const STATUSES: [&str; 3] = ["True", "False", "Unknown"];
@@ -43,7 +43,7 @@ const REASONS: [&str; 30] = [
     "IPFamilyConflict",
 ];
 
-/// Where a condition stands.
+/// The metric labels of a condition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub(crate) struct Standing {
     kind: &'static str,
@@ -57,10 +57,10 @@ fn listed(text: &str, list: &[&'static str]) -> &'static str {
 }
 
 impl Standing {
-    /// Where a condition of an object of this kind stands: once for each of its reasons.
+    /// The labels of a condition, once per reason.
     pub(crate) fn of(kind: Kind, condition: &Condition) -> impl Iterator<Item = Standing> {
         let (r#type, status) = (listed(&condition.kind, &TYPES), listed(&condition.status, &STATUSES));
-        // There are no more reasons than a list has.
+        // Bound the number of reasons by the length of the list.
         let reasons = condition.reason.split(',').take(REASONS.len());
         reasons.map(move |reason| {
             let reason = listed(reason, &REASONS);
@@ -69,10 +69,10 @@ impl Standing {
     }
 }
 
-/// How many conditions stand where.
+/// The number of conditions per label set.
 pub(crate) type Standings = BTreeMap<Standing, usize>;
 
-/// Those of an object that is ours, or of an export, come (`true`) or go.
+/// Adds (`true`) or subtracts the conditions of a managed object or an export.
 pub(crate) fn count(standings: &mut Standings, key: &ObjectKey, seen: &Seen, comes: bool) {
     let theirs = key.kind != Kind::Export && matches!(seen.owner, Owner::Foreign(_));
     if theirs {

@@ -1,4 +1,4 @@
-//! Objects of the API server, reduced to what the sink compares and remembers.
+//! Kubernetes objects, reduced to what the sink compares and caches.
 //!
 //! What is compared is what we own: the fields that the object's `managedFields` give to our server-side applies, and what is
 //! [ours as a whole](super::owned_fields). So what others add to the rest of our objects is no difference, and what they take from us
@@ -20,34 +20,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The annotation of the revision at which an object was last changed.
+/// The annotation that holds the revision at which an object was last changed.
 pub const REVISION: &str = "sealane.dev/revision";
 
-/// The annotation of the federation whose revision that is. Of others revisions do not compare. What an agent wrote that did
-/// not say so yet counts as of this federation.
+/// The annotation with the federation to which the revision belongs. Revisions of different federations are not comparable.
+/// An object from an older agent lacks it, and counts as this federation's.
 pub const FEDERATION: &str = "sealane.dev/federation";
 
-/// Who writes a status, where the API server did not record it.
+/// The name for a status writer that the API server did not record.
 pub(crate) const UNNAMED: &str = "somebody unnamed";
 
-/// The API server's own word for whoever wrote an object before it was first applied to.
+/// The API server's manager name for fields written before the first apply.
 const BEFORE: &str = "before-first-apply";
 
 /// The kinds that the sink writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// ServiceImport.
+    /// A ServiceImport object.
     Import,
-    /// Service.
+    /// A Service object.
     Service,
-    /// EndpointSlice.
+    /// An EndpointSlice object.
     Slice,
-    /// ServiceExport, of which the status alone is ours.
+    /// ServiceExport. The agent owns only its status.
     Export,
 }
 
 impl Kind {
-    /// The name as the API has it.
+    /// The kind's name in the API.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -59,19 +59,19 @@ impl Kind {
     }
 }
 
-/// Which object.
+/// An object's kind, namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectKey {
-    /// Its kind.
+    /// The object's kind.
     pub kind: Kind,
-    /// Its namespace.
+    /// The object's namespace.
     pub namespace: Namespace,
-    /// Its name.
+    /// The object's name.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// The object of this kind that has the service's own name.
+    /// The key of the object of this kind that is named after the service.
     #[must_use]
     pub fn of_service(kind: Kind, service: &ServiceKey) -> Self {
         ObjectKey { kind, namespace: service.namespace.clone(), name: service.name.to_string() }
@@ -84,7 +84,7 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// A digest of what we own, or want to own, of one part of an object.
+/// A digest of the fields that the agent owns, or should own, in one part of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Digest([u8; 32]);
 
@@ -103,62 +103,63 @@ impl fmt::LowerHex for Digest {
 /// The part of an object that one request writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// Everything but the status.
+    /// The whole object except its status.
     Main,
-    /// The status.
+    /// The object's status subresource.
     Status,
 }
 
-/// Whose an object is.
+/// Who owns an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
-    /// We applied it, and it has our label.
+    /// The agent applied it, and it has the agent's label.
     Ours,
-    /// We applied it, and somebody took our label away: it is kept right and never deleted.
+    /// The agent applied it, but its label was removed. It is still reconciled, but never deleted.
     Unlabelled,
-    /// Others wrote it: these.
+    /// These other field managers wrote it.
     Foreign(Vec<String>),
 }
 
-/// An object as it is in the API server.
+/// The observed state of an object in the API server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Seen {
-    /// Its UID.
+    /// The object's UID.
     pub uid: String,
-    /// Its version, for updates that must not meet another's.
+    /// Its resource version, for conditional updates.
     pub resource_version: String,
-    /// The generation of its spec.
+    /// The generation of the object's spec.
     pub generation: Option<i64>,
-    /// Whose it is.
+    /// Who owns it.
     pub owner: Owner,
-    /// The revision at which we changed it last.
+    /// The view revision at which the agent last changed it.
     pub revision: Revision,
-    /// The federation whose revision it is, where it says so.
+    /// The federation of that revision, if recorded.
     pub federation: Option<FederationId>,
-    /// The clusterset addresses of an import, the addresses of a Service, those of a slice's endpoints.
+    /// The object's addresses: a ServiceImport's clusterset addresses, a Service's addresses, or a slice's endpoint
+    /// addresses.
     pub addresses: Vec<IpAddr>,
-    /// The doors that a slice records, by the ports of the import.
+    /// The gateway ports that a slice records, by import port.
     pub doors: BTreeMap<u16, u16>,
-    /// The one endpoint of a headless import that a slice or a Service leads to.
+    /// The single endpoint of a headless import that the slice or Service routes to.
     pub endpoint: Option<EndpointId>,
-    /// Its conditions.
+    /// The object's status conditions.
     pub conditions: Vec<Condition>,
-    /// Who writes its status beside us.
+    /// The other field managers of its status.
     pub status_writers: Vec<String>,
-    /// Who writes the rest of it beside us.
+    /// The other field managers of its main part.
     pub writers: Vec<String>,
-    /// What we own of it.
+    /// The digest of the agent's fields in the main part.
     pub main: Digest,
-    /// What we own of its status.
+    /// The digest of the agent's fields in the status.
     pub status: Digest,
-    /// What was applied when it became what it is, where the API server made something else of it.
+    /// Per part, the digest that was applied to produce this state, in case the API server normalized it.
     pub applied: [Option<Digest>; 2],
-    /// Whether others own some of what is ours as a whole: of its main part, and of its status.
+    /// Per part (main, status), whether other managers share an exclusively owned field.
     pub shared: [bool; 2],
 }
 
 impl Seen {
-    /// Reduces an object: its metadata, and the whole of it.
+    /// Reduces an object, given its metadata and its full JSON.
     #[must_use]
     pub fn of(kind: Kind, meta: &ObjectMeta, object: &Value) -> Self {
         let entries = meta.managed_fields.as_deref().unwrap_or_default();
@@ -171,13 +172,13 @@ impl Seen {
         };
         let main = project_all(kind, object, entries, Part::Main);
         let shared = |part| whole(kind, part).is_some_and(|whole| whole.is_shared(object, entries, part));
-        // Only as we wrote them: whoever copies or changes such an annotation says nothing by it.
+        // Read annotations only from the agent's own fields, so that copied or edited ones are ignored.
         let annotation = |name| main["metadata"]["annotations"][name].as_str();
         let revision = annotation(REVISION).and_then(|r| r.parse().ok());
         let federation = annotation(FEDERATION).and_then(|id| id.parse().ok());
         let endpoint = annotation(ENDPOINT).map(EndpointId::parse);
         let doors = match (kind, &endpoint) {
-            // Nobody else's calls are led to an endpoint that can not be read.
+            // Ignore the ports if the endpoint annotation is invalid, so that no calls are misrouted.
             (Kind::Slice, None | Some(Ok(_))) => annotation(RECORD).map(remote_networks::read),
             _ => None,
         };
@@ -204,7 +205,7 @@ impl Seen {
         }
     }
 
-    /// Who writes a part beside us.
+    /// The other field managers of a part.
     #[must_use]
     pub fn others(&self, part: Part) -> &[String] {
         match part {
@@ -213,19 +214,19 @@ impl Seen {
         }
     }
 
-    /// The controllers that write its status beside us. People who edit a status by hand are none.
+    /// The other controllers that write its status. Manual edits with kubectl do not count.
     pub fn controllers(&self) -> impl Iterator<Item = &str> {
         self.status_writers.iter().map(String::as_str).filter(|writer| !writer.starts_with("kubectl"))
     }
 
-    /// Whether it was written by a newer view of this federation than the one of this revision. Who writes has made sure
-    /// that the cluster belongs to this federation: what another one left is older, whatever its number.
+    /// Whether it was written from a newer view of this federation than `revision`. The preflight check ensures that the
+    /// cluster belongs to this federation, so another federation's revision always counts as older.
     #[must_use]
     pub fn is_ahead_of(&self, federation: FederationId, revision: Revision) -> bool {
         self.federation.is_none_or(|theirs| theirs == federation) && self.revision > revision
     }
 
-    /// Whether a part is as it was asked for.
+    /// Whether a part matches the wanted digest.
     #[must_use]
     pub fn is(&self, part: Part, wanted: Digest) -> bool {
         let (seen, applied) = match part {
@@ -235,7 +236,7 @@ impl Seen {
         seen == wanted || applied == Some(wanted)
     }
 
-    /// Takes over what is known of how it came to be what it is, from how it was seen before.
+    /// Copies the applied digests from the previous observation, for the parts that are unchanged.
     pub fn remember(&mut self, before: &Seen) {
         if self.uid == before.uid {
             let same = [self.main == before.main, self.status == before.status];
@@ -247,12 +248,12 @@ impl Seen {
         }
     }
 
-    /// Notes that this is what became of what was asked for.
+    /// Records that this state resulted from applying `requested`.
     pub fn answered(&mut self, part: Part, asked: Digest) {
         self.applied[part as usize] = Some(asked);
     }
 
-    /// Whether another event of the same object that came later is in fact older than this.
+    /// Whether this is a newer resource version of the same object than `other`.
     #[must_use]
     pub fn newer_than(&self, other: &Seen) -> bool {
         let number = |seen: &Seen| seen.resource_version.parse::<u64>().ok();
@@ -267,8 +268,8 @@ fn endpoints(slice: &Value) -> Vec<Value> {
     endpoints.filter_map(|endpoint| endpoint["addresses"].as_array()).flatten().cloned().collect()
 }
 
-/// The service that an object of ours belongs to: by its own name, its owner, or its label, which anybody may take away or
-/// change.
+/// The service to which a managed object belongs: by its name, its owner reference, or its label, which any editor may
+/// remove or change.
 #[must_use]
 pub fn service_of(kind: Kind, meta: &ObjectMeta) -> Option<ServiceKey> {
     let namespace = Namespace::parse(meta.namespace.as_deref()?).ok()?;
@@ -285,7 +286,7 @@ pub fn service_of(kind: Kind, meta: &ObjectMeta) -> Option<ServiceKey> {
     if let Some(import) = owner(Kind::Import) {
         return service(import);
     }
-    // The owner's name is made of the service's, with which the slice's own name begins.
+    // The owner's name is a hash of the service's name, and the slice's name starts with the service's.
     let name = meta.name.as_deref().unwrap_or_default();
     let mut beginnings = name.match_indices('-').filter_map(|(at, _)| service(&name[..at]));
     let Some(derived) = owner(Kind::Service) else {
@@ -295,7 +296,8 @@ pub fn service_of(kind: Kind, meta: &ObjectMeta) -> Option<ServiceKey> {
     known.find(|service| derived::name(service) == derived).or(label)
 }
 
-/// Whether a slice leads to one endpoint of this service. It bears no label by which DNS servers would find it.
+/// Whether a slice routes to a single endpoint of this service. Such a slice lacks the label by which DNS servers would find
+/// it.
 fn serves_endpoint(meta: &ObjectMeta, service: &ServiceKey) -> bool {
     let annotation = meta.annotations.as_ref().and_then(|all| all.get(ENDPOINT));
     let endpoint = annotation.and_then(|id| EndpointId::parse(id).ok());
@@ -307,7 +309,7 @@ pub(crate) fn part_of(entry: &ManagedFieldsEntry) -> Part {
     if ownership::is_of_status(entry) { Part::Status } else { Part::Main }
 }
 
-/// Who writes the main part.
+/// The field managers of the main part.
 fn writers(entries: &[ManagedFieldsEntry]) -> impl Iterator<Item = String> {
     let main = entries.iter().filter(|e| part_of(e) == Part::Main).filter_map(|e| e.manager.clone());
     main.collect::<BTreeSet<String>>().into_iter()
@@ -325,8 +327,8 @@ fn owner(kind: Kind, meta: &ObjectMeta, entries: &[ManagedFieldsEntry]) -> Owner
     }
 }
 
-/// Who writes the status beside us. The API server does not record who writes an object none of whose fields anybody
-/// owns, which a ServiceExport easily is: then a status with conditions tells that there is somebody.
+/// The other field managers of the status. The API server records no managers for an object without any owned field, which
+/// is common for a ServiceExport. Then existing conditions imply an unnamed writer.
 fn status_writers(entries: &[ManagedFieldsEntry], conditions: bool) -> Vec<String> {
     let owns_status =
         |e: &ManagedFieldsEntry| e.fields_v1.as_ref().is_some_and(|f| f.0.get("f:status").is_some());
@@ -340,7 +342,7 @@ fn status_writers(entries: &[ManagedFieldsEntry], conditions: bool) -> Vec<Strin
     named.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
-/// What our entries own of an object, with what is ours as a whole.
+/// The fields of an object that the agent's entries own, plus the exclusively owned ones.
 fn project_all(kind: Kind, object: &Value, entries: &[ManagedFieldsEntry], part: Part) -> Value {
     let mut owned = Value::Object(Map::new());
     for entry in entries.iter().filter(|e| ownership::is_applied(e) && part_of(e) == part) {
@@ -354,7 +356,7 @@ fn project_all(kind: Kind, object: &Value, entries: &[ManagedFieldsEntry], part:
     owned
 }
 
-/// Two entries own different fields, but for their parents.
+/// Merges two projections. They overlap only in parent fields.
 fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
@@ -367,8 +369,8 @@ fn merge(into: &mut Value, from: Value) {
     }
 }
 
-/// The fields of a value that a `fieldsV1` set names: `f:name` a field, `k:{..}` an item of a list by its keys,
-/// `v:value` an item by itself; nothing below it means all of it.
+/// Projects a value onto a `fieldsV1` set: `f:name` selects a field, `k:{..}` a list item by its keys, and `v:value` an item
+/// by value. An empty set selects everything.
 fn project(value: &Value, fields: &Map<String, Value>) -> Value {
     if fields.is_empty() {
         return value.clone();
@@ -403,10 +405,10 @@ fn names(key: &str, item: &Value) -> bool {
 }
 
 impl Digest {
-    /// Of what is owned, or of a whole object that is to be applied.
+    /// The digest of owned fields, or of a whole object that is to be applied.
     ///
-    /// What names the object, the revision, and the addresses of a Service (the API server gives them and they do not
-    /// change) do not count; neither does the order of lists of objects, nor a field that holds nothing.
+    /// It ignores the object's identity, the revision, a Service's addresses (which the API server assigns and never
+    /// changes), the order of lists of objects, and empty fields.
     #[must_use]
     pub fn of(kind: Kind, part: Part, owned: &Value) -> Self {
         let mut owned = owned.clone();
@@ -436,7 +438,7 @@ fn strip(object: &mut Value, parent: &str, names: &[&str]) {
     }
 }
 
-/// The value without what holds nothing, and with lists of objects in an order of their own.
+/// Removes empty values and sorts lists of objects.
 fn normal(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,

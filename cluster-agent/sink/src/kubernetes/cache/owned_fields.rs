@@ -1,15 +1,15 @@
-//! The parts of objects that are ours as a whole. Pure.
+//! The fields of managed objects that the agent owns exclusively. Pure.
 //!
-//! A server-side apply leaves alone what it does not name: of a derived Service whose port somebody changed it makes one with
-//! two ports of one name, which the API server refuses. So what is there beside ours is compared too. Before it is written
-//! over, it is claimed by our entry in the `managedFields`; the apply that does not name it then removes it.
+//! A server-side apply leaves fields alone that it does not name. If another writer changed a derived Service's port, the
+//! apply would yield two ports with one name, which the API server rejects. So these fields are compared in full. Before
+//! overwriting them, the agent claims them in its `managedFields` entry; the apply then removes what it does not name.
 
 use super::object::{Kind, Part, part_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry};
 use sealane_agent_k8s::ownership::is_applied;
 use serde_json::{Map, Value, json};
 
-/// What says where the connections to a Service go. The other fields follow from these, or do nothing here.
+/// The Service fields that determine routing. The others follow from these, or have no effect here.
 const OF_SERVICE: [&str; 12] = [
     "type",
     "ports",
@@ -25,16 +25,16 @@ const OF_SERVICE: [&str; 12] = [
     "publishNotReadyAddresses",
 ];
 
-/// The fields below one field of an object that are ours as a whole.
+/// The exclusively owned fields under one parent field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Whole {
-    /// The field above them.
+    /// The parent field.
     pub(crate) parent: &'static str,
-    /// Their names.
+    /// The field names.
     pub(crate) fields: &'static [&'static str],
 }
 
-/// What is ours as a whole of one part of an object.
+/// The exclusively owned fields of one part of an object.
 pub(crate) fn whole(kind: Kind, part: Part) -> Option<Whole> {
     match (kind, part) {
         (Kind::Service, Part::Main) => Some(Whole { parent: "spec", fields: &OF_SERVICE }),
@@ -43,7 +43,7 @@ pub(crate) fn whole(kind: Kind, part: Part) -> Option<Whole> {
     }
 }
 
-/// By what the items of a list are told apart, and what we say of them.
+/// For a list field: the keys that identify its items, and the item fields that the agent sets.
 fn items(field: &str) -> Option<(&'static [&'static str], &'static [&'static str])> {
     match field {
         "ports" => Some((&["port", "protocol"], &["name", "port", "protocol", "appProtocol"])),
@@ -58,13 +58,13 @@ fn pick(item: &Value, names: &[&str]) -> Value {
 }
 
 impl Whole {
-    /// The fields that an object has, whoever wrote them.
+    /// The exclusive fields that an object has, whoever wrote them.
     pub(crate) fn of<'a>(&self, object: &'a Value) -> impl Iterator<Item = (&'static str, &'a Value)> {
         let parent = object.get(self.parent);
         self.fields.iter().filter_map(move |field| Some((*field, parent?.get(field)?)))
     }
 
-    /// Puts them, as the object has them, where `owned` says what is ours of it.
+    /// Replaces the exclusive fields in `owned` with the object's actual values.
     pub(crate) fn take(&self, object: &Value, owned: &mut Value) {
         for field in self.fields {
             if let Some(Value::Object(parent)) = owned.get_mut(self.parent) {
@@ -79,7 +79,7 @@ impl Whole {
         }
     }
 
-    /// Whether an apply could leave some of it as it is: others own it as well, or we do not.
+    /// Whether an apply could leave part of the fields unchanged, because other managers own them too or the agent does not.
     pub(crate) fn is_shared(&self, object: &Value, entries: &[ManagedFieldsEntry], part: Part) -> bool {
         let ours = |entry: &&ManagedFieldsEntry| is_applied(entry) && part_of(entry) == part;
         let theirs = entries.iter().filter(|entry| !ours(entry));
@@ -108,7 +108,7 @@ impl Whole {
         entry.fields_v1.as_ref()?.0.get(named(self.parent))?.as_object()
     }
 
-    /// The `managedFields` by which all of it is ours alone; `None` where we did not apply that part.
+    /// The `managedFields` that make the agent the sole owner; `None` if it never applied that part.
     pub(crate) fn claim(
         &self,
         object: &Value,
@@ -125,7 +125,7 @@ impl Whole {
                 self.disown(fields);
             }
         }
-        // An entry that owns nothing is none.
+        // Drop entries that own nothing.
         claimed.retain(|entry| {
             entry.fields_v1.as_ref().is_none_or(|f| f.0.as_object().is_some_and(|f| !f.is_empty()))
         });
@@ -137,7 +137,7 @@ impl Whole {
         let Some(Value::Object(below)) = fields.get_mut(&parent) else { return };
         let before = below.len();
         below.retain(|name, _| !self.fields.iter().any(|field| named(field) == *name));
-        // A parent without anything below it would mean the whole of it.
+        // Remove an emptied parent, which would otherwise mean owning all of it.
         let emptied = below.len() < before && below.keys().all(|name| name == ".");
         if let Some(fields) = fields.as_object_mut().filter(|_| emptied) {
             fields.remove(&parent);
@@ -145,12 +145,12 @@ impl Whole {
     }
 }
 
-/// The name of a field, as `fieldsV1` has it.
+/// A field's key in `fieldsV1`.
 fn named(field: &str) -> String {
     format!("f:{field}")
 }
 
-/// The items of a list with what we say of them, as `fieldsV1` has them; none where it is no such list.
+/// The `fieldsV1` set of a list's items and their agent-set fields; empty for other fields.
 fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
     let (Some((keys, said)), Value::Array(all)) = (items(field), value) else { return Map::new() };
     let fields = |item: &Value| {
@@ -162,11 +162,11 @@ fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
     all.iter().map(fields).collect()
 }
 
-/// Adds a field, with all items that it has now.
+/// Adds a field and all its current items to a `fieldsV1` set.
 fn own(owned: &mut Value, field: &str, value: &Value) {
     let (name, items) = (named(field), item_fields(field, value));
     match owned.get_mut(&name) {
-        // A list that is owned as one has no items of its own.
+        // An atomically owned list has no per-item entries.
         Some(Value::Object(known)) if known.is_empty() => {}
         Some(known) => {
             for (key, fields) in items {
@@ -232,7 +232,7 @@ mod tests {
         let item = json!({ ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {} });
         let ours = entry(MANAGER, "Apply", json!({ "f:spec": { "f:ports": { key(80): item } } }));
         let theirs = entry("kubectl", "Update", json!({ "f:spec": { "f:externalIPs": {} } }));
-        // A webhook added the selector, and is in no entry.
+        // A webhook added the selector, so no entry owns it.
         let object = json!({ "spec": { "ports": [port(80), port(90)], "selector": { "app": "x" }, "externalIPs": ["192.0.2.1"] } });
         let claimed = service().claim(&object, &[ours, theirs], Part::Main).unwrap();
         let ports = json!({ key(80): item, key(90): item });

@@ -1,4 +1,4 @@
-//! The reflectors: what the API server holds of the sink's kinds, reduced at the door.
+//! The reflectors that list and watch the sink's kinds, and reduce each object on arrival.
 
 use super::object::{Kind, ObjectKey, Seen, service_of};
 use crate::kubernetes::api::{Resources, ask};
@@ -17,19 +17,19 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::sleep;
 
-/// How many events may wait for the sink: a watch that is ahead by more waits.
+/// A watch that is further ahead of the sink blocks.
 pub(crate) const EVENTS: usize = 256;
-/// How long one watch lasts: an API server that went silent is noticed soon after.
+/// How long one watch lasts. An unresponsive API server is detected soon after.
 const WATCH_S: u32 = 50;
 
-/// The waits between tries: the longest of them is how late a change is seen after an API server that was away.
+/// The initial and maximum backoff. The maximum bounds how late a change is seen after an API server outage.
 const WAITS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
-/// How long nothing is heard after a failure before it is asked whether the kind can be read again: longer than the longest
-/// wait, after which a watch that can not begin fails again.
+/// How long a failed watch must stay silent before readability is tested. It exceeds the maximum backoff, within which a
+/// broken watch would fail again.
 pub(crate) const QUIET: Duration = Duration::from_secs(5);
 
-/// Our own waits, where kube asks for some.
+/// Adapts the agent's backoff to kube's trait.
 struct Waits(Backoff);
 
 impl Iterator for Waits {
@@ -46,32 +46,32 @@ impl kube::runtime::utils::Backoff for Waits {
     }
 }
 
-/// An object as it is, with the service that it is about.
+/// An observed object with its key and its service.
 pub(crate) type Found = (ObjectKey, ServiceKey, Seen);
 
-/// What a watch says.
+/// An event from one of the sink's watches.
 #[derive(Debug)]
 pub(crate) enum WatchEvent {
-    /// All objects of the kind are asked for.
+    /// A list of the kind has started.
     Listing(Kind),
-    /// These are all objects of the kind.
+    /// The complete list of the kind.
     Listed(Kind, Vec<Found>),
-    /// One is so now.
+    /// An object was created or updated.
     Put(Box<Found>),
-    /// One is gone.
+    /// An object was deleted.
     Gone(ObjectKey),
-    /// These are all exports whose name no Service can have.
+    /// The complete list of exports with an invalid Service name.
     ListedMisnamed(Vec<Misnamed>),
-    /// One of those is so now.
+    /// An export with an invalid Service name was created or updated.
     PutMisnamed(Box<Misnamed>),
-    /// The kind can not be read now.
+    /// The kind cannot be read now.
     Unavailable(Kind, String),
-    /// It can be read again, and nothing changed.
+    /// The kind is readable again, and nothing changed.
     Alive(Kind),
 }
 
-/// Watches one kind until nobody listens, and lists it anew whenever `restored` changes. After a failure `quiet` passes before
-/// it is asked whether the kind can be read again.
+/// Watches one kind until the receiver is dropped, and relists whenever `restored` changes. After a failure it waits
+/// `recovery_delay` before testing whether the kind is readable again.
 pub(crate) async fn watch(
     resources: Resources,
     kind: Kind,
@@ -98,7 +98,7 @@ pub(crate) async fn watch(
                 continue;
             }
             Some(event) = stream.next() => event,
-            // A watch that goes on from where it was says nothing of it.
+            // A resumed watch emits no event, so poll for recovery.
             () = readable(&resources, kind, quiet), if failed => {
                 failed = false;
                 if events.send(WatchEvent::Alive(kind)).await.is_err() {
@@ -146,7 +146,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// Waits until the API server tells what there is of a kind, after it was quiet for a while.
+/// Polls at intervals of `recovery_delay` until a list of the kind succeeds.
 async fn readable(resources: &Resources, kind: Kind, quiet: Duration) {
     loop {
         sleep(quiet).await;
@@ -156,7 +156,7 @@ async fn readable(resources: &Resources, kind: Kind, quiet: Duration) {
     }
 }
 
-/// An object, reduced; `None` for one that is about no service.
+/// Reduces an object; `None` if it belongs to no service.
 pub(crate) fn reduce(kind: Kind, object: Object) -> Option<Found> {
     let key = key_of(kind, &object)?;
     let service = service_of(kind, &object.metadata)?;
@@ -168,7 +168,7 @@ fn seen(kind: Kind, object: Object) -> Seen {
     Seen::of(kind, &metadata, &whole(object))
 }
 
-/// An object as one value. The fields' owners are no part of it.
+/// An object as one JSON value, without `managedFields`.
 pub(crate) fn whole(object: Object) -> Value {
     let Object { mut metadata, mut data } = object;
     metadata.managed_fields = None;
@@ -176,7 +176,7 @@ pub(crate) fn whole(object: Object) -> Value {
     data
 }
 
-/// Whether it is an export whose name no Service can have.
+/// Whether the object is an export with an invalid Service name.
 fn is_misnamed(kind: Kind, object: &Object) -> bool {
     kind == Kind::Export && service_of(kind, &object.metadata).is_none()
 }
@@ -201,7 +201,7 @@ mod tests {
     use std::convert::Infallible;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// An API server without objects that refuses the first watch, and lets the next one last.
+    /// An empty API server that rejects the first watch and keeps the next one open.
     fn silent() -> Client {
         let watches = AtomicUsize::new(0);
         let service = tower::service_fn(move |request: Request<Body>| {

@@ -29,7 +29,7 @@ fn one() -> ObjectKey {
     ObjectKey { kind: Kind::Export, namespace: name("shop"), name: "my.service".to_owned() }
 }
 
-/// How the API server gives it back with this status, which our apply owns.
+/// The export as the API server returns it, with this status owned by the agent's apply.
 fn seen(status: &Value) -> Seen {
     let fields = serde_json::json!({ "f:status": { "f:conditions": {} } });
     let meta = serde_json::json!({

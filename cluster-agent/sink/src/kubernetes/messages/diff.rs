@@ -1,6 +1,6 @@
-//! What the API server holds, against what was written: in words, for the owner of the cluster. Pure.
+//! Describes how a stored object differs from what was written, for the cluster's operator. Pure.
 //!
-//! A webhook or an admission policy may store something else than what it was sent, and answer that all is well.
+//! A webhook or an admission policy may mutate an object, while the write still succeeds.
 
 use crate::kubernetes::cache::object::{Kind, Part, REVISION};
 use crate::kubernetes::cache::owned_fields::whole;
@@ -10,16 +10,15 @@ use sealane_agent_k8s::object::Object;
 use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURCE};
 use serde_json::{Value, json};
 
-/// How many differences are named.
 const NAMED: usize = 3;
-/// How much of a value is shown.
+/// Longer values are truncated in messages.
 const SHOWN: usize = 160;
 
-/// What API servers without these features leave out, though they declare it. Clients get where they should without it.
+/// Fields that an API server declares but drops if their feature gate is off. Routing works without them.
 const OPTIONAL: [&str; 3] = ["trafficDistribution", "hints", "forNodes"];
-/// Lists to which others may add.
+/// Lists to which other writers may add items.
 const OPEN: [&str; 2] = ["conditions", "ownerReferences"];
-/// The labels and annotations by which kube-proxy, DNS and we find an object. Without the others it does what it should.
+/// The labels and annotations by which kube-proxy, DNS and the agent find an object. Losing any other one is harmless.
 const MARKS: [&str; 8] = [
     MANAGED_BY,
     SLICE_MANAGER,
@@ -31,16 +30,16 @@ const MARKS: [&str; 8] = [
     remote_networks::ENDPOINT,
 ];
 
-/// What is otherwise.
+/// How an object differs from what was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Difference {
-    /// For people.
+    /// A human-readable message.
     pub(crate) said: String,
-    /// Whether clients may not get where they should.
+    /// Whether the difference may misroute clients.
     pub(crate) grave: bool,
 }
 
-/// What an object is otherwise than `wanted`, which was applied; `None` where that does not matter.
+/// Compares a stored object with the applied body `wanted`; `None` if no relevant field differs.
 pub(crate) fn difference(kind: Kind, part: Part, wanted: &Value, found: &Object) -> Option<Difference> {
     let mut all = Vec::new();
     let bare = ["apiVersion", "kind", "metadata", "status"];
@@ -84,7 +83,7 @@ pub(crate) fn difference(kind: Kind, part: Part, wanted: &Value, found: &Object)
             .is_some_and(|of| !MARKS.iter().any(|mark| of.ends_with(&format!("[{mark}]"))))
     };
     let grave = all.iter().any(|(path, _)| !slight(path));
-    // What matters comes first.
+    // Severe differences come first.
     all.sort_by_key(|(path, _)| slight(path));
     let mut said: Vec<String> = all.iter().take(NAMED).map(|(_, said)| said.clone()).collect();
     if all.len() > NAMED {
@@ -93,7 +92,7 @@ pub(crate) fn difference(kind: Kind, part: Part, wanted: &Value, found: &Object)
     Some(Difference { said: said.join(", "), grave })
 }
 
-/// Whether a value says anything: the API server leaves out what does not.
+/// Whether a value has content. The API server omits empty values.
 fn holds(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -103,12 +102,12 @@ fn holds(value: &Value) -> bool {
     }
 }
 
-/// Whether a field of which Services get their addresses, or by which revisions are told apart, is compared elsewhere.
+/// Whether a field is checked elsewhere: a Service's addresses and the revision annotation.
 fn is_apart(name: &str) -> bool {
     ["clusterIP", "clusterIPs", REVISION].contains(&name)
 }
 
-/// Goes down to the fields that are otherwise: each by its path, and in words.
+/// Recursively collects the path and a description of each differing field.
 fn walk(path: &str, name: &str, wanted: &Value, found: Option<&Value>, all: &mut Vec<(String, String)>) {
     if !holds(wanted) || (found.is_none() && OPTIONAL.contains(&name)) {
         return;
@@ -134,7 +133,7 @@ fn walk(path: &str, name: &str, wanted: &Value, found: Option<&Value>, all: &mut
     all.push((path.to_owned(), said));
 }
 
-/// Whether a value says all that is wanted, and nothing else where that matters.
+/// Whether `found` contains all of `wanted`, and no extra items in lists where they matter.
 fn covers(name: &str, found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (_, wanted) if !holds(wanted) => true,
@@ -147,7 +146,7 @@ fn covers(name: &str, found: &Value, wanted: &Value) -> bool {
         (Value::Array(found), Value::Array(wanted)) => {
             let is = |found: &Value, wanted: &Value| covers("", found, wanted);
             let mut pairs = wanted.iter().enumerate();
-            // Most often they are in the same order.
+            // Fast path: the order is usually the same.
             let all = pairs.all(|(at, wanted)| {
                 found.get(at).is_some_and(|found| is(found, wanted))
                     || found.iter().any(|found| is(found, wanted))
@@ -182,7 +181,7 @@ fn show(value: &Value) -> String {
 mod tests {
     use super::*;
 
-    /// What is said of a derived Service that was to be like this, and became what `change` makes of it.
+    /// The message for a derived Service after `change` mutated it.
     fn said(change: impl FnOnce(&mut Value)) -> Option<(String, bool)> {
         let wanted = json!({
             "apiVersion": "v1",
@@ -197,7 +196,7 @@ mod tests {
             },
         });
         let mut found = wanted.clone();
-        // As the API server completes it.
+        // The API server's defaults.
         found["spec"]["ports"][0]["targetPort"] = json!(80);
         found["metadata"]["annotations"] = json!({ REVISION: "1.6", "theirs": "1" });
         change(&mut found);

@@ -1,28 +1,28 @@
-//! What is said of an object of ours that did not stay as it was written.
+//! Describes drift: a managed object that did not stay as it was written.
 
 use super::diff::Difference;
 use crate::kubernetes::cache::object::Kind;
 use crate::kubernetes::effect::{Target, shown};
 use sealane_core::labels::{MANAGED_BY, MANAGER, SLICE_MANAGER};
 
-/// How an object is otherwise than it was written.
+/// How an object differs from what was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Altered {
-    /// For people: who did what to which object.
+    /// A message that says who changed what in which object.
     pub said: String,
-    /// Whether clients may not get where they should.
+    /// Whether the drift may misroute clients.
     pub grave: bool,
-    /// Whether this was seen before the last write, and may be otherwise now.
+    /// Whether it was observed before the last write, and may be outdated.
     pub former: bool,
 }
 
 impl Altered {
-    /// It was stored so, whatever was sent.
+    /// Admission changed the object when it was stored.
     pub(crate) fn when_stored(target: &Target, difference: Difference) -> Self {
         let Difference { said, grave } = difference;
         let (what, mark) =
             (shown(target), if target.0.kind == Kind::Slice { SLICE_MANAGER } else { MANAGED_BY });
-        // An export is its owner's, and bears no label of ours.
+        // A ServiceExport belongs to its owner and has no label of the agent.
         let way_out = match target.0.kind {
             Kind::Export => format!("let it pass what the field manager {MANAGER} writes"),
             Kind::Import | Kind::Service | Kind::Slice => {
@@ -34,14 +34,14 @@ impl Altered {
         Altered { said, grave, former: false }
     }
 
-    /// Others change it again and again.
+    /// Other writers change the object repeatedly.
     pub(crate) fn afterwards(target: &Target, writers: &[String], difference: Difference) -> Self {
         let Difference { said, grave } = difference;
         let who = if writers.is_empty() { "somebody".to_owned() } else { writers.join(", ") };
         Altered { said: format!("{who} keeps changing {}: {said}", shown(target)), grave, former: false }
     }
 
-    /// Others remove it again and again.
+    /// Another writer deletes the object repeatedly.
     pub(crate) fn removed(target: &Target) -> Self {
         Altered { said: format!("somebody keeps removing {}", target.0), grave: true, former: false }
     }

@@ -1,5 +1,5 @@
-//! What the objects of a service show to be wrong with it here, in a sentence: what people elsewhere can not see. Every
-//! replica reads it, whoever writes. Pure.
+//! Derives a service's local error from its objects, for operators of other clusters who cannot see them. Every replica
+//! computes it. Pure.
 
 use crate::kubernetes::cache::by_service::Observed;
 use crate::kubernetes::cache::object::{Kind, ObjectKey, Owner, Part, Seen};
@@ -9,8 +9,8 @@ use sealane_agent_model::desired::{Condition, refusal, validities};
 use sealane_core::name::ServiceKey;
 use sealane_proto::service_errors::NOT_READY;
 
-/// What is wrong with a service: its import can not be made or does not stay as it should be, or the federation or the API server
-/// refuses it. `wanted` says whether it is imported here; `learnt` is what requests taught of it, which its objects may not show.
+/// A service's error: its import cannot be created or drifts, or the federation or the API server rejects it. `wanted` says
+/// whether it is imported here. `feedback` holds write results that its objects may not show.
 pub(crate) fn of(
     observed: &Observed,
     service: &ServiceKey,
@@ -20,7 +20,7 @@ pub(crate) fn of(
     let import = || {
         let why = match observed.import(service) {
             Some(seen) => import(service, seen, learnt),
-            // There is none that could say why.
+            // No import exists whose status could give the reason.
             None => learnt.and_then(|learnt| learnt.unmade(service)),
         };
         why.map(|why| format!("{NOT_READY}{why}"))
@@ -30,18 +30,18 @@ pub(crate) fn of(
     import.or_else(export).or_else(|| learnt?.unsaid())
 }
 
-/// Why an import is not ready, where the servers can not know it.
+/// Why an import is not ready, for causes that the servers cannot know.
 fn import(service: &ServiceKey, seen: &Seen, learnt: Option<&Learnt>) -> Option<String> {
     match &seen.owner {
         Owner::Foreign(writers) => Some(foreign(&ObjectKey::of_service(Kind::Import, service), writers)),
         Owner::Ours | Owner::Unlabelled => {
-            // An older CRD has no conditions that could say it.
+            // An older CRD has no conditions, so fall back to the write results.
             failed(seen).map(str::to_owned).or_else(|| learnt?.trouble_of_import())
         }
     }
 }
 
-/// What is wrong with an export. It repeats what its own cluster's import says.
+/// An export's error. It may repeat the error of the local import.
 fn export(service: &ServiceKey, seen: &Seen) -> Option<String> {
     let import = (ObjectKey::of_service(Kind::Import, service), Part::Main);
     match Claim::of(&ObjectKey::of_service(Kind::Export, service), seen, &validities(service)) {
@@ -53,7 +53,8 @@ fn export(service: &ServiceKey, seen: &Seen) -> Option<String> {
     }
 }
 
-/// Why an object is not ready, where that is more than a wait. Which address families a cluster has it knows alone.
+/// The message of a failed `Ready` condition, ignoring pending ones. Includes unsupported IP families, which only this
+/// cluster knows.
 fn failed(seen: &Seen) -> Option<&str> {
     let is_told = |reason: &str| ["Failed", UNSUPPORTED].contains(&reason);
     let is_it = |c: &&Condition| c.kind == "Ready" && c.status == "False" && is_told(&c.reason);

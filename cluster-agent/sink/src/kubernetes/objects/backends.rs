@@ -1,4 +1,4 @@
-//! Where the connections of clients without a proxy go: the places of an import, and which of them kube-proxy may use.
+//! The backends of an import for clients without a proxy, and the subset that kube-proxy may use.
 //!
 //! kube-proxy spreads evenly over everything that it sees and knows no priority. So for each port and family those of one turn
 //! are chosen. Where callers go to their own cluster first, these are its own endpoints while there are any, else the others',
@@ -16,33 +16,32 @@ use sealane_core::view::{Candidate, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// One endpoint.
+/// One backend of an import's EndpointSlices.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Its tier.
+    /// The backend's tier.
     pub tier: Tier,
-    /// Whether its pod ends and still answers.
+    /// Whether its pod is terminating but still serving.
     pub draining: bool,
-    /// Its cluster.
+    /// The backend's cluster.
     pub cluster: ClusterName,
-    /// Its address.
+    /// The backend's IP address.
     pub address: IpAddr,
-    /// The target of each port of the import that its cluster really has.
+    /// The target port for each import port that its cluster serves.
     pub ports: BTreeMap<PortName, u16>,
-    /// Its zone.
+    /// The backend's zone.
     pub zone: Option<TopologyName>,
-    /// Whether this cluster has nodes in that zone.
+    /// Whether this cluster has nodes in the backend's zone.
     pub near: bool,
-    /// Its hostname.
+    /// The backend's hostname.
     pub hostname: Option<Hostname>,
-    /// Its node, in this cluster alone.
+    /// Its node, for local endpoints only.
     pub node: Option<String>,
-    /// Whether it is a gateway of this cluster, whose ports are doors to that cluster.
+    /// Whether it is a local gateway, whose gateway ports lead to `cluster`.
     pub is_gateway: bool,
 }
 
-/// The places of an import that are reached without a gateway, in order. Of this cluster's own the import has what the catalog
-/// knows, but for the node.
+/// The sorted backends of an import that are reached without a gateway. Local ones get their node from the catalog.
 #[must_use]
 pub fn places(sources: &Sources, outbound: &Outbound, own: &ClusterName) -> Vec<Place> {
     let import = &outbound.import;
@@ -81,17 +80,18 @@ fn place<'a>(candidate: &'a Candidate, zones: &BTreeSet<Locality>) -> Option<(&'
     }
 }
 
-/// The turn that kube-proxy is shown, by port and family.
+/// The priority that kube-proxy is shown, by port and IP family.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Chosen {
     traffic: Traffic,
-    /// Whether clients are kept in their own cluster.
+    /// Whether clients are restricted to their own cluster.
     bound: bool,
     turns: BTreeMap<(PortName, IpFamily), Turn>,
 }
 
 impl Chosen {
-    /// Chooses. Headless imports are not kube-proxy's; with the policy `Local` only this cluster's own endpoints are.
+    /// Selects the best priorities. kube-proxy does not serve headless imports, and with the policy `Local` it gets only
+    /// this cluster's endpoints.
     #[must_use]
     pub fn of(outbound: &Outbound, places: &[Place]) -> Self {
         let import = &outbound.import;
@@ -110,14 +110,14 @@ impl Chosen {
         chosen
     }
 
-    /// When a place has its turn, if ever. Every zone has nodes of its own: which places are near is told by hints.
+    /// The priority of a backend; `None` if it is never used. Zones are ignored here, because hints handle them per node.
     fn turn(&self, tier: Tier, draining: bool) -> Option<Turn> {
         let kept_out = self.bound && tier != Tier::Local;
         let turn = self.traffic.turn(tier, true);
         (!kept_out).then_some(if draining { turn.of_draining() } else { turn })
     }
 
-    /// A place's ports: those for which it is chosen, and the others.
+    /// Splits a backend's ports into the selected ones and the others.
     #[must_use]
     pub fn split(&self, place: &Place) -> [(bool, BTreeMap<PortName, u16>); 2] {
         let (family, turn) = (family_of(place.address), self.turn(place.tier, place.draining));
@@ -128,8 +128,8 @@ impl Chosen {
         [(true, chosen), (false, rest)]
     }
 
-    /// The same for doors of another network at which no gateway listens: they are chosen where nothing else is, so that
-    /// gateways come to where they are to be used.
+    /// Splits gateway ports on which no gateway listens yet. They are selected unless another priority is, so that gateways
+    /// are added to the slice where they will be used.
     #[must_use]
     pub fn split_bare(
         &self,

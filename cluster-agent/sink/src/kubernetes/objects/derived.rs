@@ -14,26 +14,26 @@ use std::net::IpAddr;
 
 /// The annotation of a ServiceImport that names its derived Service.
 pub const ANNOTATION: &str = "multicluster.kubernetes.io/derived-service";
-/// What Kubernetes itself takes where a Service has client affinity and says no time-out.
+/// Kubernetes' default for a Service with client affinity.
 const AFFINITY_S: u32 = 10_800;
 
-/// What derived Services bear because the owner of the cluster wants it, such as what the cluster's policies demand. No key of
-/// these is one that the agent uses itself.
+/// Extra labels and annotations that the operator configured for derived Services, for example to satisfy cluster policies.
+/// None of the keys is one that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Marks {
-    /// Labels.
+    /// Extra labels for derived Services.
     pub labels: BTreeMap<String, String>,
-    /// Annotations.
+    /// Extra annotations for derived Services.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Its name, as the reference controllers make it.
+/// The derived Service's name, as the reference controllers compute it.
 #[must_use]
 pub fn name(service: &ServiceKey) -> String {
     named(&service.to_string())
 }
 
-/// The name of the Service that gives one endpoint of a headless import, in another network, an address of this cluster.
+/// The name of the Service that gives a local address to one endpoint of a headless import in another network.
 #[must_use]
 pub fn name_of_endpoint(service: &ServiceKey, endpoint: &EndpointId) -> String {
     named(&format!("{service}/{endpoint}"))
@@ -45,7 +45,7 @@ fn named(what: &str) -> String {
     format!("derived-{}", &hash[..10])
 }
 
-/// Of these addresses, those that a Service of these families can keep: the longest run from the first that fits.
+/// The longest prefix of `addresses` that matches `families`, which a Service can keep.
 #[must_use]
 pub fn fitting(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<IpAddr> {
     let pairs = addresses.iter().zip(families);
@@ -55,7 +55,7 @@ pub fn fitting(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<IpAddr> {
         .collect()
 }
 
-/// The Service, with these addresses where it had them before.
+/// The body of the derived Service. `addresses` are the ones it had before, if any.
 #[must_use]
 pub fn body(
     outbound: &Outbound,
@@ -78,7 +78,7 @@ pub fn body(
         let seconds = import.session_affinity_timeout_s.unwrap_or(AFFINITY_S);
         spec["sessionAffinityConfig"] = json!({ "clientIP": { "timeoutSeconds": seconds } });
     }
-    // It takes effect by the hints of slices. The name that every server knows stands for those that came later.
+    // The slices' hints do the routing. `PreferClose` stands in for the newer values, because every API server knows it.
     let near = match outbound.traffic {
         Traffic::Local => import.traffic_distribution.as_deref().is_some_and(|d| d.starts_with("Prefer")),
         Traffic::Spread => false,
@@ -94,7 +94,8 @@ pub fn body(
     service(import, &spec, owner, marks)
 }
 
-/// The Service of one endpoint, which its annotation names. Where its connections go is not chosen: its slice has gateways alone.
+/// The derived Service of one endpoint, which its annotation names. It has no routing options, because its slice holds only
+/// gateways.
 #[must_use]
 pub fn body_of_endpoint(
     import: &Import,
@@ -150,7 +151,7 @@ mod tests {
     #[test]
     fn the_name_is_that_of_the_reference_controllers() {
         let service = ServiceKey::parse("shop/web").unwrap();
-        // printf shop/web | sha256sum, in base32hex, the first ten characters
+        // The expected hash is the first ten characters of `printf shop/web | sha256sum` in base32hex.
         assert_eq!(name(&service), EXPECTED);
     }
 

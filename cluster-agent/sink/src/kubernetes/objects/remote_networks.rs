@@ -1,7 +1,8 @@
-//! What an import has in other networks, and the doors of this cluster's gateways that lead there. Pure.
+//! The parts of an import that are in other networks, and the gateway ports that lead to them. Pure.
 //!
-//! kube-proxy leads a client without a proxy to a gateway of its own cluster, which calls for it. So this cluster's gateways are
-//! the places that clients see, whatever clusters are behind them: each has the same doors for an import.
+//! kube-proxy sends a client without a proxy to a gateway of its own cluster, which calls on its behalf. So the local
+//! gateways are the backends that clients see, whichever clusters are behind them. All gateways use the same ports for an
+//! import.
 
 use super::backends::Place;
 use sealane_agent_model::desired::family_of;
@@ -12,50 +13,51 @@ use sealane_core::view::{Import, Path};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The most endpoints of a headless import that get an address of this cluster: each costs one of its Service addresses, of
-/// which a small cluster has a few thousand.
+/// Limit on a headless import's endpoints that get a local address. Each uses a Service address, and a small cluster has
+/// only a few thousand.
 pub const MOST: usize = 64;
 
-/// The annotation of a slice that records its doors, as `80=20001,443=20002`: port of the import = door.
+/// The slice annotation that maps import ports to gateway ports, as `80=20001,443=20002`.
 pub const RECORD: &str = "sealane.dev/doors";
 
-/// The annotation of a slice whose doors lead to one endpoint alone, and of the Service to which that slice belongs: the endpoint.
+/// The annotation that names the single endpoint to which a slice's gateway ports lead. The slice's Service has it too.
 pub const ENDPOINT: &str = "sealane.dev/endpoint";
 
-/// What a cluster of another network serves of an import.
+/// The route to one cluster in another network for an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Far {
-    /// The cluster.
+    /// The remote cluster.
     pub cluster: ClusterName,
-    /// Its tier.
+    /// The remote cluster's tier.
     pub tier: Tier,
-    /// Whether its pods end and still answer.
+    /// Whether its pods are terminating but still serving.
     pub draining: bool,
-    /// The doors that lead to it, by the names of the import's ports.
+    /// The gateway ports that lead to it, by the import's port names.
     pub doors: BTreeMap<PortName, u16>,
-    /// The family of the slice that records them while no gateway listens there.
+    /// The IP family of the slice that records the ports while no gateway listens on them.
     pub family: IpFamily,
 }
 
 /// An endpoint of a headless import in another network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance<'a> {
-    /// Its cluster.
+    /// The endpoint's cluster.
     pub cluster: &'a ClusterName,
-    /// Its tier.
+    /// The endpoint's tier.
     pub tier: Tier,
-    /// Its hostname.
+    /// The endpoint's hostname.
     pub hostname: Option<&'a Hostname>,
-    /// The ports of the import at which it is called.
+    /// The import's ports at which the endpoint is called.
     pub ports: BTreeMap<&'a PortName, u16>,
 }
 
-/// The ports that gateways with these shares carry: nothing but TCP.
+/// The import's ports that gateways with these weights carry. They carry only TCP.
 fn carried<'a>(import: &'a Import, shares: &'a BTreeMap<PortName, u32>) -> impl Iterator<Item = &'a Port> {
     import.ports.iter().filter(move |port| port.protocol == Protocol::Tcp && shares.contains_key(&port.name))
 }
 
-/// What clusters of other networks serve of an import that has an address, of this family first, at the doors that there are.
+/// The routes to clusters in other networks for a ClusterSetIP import, over the existing gateway ports. `family` is the
+/// import's first IP family.
 #[must_use]
 pub fn clusters(import: &Import, doors: &Doors, family: IpFamily) -> Vec<Far> {
     let mut best: BTreeMap<(&ClusterName, &PortName), (Tier, bool, u16)> = BTreeMap::new();
@@ -81,7 +83,7 @@ pub fn clusters(import: &Import, doors: &Doors, family: IpFamily) -> Vec<Far> {
 }
 
 impl Far {
-    /// The gateways that take calls at its doors, as places of it: each with the ports for which it does.
+    /// The gateways that listen on this route's ports, as backends, each with its open ports.
     pub fn places(&self, heard: &Listening, families: &[IpFamily]) -> impl Iterator<Item = Place> {
         let near = heard.iter().filter(move |(gateway, _)| families.contains(&family_of(**gateway)));
         near.filter_map(move |(gateway, open)| {
@@ -123,7 +125,7 @@ pub fn instances(import: &Import) -> BTreeMap<&EndpointId, Instance<'_>> {
 }
 
 impl Instance<'_> {
-    /// Its doors, by the names of the import's ports; none while one is missing.
+    /// The endpoint's gateway ports, by the import's port names; empty while any is missing.
     #[must_use]
     pub fn doors(&self, import: &Import, id: &EndpointId, doors: &Doors) -> BTreeMap<PortName, u16> {
         let key = |port: u16| DoorKey { service: import.service.clone(), endpoint: Some(id.clone()), port };
@@ -132,7 +134,7 @@ impl Instance<'_> {
         known.collect::<Option<_>>().unwrap_or_default()
     }
 
-    /// The endpoint at an address that it has here.
+    /// The endpoint as a backend at its local address.
     #[must_use]
     pub fn place(&self, address: IpAddr) -> Place {
         Place {
@@ -150,7 +152,7 @@ impl Instance<'_> {
     }
 }
 
-/// The doors that an import needs. `has` says which endpoints have some already: where there are too many, they go first.
+/// The gateway ports that an import needs. `has` says which endpoints already have ports; they are preferred at the limit.
 #[must_use]
 pub fn wanted(import: &Import, has: impl Fn(&EndpointId) -> bool) -> BTreeSet<DoorKey> {
     let mut wanted = BTreeSet::new();
@@ -172,12 +174,12 @@ pub fn wanted(import: &Import, has: impl Fn(&EndpointId) -> bool) -> BTreeSet<Do
     wanted
 }
 
-/// The way out where something is used up.
+/// The advice when ports or addresses are exhausted.
 const FEWER: &str = "let this cluster import fewer services, for example by the label sealane.dev/import: disabled of namespaces that \
                      need none";
 
-/// What clients without a proxy do not get to for lack of doors or addresses, and the way out. `most` is for how many endpoints this
-/// cluster has addresses.
+/// Describes what clients without a proxy cannot reach for lack of gateway ports or addresses, with advice. `address_budget`
+/// is the number of endpoints that may get a local address.
 #[must_use]
 pub fn shortage(import: &Import, doors: &Doors, most: usize) -> Option<String> {
     let (first, last) = (*DOORS.start(), *DOORS.end());
@@ -209,14 +211,14 @@ pub fn shortage(import: &Import, doors: &Doors, most: usize) -> Option<String> {
     (!missing.is_empty()).then(told)
 }
 
-/// The doors of a slice, as its annotation says them.
+/// Formats a slice's gateway ports for its annotation.
 #[must_use]
 pub fn write(ports: &[Port], doors: &BTreeMap<PortName, u16>) -> String {
     let known = ports.iter().filter_map(|port| Some(format!("{}={}", port.port, doors.get(&port.name)?)));
     known.collect::<Vec<_>>().join(",")
 }
 
-/// The same read back: what is no door is none.
+/// Parses the annotation. Ignores entries that are not valid gateway ports.
 #[must_use]
 pub fn read(record: &str) -> BTreeMap<u16, u16> {
     let parse = |pair: &str| {
@@ -267,7 +269,7 @@ mod tests {
         assert_eq!(clusters(&web, &Doors::from([(key, 20_001)]), IpFamily::V4), expected);
     }
 
-    /// A headless import with so many endpoints in west.
+    /// Builds a headless import with `count` endpoints in the cluster `west`.
     fn headless(count: usize) -> Import {
         let mut candidate: Candidate = gateway_candidate("west", Tier::Remote);
         let Path::Gateway { endpoints, .. } = &mut candidate.path else { unreachable!() };

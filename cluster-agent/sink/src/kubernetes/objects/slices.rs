@@ -1,4 +1,4 @@
-//! The EndpointSlices of an import in a cluster: by source cluster, family, ports and whether kube-proxy may use them.
+//! Builds the EndpointSlices of an import, grouped by source cluster, IP family, ports and whether kube-proxy may use them.
 
 mod pack;
 
@@ -20,27 +20,26 @@ use std::net::IpAddr;
 /// The label by which kube-proxy finds the slices of a Service.
 pub const KUBE_PROXY: &str = "kubernetes.io/service-name";
 
-/// The hint of an endpoint in no zone, or in one where this cluster has no node. It has to have one: kube-proxy heeds hints only where
-/// every endpoint has them. It is not its own zone's name: another region may have a zone of the same name, and that one may
-/// be here.
+/// The zone hint of an endpoint that has no zone, or one without local nodes. kube-proxy honors hints only if every endpoint
+/// has one. Its real zone name is unsafe, because a local zone in another region may have the same name.
 const ELSEWHERE: &str = "elsewhere.sealane.dev";
 
-/// A slice without its owner and revision.
+/// A desired slice, without its owner and revision.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Slice {
-    /// Its name.
+    /// The EndpointSlice's name.
     pub name: String,
-    /// Whether kube-proxy may use it.
+    /// Whether kube-proxy may use the slice.
     pub chosen: bool,
-    /// Its labels.
+    /// The slice's labels.
     pub labels: BTreeMap<String, String>,
-    /// Its annotations.
+    /// The slice's annotations.
     pub annotations: BTreeMap<String, String>,
-    /// The family of its addresses.
+    /// The IP family of the slice's addresses.
     pub family: IpFamily,
-    /// Its endpoints.
+    /// The slice's endpoints.
     pub endpoints: Vec<Value>,
-    /// Its ports.
+    /// The slice's ports.
     pub ports: Vec<Value>,
 }
 
@@ -50,12 +49,12 @@ struct Group {
     family: IpFamily,
     chosen: bool,
     ports: BTreeMap<PortName, u16>,
-    /// Whether its endpoints are gateways of this cluster, and its ports their doors.
+    /// Whether its endpoints are local gateways, and its ports gateway ports.
     gateways: bool,
 }
 
-/// The slices of an import, as few others as can be than those that are there. `derived` is the name of its Service, which
-/// headless imports have none of. `far` is what is in other networks: its doors are recorded whether or not a gateway listens.
+/// The slices of an import, with minimal changes to the existing ones. `derived` is the name of its Service; headless
+/// imports have none. `far` holds the routes to other networks, whose gateway ports are recorded even if no gateway listens.
 #[must_use]
 pub fn slices(
     outbound: &Outbound,
@@ -90,12 +89,12 @@ pub fn slices(
     let mut slices = Vec::new();
     for (group, places) in &groups {
         let (base, hints) = (base(outbound, group), hints.filter(|_| group.chosen));
-        // An endpoint is its address: of two that share one the first is meant.
+        // Endpoints are keyed by address; the first of two duplicates wins.
         let places: BTreeMap<IpAddr, &Place> =
             places.iter().rev().map(|place| (place.address, *place)).collect();
         let wanted: BTreeSet<IpAddr> = places.keys().copied().collect();
         let packs = match group.gateways {
-            // More gateways than a slice holds serve nobody better. Without any the slice is the record of the doors.
+            // One slice of gateways is enough. Even an empty one is needed, to record the gateway ports.
             true => Packs::from([(0, wanted.into_iter().take(MOST).collect())]),
             false => pack(&there(scene, &base), &wanted),
         };
@@ -114,12 +113,12 @@ pub fn slices(
             });
         }
     }
-    // What kube-proxy begins to use comes before what it leaves.
+    // Write the slices that kube-proxy starts using before those that it stops using.
     slices.sort_by(|a, b| (!a.chosen, &a.name).cmp(&(!b.chosen, &b.name)));
     slices
 }
 
-/// The groups of the doors at which no gateway listens.
+/// The groups for gateway ports on which no gateway listens.
 fn bare(far: &Far, chosen: &Chosen, groups: &BTreeMap<Group, Vec<&Place>>) -> impl Iterator<Item = Group> {
     let (mut doors, family) = (far.doors.clone(), far.family);
     for group in groups.keys().filter(|group| group.gateways && group.cluster == far.cluster) {
@@ -136,7 +135,7 @@ fn bare(far: &Far, chosen: &Chosen, groups: &BTreeMap<Group, Vec<&Place>>) -> im
     })
 }
 
-/// Where kube-proxy is told to stay near.
+/// The kind of topology hints for kube-proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hints {
     Zone,
@@ -144,11 +143,11 @@ enum Hints {
 }
 
 impl Hints {
-    /// `trafficDistribution` takes effect by hints. kube-proxy heeds them only where every endpoint has one.
+    /// Chooses the hints that implement `trafficDistribution`. kube-proxy honors them only if every endpoint has one.
     fn of(outbound: &Outbound, groups: &BTreeMap<Group, Vec<&Place>>, missing: &Missing) -> Option<Self> {
         let zone_first = outbound.traffic == Traffic::Zone;
         let wanted = match (outbound.traffic, outbound.import.traffic_distribution.as_deref()) {
-            // Every endpoint is to have the same share.
+            // No hints: every endpoint gets the same share.
             (Traffic::Spread, _) => return None,
             (Traffic::Zone, _) => Hints::Zone,
             (Traffic::Local, Some("PreferSameNode")) if !missing.node_hints => Hints::Node,
@@ -163,15 +162,15 @@ impl Hints {
         if wanted == Hints::Node && chosen.iter().all(|place| place.node.is_some()) {
             return Some(Hints::Node);
         }
-        // Only this cluster's own endpoints have a node. Where none is near, every node goes to all. To whom the zone comes first,
-        // an endpoint that is in none comes later.
+        // Only local endpoints have a node, so fall back to zones. Without an endpoint in a local zone, no hints are set.
+        // With zone preference, an endpoint without a zone ranks lower.
         let zoned = zone_first || chosen.iter().all(|place| place.zone.is_some());
         (zoned && chosen.iter().any(|place| place.near)).then_some(Hints::Zone)
     }
 }
 
 fn endpoint(place: &Place, headless: bool, hints: Option<Hints>) -> Value {
-    // Pods that end behind a gateway are no reason to leave the gateway.
+    // A gateway stays ready even if the pods behind it are terminating.
     let conditions = endpoint_conditions(place.draining && !place.is_gateway);
     let mut endpoint = json!({ "addresses": [place.address], "conditions": conditions });
     if let Some(hostname) = place.hostname.as_ref().filter(|_| headless) {
@@ -207,15 +206,15 @@ fn labels(outbound: &Outbound, group: &Group, derived: &str) -> BTreeMap<String,
     labels
 }
 
-/// The record of a group's doors, by which every replica and the next holder of the Lease know them.
+/// The annotation with a group's gateway ports, from which all replicas and the next leader learn them.
 fn annotations(outbound: &Outbound, group: &Group) -> BTreeMap<String, String> {
     let record =
         || (remote_networks::RECORD.to_owned(), remote_networks::write(&outbound.import.ports, &group.ports));
     group.gateways.then(record).into_iter().collect()
 }
 
-/// The name of a group's first slice. It says whether kube-proxy may use it: kube-proxy would go on with the endpoints of a
-/// slice that loses its label, so that what is chosen later, or no more, is in another slice.
+/// The name of a group's first slice. It depends on whether kube-proxy may use the group: kube-proxy keeps the endpoints of
+/// a slice that loses its label, so a change of selection must use another slice.
 fn base(outbound: &Outbound, group: &Group) -> String {
     let ports: Vec<String> = group.ports.iter().map(|(name, port)| format!("{name}={port}")).collect();
     let chosen = if group.chosen { "chosen" } else { "known" };
@@ -224,12 +223,12 @@ fn base(outbound: &Outbound, group: &Group) -> String {
     slice_name(&outbound.import.service, &group.cluster, &apart)
 }
 
-/// The name of one of its slices.
+/// The name of a group's slice with this number.
 fn name(base: &str, number: usize) -> String {
     if number == 0 { base.to_owned() } else { format!("{base}-{number}") }
 }
 
-/// Which slice of a group has this name.
+/// The number of a group's slice with this name.
 fn number(base: &str, name: &str) -> Option<usize> {
     match name.strip_prefix(base)? {
         "" => Some(0),
@@ -237,7 +236,7 @@ fn number(base: &str, name: &str) -> Option<usize> {
     }
 }
 
-/// The slices of a group that are there. What others made is none of them.
+/// The existing managed slices of a group.
 fn there(scene: &Scene, base: &str) -> Packs {
     let ours = scene.of(Kind::Slice).filter(|(_, seen)| !matches!(seen.owner, Owner::Foreign(_)));
     let numbered = ours.filter_map(|(key, seen)| Some((number(base, &key.name)?, seen)));

@@ -1,4 +1,4 @@
-//! What requests taught about one service that its objects do not show.
+//! What API responses revealed about one service that its objects do not show.
 
 use super::super::effect::{Target, shown};
 use super::foreign;
@@ -9,41 +9,41 @@ use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// What requests taught.
+/// The results of earlier writes for one service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Learnt {
-    /// Addresses that the API server did not give again: somebody else has them.
+    /// Addresses that the API server did not reassign, because another Service has them.
     pub taken: Option<Vec<IpAddr>>,
-    /// Objects of others where ours should be, by who wrote them.
+    /// Conflicting unmanaged objects, with their field managers.
     pub foreign: BTreeMap<ObjectKey, Vec<String>>,
-    /// What the API server refuses to have as it should be, by why.
+    /// Rejected writes, with the reason.
     pub refused: BTreeMap<Target, String>,
-    /// What did not stay as it was written, though it was written again.
+    /// Targets that did not stay as written, even after a rewrite.
     pub altered: BTreeMap<Target, Altered>,
-    /// Objects that do not stay as they are written, and that are not put right yet.
+    /// Contested objects whose repair is deferred.
     pub contested: BTreeSet<ObjectKey>,
-    /// The doors that it was given to lead to other networks: its slices may not record them yet.
+    /// The gateway ports allocated to the service. Its slices may not record them yet.
     pub doors: Doors,
 }
 
-/// What is said of something that the API server refuses.
+/// The message for a rejected write.
 pub(crate) fn refused(target: &Target, why: &str) -> String {
     format!("the API server refuses {}: {why}", shown(target))
 }
 
-/// What the import's clients depend on: its status says what hinders them, and is not the hindrance.
+/// Whether the import's clients depend on the target. They do not depend on a status or an export.
 fn is_served((key, part): &Target) -> bool {
     key.kind != Kind::Export && *part == Part::Main
 }
 
 impl Learnt {
-    /// Why there is no ServiceImport, where the API server refuses to have one.
+    /// Why the ServiceImport does not exist, if the API server rejects it.
     pub(crate) fn unmade(&self, service: &ServiceKey) -> Option<String> {
         let target = (ObjectKey::of_service(Kind::Import, service), Part::Main);
         self.refused.get(&target).map(|why| refused(&target, why))
     }
 
-    /// Why the objects of an import are not what its clients need.
+    /// A rejection or severe drift that affects the import's clients.
     pub(super) fn hindrance(&self) -> Option<String> {
         let found = self.refused.iter().find(|(target, _)| is_served(target));
         let mut altered = self.altered.iter().filter(|(target, altered)| is_served(target) && altered.grave);
@@ -52,19 +52,19 @@ impl Learnt {
             .or_else(|| altered.next().map(|(_, altered)| altered.said.clone()))
     }
 
-    /// How its objects are otherwise than they should be, where that hinders nobody.
+    /// Drift that does not affect clients.
     pub(super) fn slight(&self) -> Option<String> {
         let mut altered = self.altered.iter().filter(|(target, altered)| is_served(target) && !altered.grave);
         altered.next().map(|(_, altered)| altered.said.clone())
     }
 
-    /// What is wrong with an import here, whether or not its status can say it.
+    /// The import's error, whether or not its status can show it.
     pub(crate) fn trouble_of_import(&self) -> Option<String> {
         let in_the_way = || self.foreign.iter().next().map(|(key, writers)| foreign(key, writers));
         self.hindrance().or_else(in_the_way)
     }
 
-    /// Why a status does not say what it should.
+    /// Why a status could not be written as desired.
     pub(crate) fn unsaid(&self) -> Option<String> {
         let is_status = |(_, part): &Target| *part == Part::Status;
         let found = self.refused.iter().find(|(target, _)| is_status(target));
@@ -74,12 +74,12 @@ impl Learnt {
             .or_else(|| altered.next().map(|(_, altered)| altered.said.clone()))
     }
 
-    /// Whether the main part of an object can not be written now, so that its status does not wait for it.
+    /// Whether an object's main part cannot be written now, in which case its status does not wait for it.
     pub(super) fn keeps_back(&self, key: &ObjectKey) -> bool {
         self.contested.contains(key) || self.refused.contains_key(&(key.clone(), Part::Main))
     }
 
-    /// Something was written. Says whether something else was known of it, which may be over.
+    /// Records a successful write. Returns whether the target had an error, which may now be resolved.
     pub(crate) fn took(&mut self, target: &Target) -> bool {
         let altered = self.altered.get_mut(target).map(|altered| altered.former = true).is_some();
         self.refused.remove(target).is_some() || altered

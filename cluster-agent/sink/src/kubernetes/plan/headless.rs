@@ -1,6 +1,6 @@
-//! The endpoints of a headless import in other networks. Each gets an address of this cluster: that of a Service of its own, which
-//! leads to this cluster's gateways, and they to this endpoint alone. The import's name answers with these addresses, and never
-//! with the endpoint's own, which may be another pod's here.
+//! The endpoints of a headless import in other networks. Each gets a local address from its own Service, which routes to
+//! this cluster's gateways, which forward to that endpoint only. The import's name resolves to these addresses, never to the
+//! endpoint's own, which may belong to another pod here.
 
 use super::Planner;
 use crate::kubernetes::cache::object::{Kind, ObjectKey, Seen};
@@ -18,22 +18,22 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The way to one endpoint.
+/// The route to one remote endpoint.
 struct Way<'a> {
     id: &'a EndpointId,
     instance: Instance<'a>,
-    /// Its doors, by the names of the import's ports.
+    /// Its gateway ports, by the import's port names.
     doors: BTreeMap<PortName, u16>,
-    /// The gateways that listen at all of them.
+    /// The gateways that listen on all of those ports.
     gateways: BTreeSet<IpAddr>,
-    /// The family of its address here, and of these gateways.
+    /// The IP family of its local address and of these gateways.
     family: IpFamily,
-    /// Its Service.
+    /// The Service that gives the endpoint its local address.
     service: ObjectKey,
 }
 
 impl Planner<'_> {
-    /// Whether this cluster's gateways take calls for this import from clients that have addresses of these families.
+    /// Whether this cluster's gateways accept calls for this import from clients of these IP families.
     pub(super) fn is_opened(&self, import: &Import, families: &[IpFamily]) -> bool {
         match import.service_type {
             ServiceType::ClusterSetIp => {
@@ -43,12 +43,12 @@ impl Planner<'_> {
         }
     }
 
-    /// The ways to the endpoints that have doors.
+    /// The routes to the endpoints that have gateway ports.
     fn ways<'a>(&self, import: &'a Import) -> Vec<Way<'a>> {
         let Some(first) = self.setting.families.first().copied() else { return Vec::new() };
         let way = |(id, instance): (&'a EndpointId, Instance<'a>)| {
             let service = self.key(Kind::Service, &derived::name_of_endpoint(self.service, id));
-            // A Service keeps its family.
+            // An existing Service keeps its IP family.
             let address = self.derived(&service).and_then(|seen| seen.addresses.first());
             let family = address.map_or(first, |address| family_of(*address));
             let doors = instance.doors(import, id, &self.learnt.doors);
@@ -61,13 +61,13 @@ impl Planner<'_> {
         ways.filter(|way| !way.doors.is_empty()).collect()
     }
 
-    /// The address of an endpoint here, while a gateway leads from there to it.
+    /// An endpoint's local address, while a gateway routes to it.
     fn address(&self, way: &Way<'_>) -> Option<IpAddr> {
         let service = self.derived(&way.service).filter(|_| !way.gateways.is_empty())?;
         service.addresses.first().copied()
     }
 
-    /// Keeps what gives these endpoints their addresses. Gives them as the import's name has them.
+    /// Plans the Service and slice of each remote endpoint. Returns the endpoints as backends at their local addresses.
     pub(super) fn instances(&mut self, outbound: &Outbound, seen: &Seen) -> Vec<Place> {
         let import = &outbound.import;
         let owner = self.reference(Kind::Import, self.service.name.as_str(), &seen.uid);
@@ -77,7 +77,7 @@ impl Planner<'_> {
             self.slice(self.slice_of(import, &way), &owner);
             places.extend(self.address(&way).map(|address| way.instance.place(address)));
             let service = scene.objects.get(&way.service);
-            // It costs an address, which is of no use before a gateway leads there.
+            // Do not spend a Service address before a gateway routes there.
             if service.is_none() && way.gateways.is_empty() {
                 continue;
             }
@@ -92,8 +92,8 @@ impl Planner<'_> {
         places
     }
 
-    /// The slice of the gateways that lead to an endpoint: the record of its doors. DNS servers must not take them for endpoints of
-    /// the import, by whose label they would find it.
+    /// The slice of the gateways that lead to an endpoint; it also records the gateway ports. It lacks the import's label,
+    /// so that DNS servers do not take the gateways for the import's endpoints.
     fn slice_of(&self, import: &Import, way: &Way<'_>) -> Slice {
         let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let doors = remote_networks::write(&import.ports, &way.doors);

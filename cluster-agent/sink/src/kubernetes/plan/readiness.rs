@@ -1,4 +1,4 @@
-//! Which addresses an import has, and whether it is ready.
+//! Computes an import's addresses and its `Ready` condition.
 
 use super::{Planner, WAITING, taken_message};
 use crate::kubernetes::cache::object::ObjectKey;
@@ -12,10 +12,10 @@ use sealane_core::view::{Import, Path};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// The reason of an import whose families, or those of its endpoints, are not those of this cluster.
+/// The condition reason for an import whose IP families, or its endpoints', are not this cluster's.
 pub const UNSUPPORTED: &str = "IPFamilyNotSupported";
 
-/// Why an import is not ready, or that it is.
+/// An import's `Ready` condition, addresses and IP families.
 pub(super) struct Standing {
     pub(super) draft: Draft,
     pub(super) addresses: Vec<IpAddr>,
@@ -23,12 +23,12 @@ pub(super) struct Standing {
 }
 
 impl Planner<'_> {
-    /// The addresses of the import and whether it is ready.
+    /// Computes the import's addresses and its `Ready` condition.
     pub(super) fn standing(&self, outbound: &Outbound, derived: &ObjectKey) -> Standing {
         let import = &outbound.import;
         if import.service_type == ServiceType::Headless {
             let families = import.ip_families.clone();
-            // Its clients have addresses of this cluster, and connect to those of the endpoints.
+            // Clients of a headless import connect from this cluster's IP families directly to the endpoints.
             let draft = self.ready(outbound, "this cluster", &self.setting.families);
             return Standing { draft, addresses: Vec::new(), families };
         }
@@ -52,7 +52,7 @@ impl Planner<'_> {
         Standing { draft, addresses, families }
     }
 
-    /// Why no address of this cluster can lead to a service of these families, where that is so.
+    /// The condition for a service whose IP families this cluster does not support; `None` if it supports one.
     fn unsupported(&self, of_import: &[IpFamily]) -> Option<Draft> {
         let own = &self.setting.families;
         if of_import.is_empty() || of_import.iter().any(|family| own.contains(family)) {
@@ -64,8 +64,8 @@ impl Planner<'_> {
         Some(Draft::new("Ready", "False", UNSUPPORTED, message))
     }
 
-    /// Whether an import that has its addresses is ready: some client can connect, by an address of the families that `who`
-    /// has.
+    /// The `Ready` condition of an import that has its addresses: true if some client can connect over `families`. `subject`
+    /// names their owner in messages.
     fn ready(&self, outbound: &Outbound, who: &str, families: &[IpFamily]) -> Draft {
         let import = &outbound.import;
         let ground = Ground::of(import, Front::KubeProxy, |cluster| self.sources.common.stands_in(cluster));
@@ -84,7 +84,7 @@ impl Planner<'_> {
             );
             return Draft::new("Ready", "False", UNSUPPORTED, shorten(message));
         }
-        // Without gateways there is nothing to be short of.
+        // A shortage of gateway ports matters only if there are gateways.
         let short = remote_networks::shortage(import, &self.learnt.doors, self.setting.addressed);
         if let Some(message) = short.filter(|_| !self.setting.gateways.listening.is_empty()) {
             return Draft::new("Ready", "False", "Failed", message);
@@ -92,8 +92,8 @@ impl Planner<'_> {
         Draft::new("Ready", "True", "Ready", ready_message(&outbound.import, &gaps))
     }
 
-    /// The families of the derived Service: those that it has, then those of the import, as far as this cluster has them.
-    /// What the import has no more stays: whoever exports it now does not take its address away.
+    /// The derived Service's IP families: its existing ones, then the import's, as far as this cluster supports them. A
+    /// family that the import dropped stays, so that a change of exporters never removes an address.
     fn families(&self, of_import: &[IpFamily], derived: &ObjectKey) -> Vec<IpFamily> {
         let own = &self.setting.families;
         let wanted = match of_import {
@@ -109,14 +109,14 @@ impl Planner<'_> {
         families
     }
 
-    /// The addresses of the derived Service, or those that the import had, where there is none or somebody took them from it.
+    /// The derived Service's addresses, or the import's if the Service is missing or has none.
     fn held(&self, derived: &ObjectKey) -> Vec<IpAddr> {
         let service = self.derived(derived).filter(|service| !service.addresses.is_empty());
         service.or(self.scene.import()).map(|seen| seen.addresses.clone()).unwrap_or_default()
     }
 }
 
-/// Who exports an import that is ready, and who does not get where.
+/// The message of a ready import: its exporters, and any reachability gaps.
 fn ready_message(import: &Import, gaps: &Gaps) -> String {
     let clusters: Vec<&str> = import.clusters.iter().map(ClusterName::as_str).collect();
     let mut message = format!("exported by {}", clusters.join(", "));
@@ -128,8 +128,8 @@ fn ready_message(import: &Import, gaps: &Gaps) -> String {
     with_notes(message, &gaps.sentences())
 }
 
-/// The clusters of the endpoints, and the families of these, where there are some and none is of `families`. A gateway takes
-/// connections to whatever is behind it.
+/// The clusters and IP families of the endpoints, if there are some and none is in `families`. A gateway counts as reachable
+/// in any family.
 fn of_other_families<'a>(
     import: &'a Import,
     families: &[IpFamily],

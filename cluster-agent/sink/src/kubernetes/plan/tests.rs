@@ -25,7 +25,7 @@ use sealane_core::view::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// 2026-01-02T03:04:05Z.
+/// The fixed test time, 2026-01-02T03:04:05Z.
 const NOW: Millis = Millis(1_767_323_045_000);
 const V4: IpFamily = IpFamily::V4;
 const V6: IpFamily = IpFamily::V6;
@@ -72,7 +72,7 @@ fn sources_of(items: Vec<ViewItem>, shards: &[(&str, sealane_agent_model::catalo
     }
 }
 
-/// A service that only others export.
+/// Builds planner inputs for a service that only other clusters export.
 fn sources(change: impl FnOnce(&mut Import)) -> Sources {
     let mut web = Import::clone(&import("shop/web", vec![at("west", "10.2.0.1", &[("http", 8080)])]));
     web.ip_families = vec![V4];
@@ -84,7 +84,7 @@ fn plan_of(api: &Api, sources: &Sources, setting: &Setting, learnt: &Learnt) -> 
     plan(sources, setting, &name("shop/web"), &api.scene("shop/web"), learnt)
 }
 
-/// Plans and takes steps until nothing is left to do. Gives the steps in short.
+/// Plans and executes effects until none is left. Returns them in short form.
 fn settle(api: &mut Api, sources: &Sources, setting: &Setting, learnt: &mut Learnt) -> Vec<String> {
     let mut steps = Vec::new();
     for _ in 0..10 {
@@ -125,7 +125,7 @@ fn key(kind: Kind, object: &str) -> ObjectKey {
     ObjectKey { kind, namespace: name("shop"), name: object.to_owned() }
 }
 
-/// What is left of an object without what the API server adds.
+/// An object without the fields that the API server adds.
 fn plain(object: &Value) -> Value {
     let mut object = object.clone();
     for field in ["managedFields", "resourceVersion", "uid", "generation", "namespace"] {
@@ -138,7 +138,7 @@ fn slices_of(api: &Api) -> Vec<Value> {
     api.objects.iter().filter(|(key, _)| key.kind == Kind::Slice).map(|(_, slice)| plain(slice)).collect()
 }
 
-/// For each slice its cluster, its addresses and ports, and whether kube-proxy may use it.
+/// Describes each slice: its cluster, addresses and ports, and whether kube-proxy may use it.
 fn served(api: &Api) -> Vec<String> {
     let mut served: Vec<String> = slices_of(api)
         .iter()
@@ -166,7 +166,7 @@ fn served(api: &Api) -> Vec<String> {
 }
 
 #[test]
-#[allow(clippy::too_many_lines)] // whole objects, to be read as such
+#[allow(clippy::too_many_lines)] // the test spells out whole objects
 fn an_import_with_its_service_and_slices_as_a_whole() {
     let mut api = Api::default();
     let sources = sources(|web| {
@@ -317,7 +317,8 @@ fn a_revision_of_another_federation_is_older_whatever_its_number() {
     settle(&mut api, &sources_of(vec![], &[]), &setting(), &mut Learnt::default());
     assert_eq!(api.objects.keys().filter(|key| key.kind == Kind::Import).count(), 0);
 
-    // A former agent's, which did not say whose revision it is: it holds, and is written anew by who is as far.
+    // An older agent's object has no federation annotation. Its revision counts, and a replica that has caught up rewrites
+    // it.
     settle(&mut api, &sources(|_| {}), &setting(), &mut Learnt::default());
     let annotations = api.objects.get_mut(&key).unwrap()["metadata"]["annotations"].as_object_mut().unwrap();
     annotations.remove(annotation);
@@ -408,7 +409,7 @@ fn an_import_that_leads_nowhere_is_not_ready_and_says_the_way_out() {
     assert_eq!([&found["status"], &found["reason"]], [&json!("False"), &json!("NoReadyEndpoint")]);
 }
 
-/// The service is exported here, too, with a pod at 10.1.0.1 while it is ready.
+/// Builds planner inputs for a service that this cluster also exports, with a pod at 10.1.0.1 while `ready` is true.
 fn here_too(ready: bool, change: impl FnOnce(&mut Import)) -> Sources {
     let mut own = shard(&["web-0"]);
     own.backends.values_mut().for_each(|backend| {
@@ -577,7 +578,7 @@ fn a_port_that_is_called_otherwise_is_never_without_endpoints() {
     assert!(effects[3].waits_for(&refused), "while the Service has the former name");
 }
 
-/// Region and zone, as `region/zone`.
+/// Parses a locality from `region/zone`.
 fn locality(text: &str) -> Locality {
     let (region, zone) = text.split_once('/').unwrap();
     Locality { region: Some(name(region)), zone: Some(name(zone)) }
@@ -585,14 +586,14 @@ fn locality(text: &str) -> Locality {
 
 #[test]
 fn hints_name_the_zones_of_this_clusters_nodes_alone() {
-    // Where this cluster's nodes are, where two endpoints of another one are, and their hints.
+    // Columns: the zones of local nodes, the zones of two remote endpoints, the expected hints.
     let table = [
         (&["r/a", "r/b"][..], &["r/a", "r/b"][..], Some(["a", "b"])),
         (&["r/a", "r/b"], &["r/a", "r/c"], Some(["a", "elsewhere.sealane.dev"])),
-        // The same name, and far away: kube-proxy in `b` would go there alone.
+        // The same zone name in another region: kube-proxy in `b` would otherwise send everything there.
         (&["r/a", "r/b"], &["r/a", "far/b"], Some(["a", "elsewhere.sealane.dev"])),
         (&["r/a"], &["far/a", "r/b"], None),
-        // kube-proxy heeds hints only where every endpoint has one.
+        // kube-proxy honors hints only if every endpoint has one.
         (&["r/a"], &["r/a"], None),
         (&[], &["r/a", "r/b"], None),
     ];
@@ -713,7 +714,7 @@ fn objects_of_others_are_neither_changed_nor_taken_over() {
 
 #[test]
 fn what_others_made_is_not_taken_over_for_bearing_our_label() {
-    // As after a restore from a copy: our names, our labels, another manager.
+    // As after a restore from a copy: the agent's names and labels, but another field manager.
     for (kind, change) in
         [(Kind::Service, None), (Kind::Slice, None), (Kind::Slice, Some(ServiceType::Headless))]
     {
@@ -726,7 +727,7 @@ fn what_others_made_is_not_taken_over_for_bearing_our_label() {
         api.objects.remove(&key);
         api.others(&key, theirs);
         let before = api.objects[&key].clone();
-        // It is not what it should be any more.
+        // The object is now out of date.
         let newer = Setting { revision: Revision { generation: 1, index: 8 }, ..setting() };
         let more = sources(|web| {
             web.service_type = change.unwrap_or(web.service_type);

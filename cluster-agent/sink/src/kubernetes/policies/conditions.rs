@@ -1,4 +1,4 @@
-//! What each AccessPolicy should say of itself. Pure.
+//! Computes the status conditions of each AccessPolicy. Pure.
 
 use sealane_agent_model::desired::{Draft, shorten};
 use sealane_agent_model::index::policy::{Mode, Mtls};
@@ -7,25 +7,25 @@ use sealane_agent_model::proxy_config::{Judged, ProxyStatus};
 use sealane_agent_model::truncated_list::Few;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What that condition is called.
+/// The type of the condition that lists denied callers.
 const REFUSED: &str = "CallersRefused";
 
-/// The conditions of one policy, before it is known since when they are so.
+/// The conditions of one policy, without transition times.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// The generation that they are about.
+    /// The observed generation.
     pub(super) generation: Option<i64>,
     pub(super) drafts: Vec<Draft>,
 }
 
-/// Callers that a policy refused, or would refuse.
+/// Callers that a policy denied, or would deny.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Callers {
     pub(super) refused: BTreeSet<String>,
     pub(super) passed: BTreeSet<String>,
 }
 
-/// Whom the connected proxies report, by the policy's `namespace/name`.
+/// The callers that proxies report, by the policy's `namespace/name`.
 pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeMap<String, Callers> {
     let mut all: BTreeMap<String, Callers> = BTreeMap::new();
     for Judged { policy, caller, passed, .. } in proxies.flat_map(|proxy| &proxy.judged) {
@@ -36,28 +36,28 @@ pub(super) fn callers<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTr
     all
 }
 
-/// How the pods of a policy can be called past it.
+/// The ways in which callers can bypass a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Gaps {
-    /// Whether there is a pod at all.
+    /// Whether the policy selects any pod.
     selects: bool,
-    /// Those without a sidecar. Whoever reaches their addresses calls them past every proxy and gateway: in a flat network
-    /// the pods of other clusters too, and everywhere those of their own.
+    /// Pods without a sidecar. Any client that reaches their addresses bypasses all proxies and gateways: local pods always
+    /// can, and in a flat network so can those of other clusters.
     bare: Few,
-    /// Those whose sidecars do not stand before the application's own port.
+    /// Pods whose mTLS mode is not strict, so plaintext callers reach the application's port.
     open: Few,
-    /// Those whose sidecars should, and do not: by their own report, or by what the webhook wrote.
+    /// Pods that should have inbound capture but do not, according to their sidecar or the webhook's annotation.
     uncaptured: Few,
-    /// Those whose sidecars do, but for some ports.
+    /// Pods with inbound capture that exclude some ports.
     excluded: Few,
 }
 
-/// The pods, as `namespace/name`, whose connected sidecars report that callers reach them past the sidecar.
+/// The pods, as `namespace/name`, whose sidecars report that callers bypass them.
 pub(super) fn uncaptured<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> BTreeSet<String> {
     proxies.filter(|proxy| proxy.uncaptured.is_some()).filter_map(|proxy| proxy.pod.clone()).collect()
 }
 
-/// What all policies should say.
+/// The desired conditions of all policies.
 pub(super) fn all(
     index: &Index,
     callers: &BTreeMap<String, Callers>,
@@ -74,7 +74,7 @@ pub(super) fn all(
     wanted.collect()
 }
 
-/// One look at all pods, however many policies there are.
+/// Finds the gaps of all policies in one scan of the pods.
 fn gaps<'a>(index: &'a Index, uncaptured: &BTreeSet<String>) -> BTreeMap<&'a PolicyKey, Gaps> {
     let mut all: BTreeMap<&PolicyKey, Gaps> = BTreeMap::new();
     if index.policies.is_empty() {
@@ -109,7 +109,7 @@ fn accepted(policy: &Policy) -> Draft {
     Draft::new("Accepted", "False", "Invalid", shorten(message))
 }
 
-/// Whether the policy holds for everybody who calls its pods.
+/// The `Enforced` condition: whether the policy applies to every caller of its pods.
 fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
     let mut why = Vec::new();
     if policy.access.rules.is_empty() && policy.mtls.is_none() {
@@ -164,7 +164,7 @@ fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
     Draft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
 }
 
-/// The condition that names the callers whom a policy keeps out.
+/// The condition that lists the callers that a policy denies.
 pub(super) fn refused(callers: &Callers) -> Draft {
     let Callers { refused, passed } = callers;
     let tried = "let through, because the policy is only tried";

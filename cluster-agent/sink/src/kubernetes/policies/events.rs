@@ -1,7 +1,7 @@
-//! Events at AccessPolicies that keep callers out.
+//! Records Events on AccessPolicies that deny callers.
 //!
-//! Law: each replica of the agent speaks of the proxies that are connected to it, whoever holds the Lease. So everything is said
-//! by one of them.
+//! Invariant: each agent replica reports on the proxies connected to it, whether or not it is the leader. So every denial is
+//! reported by one replica.
 
 use super::conditions::{self, Callers};
 use super::resource;
@@ -22,28 +22,28 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How long after a look the next one is taken: proxies report all the time.
+/// Throttles the checks, because proxies report constantly.
 const REST: Duration = Duration::from_secs(5);
-/// When a look is taken though nothing changed, for what could not be said yet.
+/// A check also runs after this time without a change, for Events that were rate limited.
 const LOOK: Duration = Duration::from_secs(30);
-/// An Event about a policy is followed by another one after so long at the earliest.
+/// The minimum interval between Events about one policy.
 const AGAIN: Duration = Duration::from_secs(300);
 
-/// What the Events are made of.
+/// The inputs of the policy Events.
 #[derive(Debug)]
 pub struct Reports {
-    /// The objects of the cluster.
+    /// The index of the cluster's objects.
     pub index: Arc<RwLock<Index>>,
-    /// What proxies report.
+    /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// This replica, as Events name it.
+    /// The name of this replica in Events.
     pub replica: String,
 }
 
-/// What was said last of which policy, and when.
+/// The time and message of each policy's last Event.
 type Told = BTreeMap<PolicyKey, (Instant, String)>;
 
-/// Writes the Events until stopped.
+/// Records Events on AccessPolicies until stopped.
 pub async fn keep_telling(client: Client, mut reports: Reports, stop: CancellationToken) {
     let (resource, mut told) = (resource(), Told::new());
     loop {
@@ -54,7 +54,7 @@ pub async fn keep_telling(client: Client, mut reports: Reports, stop: Cancellati
             }
             tracing::info!(policy = %key, callers = draft.message, "an AccessPolicy keeps callers out, or would");
             told.insert(key.clone(), (now, draft.message.clone()));
-            // One that can not be written is lost: the log says the same.
+            // A failed Event is dropped; the log has the same message.
             if let Err(error) = reports.tell(&client, &resource, &key, draft).await {
                 tracing::warn!(policy = %key, %error, "cannot write an event about an AccessPolicy");
             }
@@ -93,7 +93,7 @@ impl Reports {
             kind: Some(resource.kind.clone()),
             namespace: Some(key.namespace.to_string()),
             name: Some(key.name.clone()),
-            // Without it, `kubectl describe` does not show the Event.
+            // Without the UID, `kubectl describe` does not show the Event.
             uid: object.metadata.uid,
             ..ObjectReference::default()
         };
@@ -105,7 +105,7 @@ impl Reports {
     }
 }
 
-/// The policies that keep other callers out than was said last, with what is to be said.
+/// The policies whose denied callers changed since their last Event, each with the new message.
 fn due(
     index: &Index,
     callers: &BTreeMap<String, Callers>,

@@ -1,5 +1,5 @@
-//! When an object may be written again: what the API server refused, or stored otherwise, after a while; what somebody else
-//! keeps changing, at a bounded rate. Other objects of the same service do not wait for it.
+//! Per-object write backoff. A write that the API server rejected or mutated is retried after a delay, and an object that
+//! another writer keeps changing is rewritten at a limited rate. Other objects of the same service do not wait.
 
 mod conflicts;
 mod mutations;
@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first wait after a refusal, and the longest.
+/// The initial and maximum backoff after a rejection.
 const REFUSED: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
-/// How one part of an object is waited for.
+/// The backoff state of a rejected write.
 #[derive(Debug)]
 struct Rest {
     backoff: Backoff,
@@ -26,18 +26,18 @@ struct Rest {
     why: String,
 }
 
-/// What is written at its own pace.
+/// The backoff state of all rejected, mutated and contested writes.
 #[derive(Debug, Default)]
 pub(crate) struct Paces {
     refused: BTreeMap<ServiceKey, BTreeMap<Target, Rest>>,
     altered: Alterations,
     contests: Contests,
-    /// Services of which a step was kept back, and until when.
+    /// The services with a deferred effect, and when it is due.
     later: Timers<ServiceKey>,
 }
 
 impl Paces {
-    /// A step was refused: it rests.
+    /// Backs off after a rejected write.
     pub(crate) fn refuse(
         &mut self,
         service: &ServiceKey,
@@ -52,7 +52,7 @@ impl Paces {
         rest.why = why;
     }
 
-    /// A step was taken, and the API server holds something else than was written: it rests, unless it is to be something else.
+    /// Backs off after the API server stored a mutated object, unless the desired content changes.
     pub(crate) fn alter(
         &mut self,
         service: &ServiceKey,
@@ -65,7 +65,7 @@ impl Paces {
         self.altered.add(service, target, content, why, now);
     }
 
-    /// A step was taken: this was written, or an object removed. Says whether it puts back what somebody else changed.
+    /// Records a successful apply or delete. Returns whether it reverted another writer's change.
     pub(crate) fn took(
         &mut self,
         service: &ServiceKey,
@@ -80,13 +80,13 @@ impl Paces {
         self.contests.wrote(target.clone(), content, now)
     }
 
-    /// Forgets what came of steps that are not planned any more.
+    /// Drops the state of targets that are no longer planned.
     pub(crate) fn keep(&mut self, service: &ServiceKey, planned: &BTreeSet<Target>) {
         self.altered.keep(service, planned);
         keep(&mut self.refused, service, |target| planned.contains(target));
     }
 
-    /// The objects whose main part is kept back because it does not stay as it is written.
+    /// The objects whose main part is deferred because it keeps being changed.
     pub(crate) fn contested(
         &self,
         service: &ServiceKey,
@@ -97,7 +97,7 @@ impl Paces {
         held.filter_map(Effect::target).filter(|(_, part)| *part == Part::Main).map(|(key, _)| key).collect()
     }
 
-    /// Until when a step is kept back because what it writes does not stay.
+    /// Until when an effect is deferred because its target keeps being changed.
     fn contest(&self, service: &ServiceKey, effect: &Effect, now: Instant) -> Option<Instant> {
         let Effect::Apply(apply) = effect else { return None };
         let target = apply.target();
@@ -105,8 +105,8 @@ impl Paces {
         altered.max(self.contests.until(&target, apply.content, now))
     }
 
-    /// Keeps steps back that rest still, and those that wait for them. Gives those that are fought over. `again` is when to look
-    /// at the service anyway.
+    /// Removes the effects in backoff, and those that depend on them. Returns the removed applies that are contested.
+    /// `recheck_at` schedules a reconcile regardless.
     pub(crate) fn hold(
         &mut self,
         service: &ServiceKey,
@@ -135,27 +135,27 @@ impl Paces {
         fought_over.collect()
     }
 
-    /// Until when it is not known whether somebody goes on changing a part of an object.
+    /// Until when it is unknown whether another writer will change the target again.
     pub(crate) fn unsettled(&self, target: &Target, now: Instant) -> Option<Instant> {
         self.contests.unsettled(target, now)
     }
 
-    /// Everything that does not stay as it is written.
+    /// All targets that do not stay as written.
     pub(crate) fn fought_over(&self, now: Instant) -> impl Iterator<Item = &Target> {
         self.contests.fought_over(now).chain(self.altered.targets())
     }
 
-    /// When a step that was kept back may be taken.
+    /// When the next deferred effect is due.
     pub(crate) fn wakes(&self) -> Option<Instant> {
         self.later.first()
     }
 
-    /// A service of which a step was kept back and may be taken now.
+    /// Takes a service whose deferred effect is due.
     pub(crate) fn due(&mut self, now: Instant) -> Option<ServiceKey> {
         self.later.due(now)
     }
 
-    /// Something that is refused, or stored otherwise, and why.
+    /// The reason of one rejected or mutated write, if any.
     pub(crate) fn refusal(&self) -> Option<String> {
         let refused = self.refused.values().flatten().next();
         let refused = refused.map(|(target, rest)| format!("{}: {}", target.0, rest.why));
@@ -163,7 +163,7 @@ impl Paces {
     }
 }
 
-/// Forgets what is known of the other parts of a service's objects.
+/// Keeps only the targets of a service that match `kept`.
 fn keep<T>(
     known: &mut BTreeMap<ServiceKey, BTreeMap<Target, T>>,
     service: &ServiceKey,

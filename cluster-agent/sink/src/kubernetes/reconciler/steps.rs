@@ -1,4 +1,4 @@
-//! The steps for the next service: the plan, without what has to wait.
+//! Picks the next service and its effects: the plan, minus the effects in backoff.
 
 use super::super::effect::{Effect, Target};
 use super::super::plan::{Learnt, Setting, plan};
@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 use tokio::time::Instant;
 
 impl Conductor {
-    /// The next service to work on, with its steps.
+    /// The next service to reconcile, with its effects.
     pub(crate) fn next(&mut self, setting: &Setting, now: Instant) -> Option<(ServiceKey, Vec<Effect>)> {
         if self.dirty.busy() >= AT_ONCE || self.sources.is_none() {
             return None;
@@ -30,7 +30,7 @@ impl Conductor {
         None
     }
 
-    /// The steps for a service that can be taken now.
+    /// The effects for a service that can run now.
     fn steps(&mut self, setting: &Setting, service: &ServiceKey, now: Instant) -> Vec<Effect> {
         let Some(sources) = &self.sources else { return Vec::new() };
         let scene = self.observed.scene(service);
@@ -54,28 +54,28 @@ impl Conductor {
         let mut effects = plan(sources, setting, service, &scene, learnt);
         learnt.contested = self.paces.contested(service, &effects, now);
         if !learnt.contested.is_empty() {
-            // What its status says does not wait for it.
+            // Replan, so that the status does not wait for the contested objects.
             effects = plan(sources, setting, service, &scene, learnt);
         }
         let planned: BTreeSet<Target> = effects.iter().filter_map(Effect::target).collect();
         self.paces.keep(service, &planned);
         let known = learnt.refused.len() + learnt.altered.len();
         learnt.refused.retain(|target, _| planned.contains(target));
-        // Who changed an object again and again may do so once more.
+        // Keep drift reports while another writer may change the object again.
         let unsettled = |target: &Target| self.paces.unsettled(target, now);
         learnt.altered.retain(|target, _| planned.contains(target) || unsettled(target).is_some());
         let again = learnt.altered.keys().filter_map(unsettled).min();
         if learnt.refused.len() + learnt.altered.len() < known {
             effects = plan(sources, setting, service, &scene, learnt);
         }
-        // What is in nobody's way any more is forgotten.
+        // Forget unmanaged objects that no longer conflict.
         learnt.foreign.retain(|key, _| effects.contains(&Effect::Look(key.clone())));
         if self.looks.contains(service) {
             effects.retain(|effect| !matches!(effect, Effect::Look(_)));
         } else if !learnt.foreign.is_empty() {
             self.looks.set(service.clone(), now + FOREIGN);
         }
-        // Nobody says when other services need fewer doors.
+        // Poll, because no event signals that other services released gateway ports.
         if is_short && !self.looks.contains(service) {
             self.looks.set(service.clone(), now + FOREIGN);
         }

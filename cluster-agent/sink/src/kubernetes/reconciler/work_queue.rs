@@ -1,19 +1,19 @@
-//! The services that are to be worked on, those that wait longest first. In any other order a service could wait for ever
-//! where more changes than the API server takes.
+//! The FIFO work queue of services. In any other order a service could starve when changes arrive faster than the API server
+//! accepts writes.
 //!
-//! Law: who is worked on, or rests after a failure, keeps its place and is not in the way of others: what the next one costs
-//! does not follow how many wait.
+//! Invariant: a service that is being reconciled or is in backoff keeps its position and does not block others. Taking the
+//! next one never scans the waiting services.
 
 use crate::kubernetes::timers::Timers;
 use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
-/// A queue in which each service stands once, at the place that it took first.
+/// A queue that holds each service once, at its first position.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     places: BTreeMap<ServiceKey, u64>,
-    /// Those that can be worked on now.
+    /// The services that can be reconciled now, by position.
     ready: BTreeMap<u64, ServiceKey>,
     busy: BTreeSet<ServiceKey>,
     rests: Timers<ServiceKey>,
@@ -21,7 +21,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// At the end, where it does not stand in it yet.
+    /// Appends a service unless it is already queued.
     pub(crate) fn insert(&mut self, service: ServiceKey) {
         if !self.places.contains_key(&service) {
             self.places.insert(service.clone(), self.next);
@@ -30,50 +30,50 @@ impl Queue {
         }
     }
 
-    /// The first one that can be worked on; it leaves the queue.
+    /// Removes and returns the first ready service.
     pub(crate) fn take(&mut self) -> Option<ServiceKey> {
         let (_, service) = self.ready.pop_first()?;
         self.places.remove(&service);
         Some(service)
     }
 
-    /// A service is worked on, until [`Queue::end`].
+    /// Marks a service as in progress until [`ServiceWorkQueue::end`].
     pub(crate) fn begin(&mut self, service: ServiceKey) {
         self.busy.insert(service.clone());
         self.sort(&service);
     }
 
-    /// A service is not worked on any more.
+    /// Marks a service as no longer in progress.
     pub(crate) fn end(&mut self, service: &ServiceKey) {
         self.busy.remove(service);
         self.sort(service);
     }
 
-    /// How many are worked on.
+    /// The number of services in progress.
     pub(crate) fn busy(&self) -> usize {
         self.busy.len()
     }
 
-    /// A service stands in the queue, and is not worked on until then.
+    /// Queues a service, but holds it back until `until`.
     pub(crate) fn rest(&mut self, service: ServiceKey, until: Instant) {
         self.rests.set(service.clone(), until);
         self.insert(service.clone());
         self.sort(&service);
     }
 
-    /// When the next one has rested.
+    /// When the next delayed service is due.
     pub(crate) fn wakes(&self) -> Option<Instant> {
         self.rests.first()
     }
 
-    /// Those that have rested can be worked on.
+    /// Makes the delayed services that are due ready.
     pub(crate) fn wake(&mut self, now: Instant) {
         while let Some(service) = self.rests.due(now) {
             self.sort(&service);
         }
     }
 
-    /// Sees to it that a service is among those that can be worked on, if it can.
+    /// Adds a queued service to the ready set or removes it, according to its state.
     fn sort(&mut self, service: &ServiceKey) {
         let Some(place) = self.places.get(service) else { return };
         if self.busy.contains(service) || self.rests.contains(service) {
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!((queue.wakes(), queue.busy()), (None, 0));
     }
 
-    /// It would take hours if each were looked at for each.
+    /// A quadratic implementation would take hours.
     #[test]
     fn many_that_rest_are_in_nobody_s_way() {
         let (mut queue, start) = (Queue::default(), Instant::now());

@@ -30,7 +30,7 @@ fn a_quota_and_a_webhook_refuse_one_step_and_a_busy_api_server_all_of_them() {
     assert_eq!(went(None), Went::Nowhere);
 }
 
-/// An API server that refuses every slice that is to be made; the requests that it got.
+/// An API server that rejects the creation of every slice, and records its requests.
 fn quota(asked: &Arc<Mutex<Vec<String>>>) -> Client {
     let asked = asked.clone();
     let service = tower::service_fn(move |request: Request<Body>| {

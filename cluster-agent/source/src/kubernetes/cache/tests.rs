@@ -32,7 +32,7 @@ fn on(core: &mut Core, told: impl IntoIterator<Item = Told>) -> Vec<SourceEvent>
     core.take()
 }
 
-/// A core that knows the namespaces a and b, and whose other kinds are empty.
+/// A synced state with the namespaces a and b, and no other objects.
 fn known() -> Core {
     let mut core = Core::default();
     for kind in Kind::ALL {
@@ -84,7 +84,7 @@ fn a_list_that_fails_half_way_takes_nothing_away() {
     let failed = on(&mut core, [Told::Begun, object("a", "3"), Told::Failed("cut".to_owned())]);
     let unavailable = SourceEvent::Unavailable([("namespaces", "cut".to_owned())].into());
     assert_eq!(failed, [SourceEvent::Changed(vec![put("a")]), unavailable]);
-    // The next one begins anew: what the failed one had does not count for it.
+    // The next list starts over, without the objects of the failed one.
     assert_eq!(on(&mut core, [Told::Begun]), []);
     let listed = on(&mut core, [object("b", "2"), Told::Listed]);
     assert_eq!(listed, [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Unavailable(Failures::new())]);
@@ -120,7 +120,7 @@ fn an_object_that_is_refused_stays_as_it_was_and_one_with_a_flaw_counts_without_
     assert_eq!(on(&mut core, [flawed("11")]), [SourceEvent::Changed(vec![put("a")])], "told once");
     let gone = on(&mut core, [Told::Gone(name("a"))]);
     assert_eq!(gone, [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Problems(vec![])]);
-    // Now there is nothing that could count instead.
+    // Now there is no valid version to fall back to.
     let refused = on(&mut core, [seen("a", "12", Err(flaw()), Flaws::new())]);
     assert_eq!(refused, [SourceEvent::Problems(vec![problem(Outcome::Unused)])]);
 }

@@ -1,5 +1,5 @@
-//! The AccessPolicies of deleted files. They stay in effect while another manifest cannot be read and may be their new place: a
-//! mistake together with a rename must not open access.
+//! The AccessPolicies of deleted files. They stay in effect while another manifest is unreadable and may be their new
+//! location: an error combined with a rename must not open access.
 
 use super::{File, Files, whole};
 use crate::{Outcome, Problem};
@@ -10,7 +10,7 @@ const REASON: &str = "was deleted, but its AccessPolicies stay in effect while a
                       correct or delete that manifest";
 
 impl Files {
-    /// Forgets a deleted file, except for its policies. [`Files::release_deleted_policies`] decides about those.
+    /// Forgets a deleted file, except for its policies. [`ManifestDirectory::release_deleted_policies`] decides about those.
     pub(super) fn delete(&mut self, name: String, File { mut parts, policy_text, missing, .. }: File) {
         parts.retain(|key, _| matches!(key, PartKey::Policy(_)));
         if parts.is_empty() {

@@ -1,4 +1,4 @@
-//! Edits a valid policy in a manifest directory, and compares who gets in before and after, also across a restart.
+//! Edits a valid policy in a manifest directory, and compares the admitted callers before and after, also across a restart.
 
 use super::super::Files;
 use super::super::yaml::untyped;
@@ -41,7 +41,7 @@ const OTHER_POLICY: &str = "{apiVersion: sealane.dev/v1alpha1, kind: AccessPolic
     spec: {podSelector: {matchLabels: {app: db}}, rules: [{namespaces: [admin]}]}}\n";
 const PODS: [&str; 2] = ["cart", "db"];
 
-/// A called pod, and the caller's cluster, namespace and port; no caller stands for plaintext.
+/// A called pod, and the caller's cluster, namespace and port. `None` is a plaintext caller.
 type Call = (String, Option<(&'static str, &'static str, u16)>);
 
 fn callers() -> impl Iterator<Item = (&'static str, &'static str, u16)> {
@@ -58,7 +58,7 @@ fn identity(cluster: &str, namespace: &str) -> String {
     format!("spiffe://{cluster}.test/ns/{namespace}/sa/app")
 }
 
-/// An agent's manifest directory and its copies.
+/// An agent's manifest directory and its backups.
 struct Agent {
     directory: tempfile::TempDir,
     files: Files,
@@ -162,7 +162,7 @@ fn is_valid(text: &str) -> bool {
         && rules.all(|rule| has_only(rule, &["identities", "clusters", "namespaces", "ports"]))
 }
 
-/// Saves `edited` over `original`. Returns the problems, and whether a new caller gets in.
+/// Saves `edited` over `original`. Returns the problems, and whether a new caller is admitted.
 fn edit(original: &str, edited: &str) -> (Vec<Problem>, bool) {
     let mut agent = Agent::new(original);
     let before = agent.admitted();
@@ -177,7 +177,7 @@ fn edit(original: &str, edited: &str) -> (Vec<Problem>, bool) {
     (problems, !after.is_subset(&before))
 }
 
-/// One small change of the text of a policy.
+/// Generates a policy text with one small mutation.
 fn mutation() -> impl Strategy<Value = String> {
     let characters = select("aZ1 \t\n-:#*&!?|>[]{},'\"%".chars().collect::<Vec<_>>());
     let character = (any::<Pick>(), 0..4, characters).prop_map(|(at, how, new)| {

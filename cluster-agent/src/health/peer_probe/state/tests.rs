@@ -9,13 +9,13 @@ fn delicate(hosts: impl IntoIterator<Item = u8>) -> Vec<Place> {
     hosts.into_iter().map(|host| place(host, Program::Delicate)).collect()
 }
 
-/// How a cluster fares.
+/// The simulated state of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fares {
     Well,
-    /// Every process stands still; the kernels do not.
+    /// All processes hang, but the kernels run.
     Hangs,
-    /// It has no power, or no way leads to it.
+    /// The cluster has no power or no network path.
     Dark,
 }
 
@@ -28,7 +28,7 @@ fn answer(question: &Question, fares: Fares) -> Answer {
     }
 }
 
-/// A cluster, who asks it, and how often each delicate program was reached.
+/// A witness, its cluster's endpoints, and how often each delicate process was reached.
 #[derive(Default)]
 struct World {
     witness: Witness,
@@ -41,7 +41,7 @@ impl World {
         World { offered, ..World::default() }
     }
 
-    /// What so many rounds show, a letter each: `+` it lives, `-` it does not, `!` the same for three rounds, `.` nothing.
+    /// Runs `count` rounds, one character each: `+` up, `-` down, `!` down with triple weight, `.` no evidence.
     fn rounds(&mut self, count: usize, lease: Lease, fares: Fares) -> String {
         (0..count).map(|_| self.round(lease, fares)).collect()
     }
@@ -76,7 +76,7 @@ use Lease::{Lapsed, Live};
 fn in_normal_times_no_delicate_program_is_reached() {
     let mut world = World::of(delicate(1..=20));
     assert_eq!(world.rounds(5, Live, Well), "+++++");
-    // Also where nobody answers, and others are asked beside them.
+    // Not even when nothing responds and extra endpoints are probed.
     assert_eq!(world.rounds(5, Live, Dark), "-----");
     assert_eq!(world.rounds(5, Live, Hangs), "+++++", "kernels answer for programs that hang");
     assert_eq!(world.reached, BTreeMap::new());
@@ -132,7 +132,7 @@ fn where_the_way_comes_back_but_not_the_lease_the_cluster_comes_back() {
     world.rounds(5, Live, Well);
     world.rounds(3, Live, Dark);
     assert_eq!(world.rounds(3, Lapsed, Dark), "---");
-    // Withdrawn: nothing is offered any more.
+    // The cluster is withdrawn, so no endpoint is eligible.
     world.offered.clear();
     assert_eq!(world.rounds(2, Lapsed, Dark), "--");
     assert_eq!(world.rounds(3, Lapsed, Well), ".++", "first a kernel answers, then a program is asked");
@@ -144,12 +144,12 @@ fn programs_that_may_be_asked_at_any_time_spare_the_others() {
     offered.extend(delicate(1..=8));
     let mut world = World::of(delicate(1..=8));
     world.rounds(2, Live, Well);
-    // It came later than those that are known.
+    // The robust endpoint appears after the known ones.
     world.offered = offered;
     world.rounds(2, Live, Well);
     assert_eq!(world.rounds(30, Lapsed, Well), "+".repeat(30));
     assert_eq!(world.reached, BTreeMap::new());
-    // Then all of it hangs.
+    // Then all processes hang.
     assert_eq!(world.rounds(3, Lapsed, Hangs), "+!-");
     assert_eq!(world.reached.values().copied().collect::<Vec<_>>(), [1; 8]);
 }
@@ -176,7 +176,7 @@ fn silence_counts_only_where_there_was_an_answer() {
     assert_eq!(world.rounds(9, Live, Dark), ".........", "a policy may always have hidden them");
     assert_eq!(world.rounds(9, Lapsed, Dark), ".........");
     assert_eq!(world.rounds(1, Live, Well), "+");
-    // Those that answered are other ones now, and hidden: no evidence.
+    // The endpoints were replaced by hidden ones, which is no evidence.
     world.offered = delicate([3]);
     assert_eq!(world.rounds(2, Live, Dark), "..");
     world.offered = delicate([1, 3]);
@@ -187,7 +187,7 @@ fn silence_counts_only_where_there_was_an_answer() {
 fn three_pods_that_went_away_are_not_their_cluster() {
     let offered = delicate(1..=20);
     let mut witness = Witness::default();
-    // Only these answer.
+    // Only the `alive` hosts respond.
     let mut round = |alive: &[u8]| {
         let asked = witness.ask(&offered, Live);
         let alive = delicate(alive.iter().copied());
@@ -201,7 +201,7 @@ fn three_pods_that_went_away_are_not_their_cluster() {
     };
     assert_eq!(round(&[1, 2, 3]), (delicate(1..=3), Some(true)));
     assert_eq!(round(&[20]), (delicate(1..=3), Some(false)));
-    // Beside them the next ones, in each round others; and only one of these answers.
+    // Extra endpoints rotate each round, and only one of them responds.
     assert_eq!(round(&[20]), (delicate(1..=15), Some(false)));
     assert_eq!(round(&[20]), (delicate((1..=3).chain(16..=20).chain(4..=10)), Some(true)));
     assert_eq!(round(&[20]), (delicate([20, 1, 2]), Some(true)), "what is silent is forgotten");
@@ -219,7 +219,7 @@ fn the_next_run_goes_on_where_the_last_one_ended() {
     );
     let memory: Memory = serde_json::from_str(&kept).unwrap();
     assert_eq!(&memory, world.witness.memory());
-    // It was withdrawn meanwhile.
+    // The cluster was withdrawn during the restart.
     let mut next = World { witness: Witness::new(memory), ..World::default() };
     let looks = next.rounds(100_000, Lapsed, Hangs);
     assert_eq!((looks.matches('!').count(), looks.matches('-').count()), (3, 99_997));

@@ -1,4 +1,5 @@
-//! Whatever agents and servers say, problems are found in one order, and are text that a terminal only shows.
+//! Property test: for any reports from agents and servers, problems have a stable order and contain no terminal control
+//! characters.
 
 use super::*;
 use crate::command::Command;
@@ -26,7 +27,7 @@ fn text() -> impl Strategy<Value = String> {
     prop::collection::vec(any::<char>(), 0..12).prop_map(|letters| letters.into_iter().collect())
 }
 
-/// Short spans are those that decide; the others must do no harm.
+/// Mostly short durations, which hit the thresholds. Huge ones must do no harm.
 fn span() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0u64..40_000, 1 => any::<u64>()]
 }
@@ -170,7 +171,7 @@ proptest! {
             prop_assert!(texts.iter().all(|text| one_line((*text).clone()) == **text), "{problem:?}");
             prop_assert!(texts.iter().all(|text| !text.is_empty()), "{problem:?}");
         }
-        // In which order an agent lists what failed says nothing.
+        // The order of an agent's failures must not matter.
         for (summary, _) in facts.clusters.values_mut().filter_map(|seen| seen.summary.as_mut()) {
             Arc::make_mut(summary).failures.reverse();
         }

@@ -1,4 +1,4 @@
-//! One cause gives one problem, whatever else fails because of it.
+//! Tests that one cause yields one problem, whatever else it breaks.
 
 use super::*;
 use crate::diagnostics::summary::{Traffic, Unread};
@@ -153,13 +153,13 @@ fn what_an_agent_tells_of_single_services_is_told_with_its_cause() {
         "and 7 more".to_owned(),
     ];
     bench.seen("west").error = lines.join("\n");
-    // The summary says of manifests what is to be said.
+    // Manifest errors come from the summary.
     let told = [
         (Code::ExportRefused, service("shop/cart", Some("west"))),
         (Code::ViewOutdated, service("shop/web", Some("west"))),
     ];
     assert_eq!(bench.codes(), told);
-    // An agent of the version before sends none.
+    // An agent of the previous version sends no summary.
     bench.seen("west").summary = None;
     assert_eq!(bench.codes()[2..], [(Code::ManifestInvalid, cluster("west"))]);
 }

@@ -1,4 +1,4 @@
-//! Servers, clusters, gateways, certificates and clocks that fail.
+//! Tests of server, cluster, gateway, certificate and clock problems.
 
 use super::*;
 use crate::state::LaneVerdict::{Down, Up};
@@ -189,7 +189,7 @@ fn servers_that_have_just_stopped_are_not_said_to_answer() {
     assert_eq!(message(&bench), "there is no leader, though a majority of the servers answers");
     bench.stop(3, 1_200);
     assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
-    // One of the two is known to be silent already.
+    // One of the two servers is already known to be unresponsive.
     bench.stop(2, 4_000);
     assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
 }

@@ -1,4 +1,4 @@
-//! The page that every problem links to.
+//! Checks docs/problems.md, to which every problem links.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Clusters of one network whose pods have the same addresses.
+//! Tests of overlapping pod CIDRs in one network.
 
 use super::*;
 use crate::command::CatalogChange::PutProfile;
@@ -8,7 +8,7 @@ use Severity::{Error, Warning};
 use proptest::prelude::*;
 
 impl Bench {
-    /// What the agent of a cluster says of its network and of its pods' addresses.
+    /// Sets a cluster's network and pod CIDRs.
     fn place(&mut self, cluster: &str, network: &str, ranges: &[&str]) {
         let network = NetworkName::parse(network).unwrap();
         self.world.put(cluster, vec![PutProfile { network, locality: Locality::default(), probes: vec![] }]);
@@ -22,7 +22,7 @@ fn clusters_that_call_each_other_directly_may_not_have_the_same_pod_addresses() 
     bench.place("east", "flat", &["10.244.0.0/16"]);
     bench.place("west", "flat", &["10.244.3.0/24", "fd00::/64"]);
     bench.on_kubernetes("west");
-    // The other clusters' agents do not say it, or are in another network.
+    // The other clusters report no pod CIDRs, or are in another network.
     bench.place("north", "north", &["10.244.0.0/16"]);
     let expected = |since, affects: &str| {
         problem(
@@ -40,7 +40,7 @@ fn clusters_that_call_each_other_directly_may_not_have_the_same_pod_addresses() 
     let calls = "calls from west to east and back: they end nowhere, or at a wrong pod";
     assert_eq!(bench.problems(), [expected(None, calls)]);
 
-    // What fails for this reason is no problem of its own.
+    // Calls that fail because of the overlap yield no separate problem.
     bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, 4);
     bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 3);
     let calls = format!("7 calls from east failed in the last minute; {calls}");

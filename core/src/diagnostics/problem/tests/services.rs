@@ -1,4 +1,4 @@
-//! Applications, exports and imports that fail.
+//! Tests of application, export and import problems.
 
 use super::*;
 use crate::diagnostics::summary::{Unknown, Unread};
@@ -6,7 +6,7 @@ use crate::model::service::{Export, Invalid};
 use crate::testing::{export, interest, port, spec};
 use Severity::{Error, Warning};
 
-/// The application of shop/cart in west fails for callers in east, who see only that the other side refuses them.
+/// Makes the application of shop/cart in `west` fail. Callers in `east` see only a refusal from the remote side.
 fn fails(bench: &mut Bench, reason: Reason, place: &str) {
     let mut told = failure("shop/cart", (Side::Called, Some("east")), reason, 4);
     told.place = place.to_owned();
@@ -88,7 +88,7 @@ fn a_pod_with_two_addresses_has_no_other_endpoint_beside_it() {
     let mut second = endpoint("west", 2);
     second.address = "fd00::1".parse().unwrap();
     bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), second.clone()])]);
-    // Callers gave up by themselves, so only the called side tells of them.
+    // The callers timed out on their own, so only the called side reports the failures.
     let mut told = failure("shop/cart", (Side::Called, Some("east")), Reason::ApplicationHangs, 4);
     told.place = "10.0.0.1:8080".to_owned();
     bench.summary("west").failures.push(told);
@@ -239,7 +239,7 @@ fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
 #[test]
 fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
     let mut bench = Bench::shop();
-    // The gateway does not know who calls.
+    // The gateway does not know the caller's identity.
     let mut told = failure("shop/cart", (Side::Called, None), Reason::PlaceUnreachable, 4);
     told.place = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
     bench.summary("west").failures.push(told);
@@ -353,7 +353,7 @@ fn only_a_sidecar_that_is_reported_replaces_its_application() {
         let mut bench = Bench::shop();
         fails(&mut bench, Reason::ApplicationRefused, "10.0.0.1:8080");
         bench.summary("west").failures[0].last_ms = refused_ms;
-        // In one network it is the caller that misses the sidecar.
+        // Within one network the caller reports the unreachable sidecar.
         bench.summary("east").failures.clear();
         bench.miss(("east", Some("west")), "shop/cart", Reason::PlaceUnreachable, count);
         let missed = &mut bench.summary("east").failures[0];

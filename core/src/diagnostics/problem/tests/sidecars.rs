@@ -1,4 +1,4 @@
-//! Pods whose sidecar is missing, bypassed or disconnected.
+//! Tests of problems with missing, bypassed or disconnected sidecars.
 
 use super::*;
 use crate::diagnostics::summary::{SidecarFault, SidecarFaultKind};

@@ -1,5 +1,4 @@
-//! Three nodes and the messages between them, which arrive in their order when a test lets them. What goes wrong by
-//! chance is `consensus::sim`'s subject; here a test says what happens.
+//! Three nodes whose messages are delivered in order when a test says so. Random faults are the simulator's job.
 
 use super::super::*;
 use crate::store::log::LogError;
@@ -8,12 +7,12 @@ use std::fmt::{self, Write as _};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// A log in memory. These tests are too short for snapshots, so nothing is ever forgotten.
+/// An in-memory log. These tests are too short for snapshots, so it never drops entries.
 #[derive(Debug)]
 struct MemLog {
     hard_state: HardState,
     entries: Vec<Entry>,
-    /// Up to where it should forget its entries.
+    /// The requested compaction index.
     forgotten: Option<u64>,
     /// Whether the disk has no space.
     full: bool,
@@ -73,10 +72,10 @@ impl RaftLog for MemLog {
     }
 }
 
-/// What was applied: index and command.
+/// The applied commands with their log indexes.
 type History = Vec<(u64, Bytes)>;
 
-/// See the file.
+/// Three nodes and the messages in flight between them.
 #[derive(Default)]
 pub(super) struct Net {
     nodes: BTreeMap<u64, Node<MemLog>>,
@@ -123,7 +122,7 @@ impl Net {
             self.act(id, effect);
             Ok(())
         };
-        // Who has no space hears nothing, and tries again instead.
+        // A node with a full disk takes no inputs and retries its write instead.
         let waits = node.waits_for_space().is_some();
         let done = if waits { resume(&mut node, &mut act) } else { run(&mut node, inputs, &mut act) };
         done.unwrap();
@@ -174,7 +173,7 @@ impl Net {
         }
     }
 
-    /// Delivers everything, in order, until nothing is under way.
+    /// Delivers messages in order until none is in flight.
     pub(super) fn settle(&mut self) {
         while let Some(next) = self.under_way.pop_front() {
             self.deliver(next);
@@ -196,7 +195,7 @@ impl Net {
         }
     }
 
-    /// Who leads in the latest term.
+    /// The leader of the latest term.
     pub(super) fn leader(&self) -> u64 {
         let leaders = self.nodes.iter().filter(|(_, node)| node.leads());
         *leaders.max_by_key(|(_, node)| node.raft().term).unwrap().0
@@ -206,12 +205,12 @@ impl Net {
         self.nodes[&id].raft().term
     }
 
-    /// The disk of a server has no space from now on, or has some again.
+    /// Makes a server's disk full, or frees it.
     pub(super) fn set_full(&mut self, id: u64, full: bool) {
         self.nodes.get_mut(&id).unwrap().log_mut().full = full;
     }
 
-    /// A leader has sent a snapshot to a server, which ends where that is. Of the log so many bytes stay for everybody.
+    /// Pretends that the leader sent `server` a snapshot at its current index, and sets the log tail to `tail_bytes`.
     pub(super) fn look_after(&mut self, leader: u64, server: u64, tail_bytes: u64) {
         let node = self.nodes.get_mut(&leader).unwrap();
         node.config.tail_bytes = tail_bytes;
@@ -219,7 +218,7 @@ impl Net {
         node.catching_up.sent(server, matched, node.ticks);
     }
 
-    /// A server whose disk is full, and whose files cover the log up to here, gives up what it can: up to where?
+    /// Compacts a full server's log, with snapshots covering up to `covered`. Returns the compaction index.
     pub(super) fn make_room(&mut self, id: u64, covered: u64) -> Option<u64> {
         let node = self.nodes.get_mut(&id).unwrap();
         node.covered = covered;

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// The servers' directories.
+/// The server directories written by released versions.
 fn released() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
     let versions = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path().join("server-1/store"));
@@ -42,8 +42,8 @@ fn an_image_that_there_is_no_space_to_open_gives_its_own_space_back() {
     assert_eq!(fs::read_dir(at.path()).unwrap().count(), 0);
 }
 
-/// A kill can leave a segment without a frame. When the others and the image are gone, that must not pass for the log of a
-/// server that is no member yet, whose snapshots are of no use.
+/// A kill can leave a segment without a frame. If the other segments and the image are gone, it must not be mistaken for the
+/// log of a new server, whose snapshots would be deleted.
 #[test]
 fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     for directory in released() {
@@ -66,7 +66,7 @@ fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     }
 }
 
-/// The files as they are while sled still runs are what a kill leaves.
+/// Copying the files while sled is still running simulates a kill.
 #[test]
 fn an_image_that_was_made_anew_is_whole_when_the_server_is_killed() {
     let at = TempDir::new().unwrap();

@@ -23,8 +23,7 @@ pub(crate) fn deadline(seconds: u64) -> Instant {
     Instant::now() + Duration::from_secs(seconds)
 }
 
-/// Deletes what a server that ended has left. sled's threads, and who was writing a snapshot, may put files there for a
-/// moment longer.
+/// Deletes a stopped server's directory, with retries: sled's threads or a snapshot writer may still create files briefly.
 pub(crate) fn remove(dir: &Path) {
     let until = deadline(10);
     while let Err(error) = std::fs::remove_dir_all(dir) {
@@ -33,7 +32,7 @@ pub(crate) fn remove(dir: &Path) {
     }
 }
 
-/// Keys and values; `set key value` answers the value before.
+/// A key-value state machine; `set key value` returns the previous value.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Kv(Arc<BTreeMap<String, String>>);
 
@@ -86,11 +85,11 @@ impl StateMachine for Kv {
 struct Wires {
     links: BTreeMap<ServerId, Link>,
     cut: BTreeSet<ServerId>,
-    /// Whether snapshots that were sent wait on their way.
+    /// Whether sent snapshots are held in flight.
     detained: bool,
 }
 
-/// Delivers at once, or not at all to and from servers that are cut off.
+/// An in-memory network that delivers immediately, and drops messages to and from partitioned servers.
 #[derive(Clone, Default)]
 pub(crate) struct Net(Arc<Mutex<Wires>>);
 
@@ -103,7 +102,7 @@ impl Net {
         self.0.lock().unwrap().cut.remove(&server);
     }
 
-    /// Snapshots that are sent from now on, and those on their way, arrive only after this was taken back.
+    /// Holds or releases all snapshots in flight, including later ones.
     pub(crate) fn detain_snapshots(&self, detained: bool) {
         self.0.lock().unwrap().detained = detained;
     }
@@ -212,7 +211,7 @@ impl Cluster {
         self.replicas.remove(&id).unwrap().shutdown().await;
     }
 
-    /// Nothing that it says from now on reaches anyone.
+    /// Cuts a server off and stops it, so that it cannot transfer leadership.
     pub(crate) async fn crash(&mut self, id: ServerId) {
         self.net.cut(id);
         self.stop(id).await;
@@ -242,7 +241,7 @@ impl Cluster {
         self.find(|r| r.id() != leader && r.status().borrow().leader == Some(leader)).await
     }
 
-    /// Waits until all have the same state at the same index.
+    /// Waits until all replicas have the same state at the same index.
     pub(crate) async fn converged(&self) {
         let until = deadline(20);
         loop {

@@ -24,7 +24,7 @@ async fn a_server_that_lost_its_disk_is_replaced_under_a_new_id_by_snapshot() {
     let status = status.wait_for(|s| s.voters == expected && s.learners.is_empty()).await.unwrap().clone();
     assert!(status.first > 2, "it came by snapshot, not by the whole log: {status:?}");
     assert_eq!(new.state().1.len(), 300);
-    // And it counts: with the other follower away, the leader commits with it.
+    // The new server counts for the quorum: the leader commits with it while the other follower is down.
     let other = expected.iter().find(|id| **id != leader.id() && **id != ServerId(4)).unwrap();
     cluster.crash(*other).await;
     leader.propose(cluster::set("more", "v")).await.unwrap();
@@ -38,7 +38,7 @@ async fn one_server_grows_to_three_and_leadership_moves() {
     for id in [2, 3].map(ServerId) {
         cluster.start(id, &Bootstrap::Join).await.unwrap();
         first.add_server(id, deadline(20)).await.unwrap();
-        // Again, as after an answer that was lost.
+        // Repeat the call, as after a lost reply.
         first.add_server(id, deadline(20)).await.unwrap();
     }
     cluster.converged().await;
@@ -77,7 +77,7 @@ async fn a_server_that_never_answers_stays_a_learner() {
         .add_server(ServerId(7), tokio::time::Instant::now() + std::time::Duration::from_millis(400))
         .await;
     assert_eq!(late, Err(ChangeError::NotCaughtUp { server: ServerId(7) }));
-    // A learner that is away costs no quorum.
+    // An offline learner does not affect the quorum.
     leader.propose(cluster::set("a", "1")).await.unwrap();
     leader.remove_server(ServerId(7), deadline(5)).await.unwrap();
 }

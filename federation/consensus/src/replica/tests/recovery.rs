@@ -20,7 +20,7 @@ async fn written(servers: u64, writes: usize) -> Cluster {
     cluster
 }
 
-/// The files of a directory that hold anything, largest first.
+/// The non-empty files of a directory, largest first.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -79,7 +79,7 @@ async fn a_damaged_restart_image_is_moved_aside_and_made_anew() {
     assert!(cluster.dir(ONE).join("state.damaged-1").exists());
 }
 
-/// A copy of the image from before is what a power cut may leave.
+/// A power cut can leave an older version of the image.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_from_before_is_brought_up_to_date() {
     for more in [10, 300] {
@@ -116,7 +116,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// It voted for what it does not know any more: nothing may be built on that.
+/// The server acknowledged entries that it no longer has, so it must not continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_whose_directory_is_an_older_copy_ends_and_says_the_way_out() {
     let mut cluster = written(3, 5).await;
@@ -168,7 +168,7 @@ async fn a_damaged_log_is_refused_and_recovered_only_when_told_to() {
     cluster.restart(ONE).await;
     let leader = cluster.leader().await;
     leader.read_index(deadline(10)).await.unwrap();
-    // The image had everything, so nothing was lost.
+    // The restart image contained every entry, so nothing was lost.
     assert_eq!(leader.state().1, applied.1);
     assert_eq!(leader.status().borrow().voters, [ONE]);
     leader.propose(cluster::set("more", "1")).await.unwrap();
@@ -181,7 +181,7 @@ async fn one_of_three_disks_makes_a_federation_under_a_new_id() {
     for id in [1, 2, 3].map(ServerId) {
         cluster.crash(id).await;
     }
-    // Without image and marker: from the founding snapshot and the log alone.
+    // Without restart image and marker, recovery uses only the initial snapshot and the log.
     let dir = cluster.dir(ServerId(2));
     cluster::remove(&dir.join("state"));
     fs::remove_file(dir.join("marker")).unwrap();
@@ -224,7 +224,7 @@ async fn a_directory_is_opened_only_by_its_owner_and_only_once() {
     assert!(matches!(refused, OpenError::Marker(MarkerError::Damaged { .. })), "{refused}");
 }
 
-/// Every server stops at it, however often it is started.
+/// Every server stops at the command, on every restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     let mut cluster = written(1, 5).await;
@@ -245,7 +245,7 @@ async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     again.propose(cluster::set("more", "1")).await.unwrap();
 }
 
-/// The log of another history, longer than the image: what the image has applied was replaced.
+/// Swaps in a longer log from another history, so that the image's applied entries are replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_holds_other_entries_than_were_applied_is_refused() {
     let (mut cluster, mut other) = (written(1, 20).await, written(1, 5).await);

@@ -1,11 +1,10 @@
-//! An image that is written some time after the machine went on, on a thread of its own.
+//! A write-behind cache for the restart image, with its own thread.
 //!
-//! The raft loop only notes what changed. Once a second what was noted is written as one batch, the latest of every
-//! record alone, so that a record that changes all the time costs one write a second. A crash loses what was noted; the
-//! log has it.
+//! The raft loop only queues changed records. Once a second they are written as one batch with only the latest value of
+//! each, so a hot record costs one write a second. A crash loses the queue, which the log still has.
 //!
-//! Law: nothing that goes wrong with the image ends the server. What can not be written, or takes the space that the log
-//! needs, is given up, and made anew when the server starts again.
+//! Invariant: no image failure stops the server. An image that cannot be written, or whose space the log needs, is discarded
+//! and rebuilt at the next start.
 
 use super::{Dirty, StateError, StateStore, close};
 use crate::state_machine::Record;
@@ -15,19 +14,19 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long what changed is gathered. The log keeps far more entries than come in this time.
+/// How long changes are batched. The log keeps far more entries than arrive in this time.
 const GATHERED: Duration = Duration::from_secs(1);
-/// What is gathered at most, in bytes, before it is written ahead of its time.
+/// Pending bytes that trigger an early write.
 const MOST: usize = 8 << 20;
 
-/// What waits to be written.
+/// The changes that are waiting to be written to the restart image.
 #[derive(Debug, Default)]
 struct Noted {
     records: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// How far the records lead, and the version that they need; none when nothing waits.
+    /// The applied position and required command version of the pending records. `None` if nothing is pending.
     head: Option<(SnapshotMetadata, u32)>,
     bytes: usize,
-    /// Nothing is written any more.
+    /// Whether the image was abandoned, so that nothing more is written.
     given_up: bool,
     ended: bool,
 }
@@ -40,8 +39,8 @@ impl Noted {
 
 #[derive(Debug)]
 struct Shared<S> {
-    /// Taken before `noted` by who takes both: a batch must not be written over an image that replaced what it is of.
-    /// None once it was given up.
+    /// The image, or `None` once abandoned. Lock it before `pending`, so that an old batch is never written over a replaced
+    /// image.
     store: Mutex<Option<S>>,
     noted: Mutex<Noted>,
     news: Condvar,
@@ -51,7 +50,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The image behind its writer. Dropping it writes what waits.
+/// An image behind a background writer. Dropping it writes the pending changes.
 #[derive(Debug)]
 pub(crate) struct Deferred<S: StateStore> {
     shared: Arc<Shared<S>>,
@@ -59,10 +58,10 @@ pub(crate) struct Deferred<S: StateStore> {
 }
 
 impl<S: StateStore> Deferred<S> {
-    /// Starts the writer of an image, if there is one.
+    /// Starts the writer thread if there is a restart image.
     ///
     /// # Errors
-    /// When the system has no thread for it.
+    /// Fails if the thread cannot be spawned.
     pub(crate) fn start(store: Option<S>) -> std::io::Result<Self> {
         let noted = Mutex::new(Noted { given_up: store.is_none(), ..Noted::default() });
         let shared = Arc::new(Shared { store: Mutex::new(store), noted, news: Condvar::new() });
@@ -84,8 +83,8 @@ impl<S: StateStore> Shared<S> {
         }
     }
 
-    /// Waits until there was something to write and its time has come; `false` at the end of all. Who replaced the image
-    /// meanwhile left nothing to write, and the next round is noted all the same.
+    /// Waits until a batch is due. Returns `false` at shutdown. If the image was replaced in the meantime, the batch is
+    /// empty and the loop continues.
     fn wait(&self) -> bool {
         let noted = lock(&self.noted);
         let nothing = |noted: &mut Noted| noted.head.is_none() && !noted.is_over();
@@ -96,7 +95,7 @@ impl<S: StateStore> Shared<S> {
         !noted.given_up && (noted.head.is_some() || !noted.ended)
     }
 
-    /// Gives the image up for good.
+    /// Discards the image permanently.
     fn discard(&self, why: &str) {
         let store = lock(&self.store).take();
         *lock(&self.noted) = Noted { given_up: true, ..Noted::default() };
@@ -126,7 +125,7 @@ impl<S: StateStore> Shared<S> {
 }
 
 impl<S: StateStore> StateStore for Deferred<S> {
-    /// Notes a round.
+    /// Queues a round's changes.
     fn apply(
         &mut self,
         dirty: Dirty,
@@ -218,7 +217,7 @@ mod tests {
         (key.into(), Some(value.into()))
     }
 
-    /// Counts its batches, and refuses the one that it is told to.
+    /// A store that records its batches, and can be set to fail.
     #[derive(Default)]
     struct Counted {
         batches: Arc<Mutex<Vec<(u64, usize)>>>,
@@ -285,7 +284,7 @@ mod tests {
         let (mut image, batches, _) = watched(false);
         image.apply(vec![set("a", "1")], &at(1), 1).unwrap();
         image.replace(&mut [record("a", "2")].into_iter(), &at(2), 1).unwrap();
-        // The time of what was noted first comes, and there is nothing left of it.
+        // The first batch becomes due, but it is empty now.
         std::thread::sleep(GATHERED + Duration::from_millis(200));
         image.apply(vec![(vec![0; MOST], None)], &at(3), 1).unwrap();
         let until = std::time::Instant::now() + Duration::from_secs(10);
@@ -295,7 +294,7 @@ mod tests {
         }
     }
 
-    /// An image, what it wrote, and whether it was discarded.
+    /// A test restart image, the record of its writes, and whether it was discarded.
     type Watched = (Deferred<Counted>, Arc<Mutex<Vec<(u64, usize)>>>, Arc<Mutex<bool>>);
 
     fn watched(refuses: bool) -> Watched {
@@ -304,7 +303,7 @@ mod tests {
         (Deferred::start(Some(counted)).unwrap(), batches, discarded)
     }
 
-    /// The server goes on, and nothing is written after.
+    /// Asserts that later writes succeed without reaching the store.
     fn goes_on_without(mut image: Deferred<Counted>, batches: &Mutex<Vec<(u64, usize)>>) {
         let before = lock(batches).clone();
         image.apply(vec![set("a", "1")], &at(2), 1).unwrap();
@@ -317,7 +316,7 @@ mod tests {
     #[test]
     fn an_image_that_can_not_be_written_is_given_up() {
         let (mut image, batches, discarded) = watched(true);
-        // Above what is gathered at most, so that nobody waits for the time.
+        // Exceed the pending limit, so that the write happens without the delay.
         image.apply(vec![(vec![0; MOST], None)], &at(1), 1).unwrap();
         image.writer.take().unwrap().join().unwrap();
         assert!(*lock(&discarded));

@@ -1,12 +1,12 @@
-//! Frames: one batch each, whole or not at all.
+//! Write-ahead log frames. Each holds one batch atomically.
 //!
 //! ```text
 //! magic u32 | length u32 | sequence u64 | crc32c u32 | 0 u32 | payload | padding to 8
 //! payload = (kind u8 | length u32 | bytes)*
 //! ```
 //!
-//! The checksum covers length, sequence and payload and starts from the segment's salt, so that bytes inside a
-//! command can not pass for a frame.
+//! The checksum covers length, sequence and payload, and is seeded with the segment's salt, so that bytes inside a command
+//! cannot be mistaken for a frame.
 
 use crate::store::log::{Batch, Position};
 use crate::wire::{self, WireError};
@@ -15,7 +15,7 @@ use sealane_proto::peer::v1 as pb;
 
 /// The size of a frame without its payload.
 pub(crate) const HEAD: usize = 24;
-/// Frames start at multiples of this.
+/// The alignment of frames in a segment, in bytes.
 pub(crate) const ALIGN: usize = 8;
 const RECORD_HEAD: usize = 5;
 const MAGIC: u32 = 0x5ea1_f4a3;
@@ -28,13 +28,13 @@ const KIND_RESET: u8 = 4;
 /// One record of a frame.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Record {
-    /// An entry, and where its bytes are: offset in the payload, length.
+    /// A log entry, with its offset in the payload and its length.
     Entry(Entry, u32, u32),
-    /// The hard state.
+    /// Raft's hard state: term, vote and commit index.
     HardState(HardState),
-    /// Entries up to here are forgotten.
+    /// Entries up to this position are dropped.
     Truncated(Position),
-    /// All entries are forgotten, and the log goes on after here.
+    /// All entries are dropped, and the log continues after this position.
     Reset(Position),
 }
 
@@ -47,7 +47,8 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    /// A frame of a batch; `checkpoint` repeats what would be lost with the segments before.
+    /// Builds the frame of a batch. `checkpoint` repeats the hard state and truncation point, which would be lost with
+    /// earlier segments.
     pub(crate) fn new(batch: &Batch, checkpoint: Option<(&HardState, Position)>) -> Self {
         let mut frame = Builder { bytes: vec![0; HEAD], entries: Vec::with_capacity(batch.entries.len()) };
         if let Some((hard_state, truncated)) = checkpoint {
@@ -83,7 +84,7 @@ impl Builder {
         (at as u32, len as u32)
     }
 
-    /// The bytes to write.
+    /// Finishes the frame and returns its bytes.
     pub(crate) fn finish(mut self, sequence: u64, salt: u32) -> Vec<u8> {
         let payload = self.bytes.len() - HEAD;
         let padded = self.bytes.len().next_multiple_of(ALIGN);
@@ -96,7 +97,7 @@ impl Builder {
         self.bytes
     }
 
-    /// The size that `finish` will give.
+    /// The size of the frame that `finish` will return.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len().next_multiple_of(ALIGN)
     }
@@ -116,18 +117,18 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }
 
-/// A whole frame found in a segment.
+/// An intact frame in a segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Frame<'a> {
-    /// Its number.
+    /// The frame's sequence number.
     pub(crate) sequence: u64,
-    /// Its records, not decoded.
+    /// The frame's encoded records.
     pub(crate) payload: &'a [u8],
-    /// Where the next one starts.
+    /// The offset at which the next frame starts.
     pub(crate) end: usize,
 }
 
-/// The frame at `at`, if one stands there whole.
+/// Parses the frame at `at`, if it is intact.
 pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<Frame<'_>> {
     if u32_at(bytes, at)? != MAGIC {
         return None;
@@ -145,14 +146,14 @@ pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<Frame<'_>> {
     Some(Frame { sequence, payload, end: (at + HEAD + length).next_multiple_of(ALIGN) })
 }
 
-/// A whole frame anywhere after `from`: the sign that what is broken before it was once followed.
+/// Finds an intact frame after `from`, which proves that the damage before it is not a torn tail.
 pub(crate) fn find_after(bytes: &[u8], from: usize, salt: u32) -> Option<usize> {
     let start = from.next_multiple_of(ALIGN).max(from + 1).next_multiple_of(ALIGN);
     (start..used(bytes)).step_by(ALIGN).find(|at| parse(bytes, *at, salt).is_some())
 }
 
-/// A place behind which there are only the zeros that a segment is filled with. They are compared in blocks: a segment has
-/// millions of places where a frame could begin, and most of them were never written.
+/// An offset after which the segment has only its zero fill. Zeros are compared in blocks, because a segment has millions of
+/// possible frame offsets, mostly unwritten.
 pub(crate) fn used(bytes: &[u8]) -> usize {
     static ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
@@ -162,7 +163,7 @@ pub(crate) fn used(bytes: &[u8]) -> usize {
     end
 }
 
-/// The records of a frame.
+/// Decodes the records of a frame's payload.
 pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<Record, WireError>> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -196,7 +197,7 @@ fn read_record(kind: u8, bytes: &[u8], at: u32) -> Result<Record, WireError> {
     })
 }
 
-/// The entry of these record bytes.
+/// Decodes a log entry from a record's bytes.
 pub(crate) fn read_entry(bytes: &[u8]) -> Result<Entry, WireError> {
     wire::entry_from_wire(wire::decode::<pb::Entry>("entry", bytes)?)
 }

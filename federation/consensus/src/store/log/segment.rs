@@ -1,4 +1,4 @@
-//! Segments: files of one size, filled with zeros before use so that a write changes no metadata, removed whole.
+//! Write-ahead log segments: fixed-size files, zero-filled in advance so that writes change no metadata, and deleted whole.
 
 use crate::store::durable;
 use crate::store::log::LogError;
@@ -8,39 +8,39 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-/// The size of a segment's own head; frames follow.
+/// The size of a segment's header. Frames follow it.
 pub(crate) const HEAD: usize = 64;
 const MAGIC: &[u8; 8] = b"SLWAL\0\0\x01";
 const FORMAT: u32 = 1;
 const SPARE: &str = "spare.tmp";
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// An open segment.
+/// An open segment file of the write-ahead log.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    /// The number of its first frame, and its name.
+    /// The sequence number of the first frame, which is also the file name.
     pub(crate) first: u64,
-    /// What checksums in it start from.
+    /// The seed of the frame checksums.
     pub(crate) salt: u32,
-    /// Its size.
+    /// The segment's size in bytes.
     pub(crate) len: u64,
     path: PathBuf,
     file: File,
 }
 
-/// The error of an operation on a path.
+/// Returns a function that wraps an I/O error with its operation and path.
 pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
     let path = path.to_owned();
     move |source| LogError::Io { doing, path, source }
 }
 
 impl Segment {
-    /// Where a segment with this first frame is.
+    /// The path of the segment with this first frame.
     pub(crate) fn path_of(dir: &Path, first: u64) -> PathBuf {
         dir.join(format!("{first:020}.wal"))
     }
 
-    /// A new segment under its final name, durable.
+    /// Durably creates a segment under its final name.
     pub(crate) fn create(
         dir: &Path,
         first: u64,
@@ -53,7 +53,7 @@ impl Segment {
         zeroed.write_all_at(&head(first, salt), 0).map_err(io_error("write", &spare))?;
         zeroed.sync_all().map_err(io_error("sync", &spare))?;
         fs::rename(&spare, &path).map_err(io_error("rename", &path))?;
-        // Whether the name stays is not known then, so that nothing may be tried again, whatever the reason was.
+        // After this failure the rename may or may not be durable, so make the error non-retryable whatever its cause.
         durable::sync_dir(dir).map_err(|error| io_error("sync", dir)(io::Error::other(error)))?;
         Ok(Segment { first, salt, len, path, file: zeroed })
     }
@@ -69,17 +69,17 @@ impl Segment {
         Ok((segment, bytes))
     }
 
-    /// The file.
+    /// The path of the segment file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes; not durable before [`Segment::sync`].
+    /// Writes bytes. They are not durable before [`WalSegment::sync`].
     pub(crate) fn write(&self, bytes: &[u8], at: u64) -> Result<(), LogError> {
         self.file.write_all_at(bytes, at).map_err(io_error("write", &self.path))
     }
 
-    /// Makes what was written durable.
+    /// Fsyncs the segment's data.
     pub(crate) fn sync(&self) -> Result<(), LogError> {
         self.file.sync_data().map_err(io_error("sync", &self.path))
     }
@@ -95,7 +95,7 @@ impl Segment {
         self.file.sync_data().map_err(io_error("sync", &self.path))
     }
 
-    /// Reads `len` bytes.
+    /// Reads `len` bytes of the segment at offset `at`.
     pub(crate) fn read(&self, at: u64, len: usize) -> Result<Vec<u8>, LogError> {
         let mut bytes = vec![0; len];
         self.file.read_exact_at(&mut bytes, at).map_err(io_error("read", &self.path))?;
@@ -130,7 +130,7 @@ fn parse_head(bytes: &[u8], path: &Path) -> Result<(u64, u32), LogError> {
     Ok((number(16..24), number(12..16) as u32))
 }
 
-/// The segments of a directory by their first frame, and what a crash left of an unfinished one removed.
+/// Lists a directory's segments in order, and removes unfinished ones left by a crash.
 pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, LogError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
@@ -148,13 +148,13 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, LogError> {
     Ok(found)
 }
 
-/// A file of zeros, durable but for its name.
+/// Creates a synced, zero-filled file. Its directory entry is not yet durable.
 pub(crate) fn zeroed(dir: &Path, len: u64) -> io::Result<File> {
     let path = dir.join(SPARE);
     let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;
     let filled = fill(&mut file, len);
     if filled.is_err() {
-        // Half a segment would take the space that others may still find.
+        // Remove the partial file, so that its space is available to other writes.
         let _ = fs::remove_file(&path);
     }
     filled.map(|()| file)
@@ -170,18 +170,18 @@ fn fill(file: &mut File, len: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The next segment's file, filled on a thread of its own while the current one is in use.
+/// The next segment's file, zero-filled on a background thread while the current segment is in use.
 #[derive(Debug)]
 pub(crate) struct Spare(Option<JoinHandle<io::Result<File>>>);
 
 impl Spare {
-    /// Starts filling.
+    /// Starts zero-filling a spare segment in the background.
     pub(crate) fn start(dir: &Path, len: u64) -> Self {
         let dir = dir.to_owned();
         Spare(std::thread::Builder::new().name("wal-spare".into()).spawn(move || zeroed(&dir, len)).ok())
     }
 
-    /// The filled file, or one filled now when this one can not be used, or could not be filled: there may be space now.
+    /// Returns the prepared file. If it is unusable or failed, fills a new one, because there may be space now.
     pub(crate) fn take(mut self, dir: &Path, len: u64, usable: bool) -> Result<File, LogError> {
         match self.0.take().map(JoinHandle::join) {
             Some(Ok(Ok(file))) if usable => Ok(file),
@@ -192,7 +192,7 @@ impl Spare {
 
 impl Drop for Spare {
     fn drop(&mut self) {
-        // So that no thread writes into a directory that its owner believes closed.
+        // Join the thread, so that nothing writes to the directory after the log is closed.
         if let Some(thread) = self.0.take() {
             let _ = thread.join();
         }

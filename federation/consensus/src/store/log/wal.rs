@@ -1,4 +1,4 @@
-//! The log on a real disk: append-only segments, one frame and one fdatasync per batch.
+//! The write-ahead log (WAL) on a real disk: append-only segments, with one frame and one fdatasync per batch.
 //!
 //! Law: at most the last frame was not synced, because a frame is synced before the next is written. So at open
 //! a broken frame with nothing whole after it is the tail that a crash tore, was never acknowledged, and is cut; a
@@ -14,12 +14,12 @@ use raft::eraftpb::{Entry, HardState};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 
-/// Sizes of a [`Wal`].
+/// The segment and cache sizes of a [`Wal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalConfig {
     /// The size of a segment; a larger batch gets a segment of its own size.
     pub segment_bytes: u64,
-    /// How much of the latest entries stays in memory; older ones are read back.
+    /// The size of the in-memory cache of recent entries; older entries are read from disk.
     pub cache_bytes: u64,
 }
 
@@ -29,7 +29,7 @@ impl Default for WalConfig {
     }
 }
 
-/// Where an entry is.
+/// An entry's location on disk, and its cached copy.
 #[derive(Debug)]
 struct Slot {
     term: u64,
@@ -40,12 +40,12 @@ struct Slot {
     cached: Option<Entry>,
 }
 
-/// What replaying or writing frames has made of the log.
+/// The in-memory index of the log, built from replayed and written frames.
 #[derive(Debug, Default)]
 struct Index {
     hard_state: HardState,
     truncated: Position,
-    /// The index of the first slot.
+    /// The log index of the first slot.
     first: u64,
     slots: VecDeque<Slot>,
     bytes: u64,
@@ -124,7 +124,7 @@ impl Index {
         }
     }
 
-    /// Takes up a record of the frame whose payload starts at `base` of `segment`.
+    /// Applies a record of the frame whose payload starts at `base` in `segment`.
     fn replay(&mut self, record: Record, segment: u64, base: u64, payload: &[u8]) -> Result<(), String> {
         match record {
             Record::HardState(hard_state) => self.hard_state = hard_state,
@@ -141,7 +141,7 @@ impl Index {
     }
 }
 
-/// The log on a real disk.
+/// The write-ahead log on a real disk.
 #[derive(Debug)]
 pub struct Wal {
     dir: PathBuf,
@@ -150,54 +150,54 @@ pub struct Wal {
     segments: BTreeMap<u64, Segment>,
     /// The segment being written.
     current: u64,
-    /// Where its last frame starts, as it was found.
+    /// The offset of the current segment's last frame, as found at open.
     last: u64,
-    /// Where its next frame goes.
+    /// The offset of the next frame.
     end: u64,
-    /// The next frame's number.
+    /// The sequence number of the next frame.
     sequence: u64,
     spare: Option<Spare>,
     /// The last frame, until it is synced.
     unsynced: Option<Unsynced>,
-    /// Whether something unfinished stands at `end`.
+    /// Whether there is a partial write at `end`.
     torn: bool,
     stopped: bool,
 }
 
-/// A frame in its segment.
+/// A frame that was just written.
 struct Written {
-    /// Where its payload starts.
+    /// The offset at which the frame's payload starts.
     base: u64,
-    /// Where its entries are in that, and how long.
+    /// The offset and length of each entry in the payload.
     places: Vec<(u32, u32)>,
     bytes: Bytes,
 }
 
-/// A frame that nobody may rely on yet.
+/// A frame that is not durable yet.
 #[derive(Debug)]
 struct Unsynced {
-    /// Where it starts in the current segment.
+    /// The frame's offset in the current segment.
     at: u64,
     bytes: Bytes,
-    /// Whether a sync of it failed. The kernel may have dropped its pages then, and takes them for written.
+    /// Whether an fsync of the frame failed. The kernel may then have dropped its pages and marked them clean.
     failed: bool,
 }
 
-/// What is readable of a log that may be damaged.
+/// The readable part of a log that may be corrupt.
 #[derive(Debug)]
 pub(crate) struct Salvage {
     /// The hard state read last.
     pub(crate) hard_state: HardState,
     /// The truncation point read last.
     pub(crate) truncated: Position,
-    /// The entries up to the damage.
+    /// The entries before the first corruption.
     pub(crate) entries: Vec<Entry>,
-    /// The damage, if any.
+    /// The corruption that was found, if any.
     pub(crate) damage: Option<LogError>,
 }
 
 impl Wal {
-    /// Makes an empty log that goes on after `base`. The directory must not hold one.
+    /// Creates an empty log that continues after `base`. The directory must not contain a log.
     pub(crate) fn create(
         dir: &Path,
         config: WalConfig,
@@ -231,10 +231,10 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens a log, cuts a torn tail, refuses damage.
+    /// Opens a log. Truncates a torn tail, and fails on any other corruption.
     ///
-    /// `covered` gives the places that whole snapshots cover, oldest first. It is asked only when the oldest segments
-    /// are gone: where such a place reaches to what is left, the log goes on from there.
+    /// `covered` returns the positions of intact snapshots, oldest first. It is called only if the oldest segments are
+    /// missing. If a snapshot reaches the remaining entries, the log continues from it.
     pub(crate) fn open(
         dir: &Path,
         config: WalConfig,
@@ -267,9 +267,9 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Makes durable what was read. A process that was killed may have left a frame, or the name of a segment, that is only
-    /// in the kernel's memory, and raft takes all that is here for kept: it would be acknowledged without a sync. The
-    /// frame is written anew, because after an error the kernel takes a page that it lost for clean.
+    /// Makes the loaded log durable. A killed process may have left a frame or segment name only in the page cache, and raft
+    /// would acknowledge it without a sync. The last frame is rewritten, because after an error the kernel treats a lost
+    /// page as clean.
     fn settle(&self) -> Result<(), LogError> {
         let current = self.current()?;
         let frame = current.read(self.last, usize::try_from(self.end - self.last).unwrap_or(0))?;
@@ -278,7 +278,7 @@ impl Wal {
         durable::sync_dir(&self.dir).map_err(io_error("sync", &self.dir))
     }
 
-    /// What to say where entries after the truncation point are missing before those that are there.
+    /// The error if entries are missing between the truncation point and the first entry.
     fn gap(&self) -> Option<LogError> {
         let (first, after) = (self.index.first, self.index.truncated.index);
         let missing = !self.index.slots.is_empty() && first > after + 1;
@@ -294,7 +294,7 @@ impl Wal {
         LogError::Damaged { path: self.dir.clone(), offset: 0, why }
     }
 
-    /// The first of these places, all of them committed, from which what is left of the log goes on without a gap.
+    /// The first of these committed positions from which the remaining log continues without a gap.
     fn bridge(&self, covered: &[Position]) -> Option<Position> {
         let index = &self.index;
         let before = |at: &Position| at.index + 1 == index.first;
@@ -302,7 +302,7 @@ impl Wal {
         covered.iter().find(|at| before(at) || within(at)).copied()
     }
 
-    /// Reads what can be read and changes nothing. For `recover` alone.
+    /// Reads as much of the log as possible without modifying it. Used only by `recover`.
     pub(crate) fn salvage(dir: &Path) -> Result<Salvage, LogError> {
         let (wal, damage) = Self::read(dir, WalConfig { segment_bytes: 0, cache_bytes: u64::MAX })?;
         let damage = damage.or_else(|| wal.gap());
@@ -336,10 +336,10 @@ impl Wal {
         Ok((wal, damage))
     }
 
-    /// Whether anything is left, and whether it reaches to what was committed.
+    /// Checks that some frame is left, and that the log reaches the commit index.
     fn check_whole(&self) -> Option<LogError> {
-        // A kill can leave a new segment without its first frame, which repeats the hard state and the truncation point.
-        // Alone, such a segment must not pass for the log of a server that has nothing yet.
+        // A kill can leave a new segment without its first frame, which repeats the hard state and the truncation point. On
+        // its own, such a segment must not be mistaken for a new server's empty log.
         if self.segments.keys().next().is_none_or(|first| *first == self.sequence) {
             return Some(self.damaged("no undamaged frame is left of it".to_owned()));
         }
@@ -412,10 +412,10 @@ impl Wal {
             self.current()?.cut(self.end)?;
             self.torn = false;
         }
-        // A crash, or a disk without space, came between this segment and its first frame.
+        // A crash or a full disk left this segment without its first frame.
         let bare = self.end == segment::HEAD as u64 && self.sequence > 1;
         let mut built = build(bare.then_some((&self.index.hard_state, self.index.truncated)));
-        // A segment of an earlier run may be larger than they are now.
+        // A segment from an earlier run may be larger than the configured size.
         let len = self.current()?.len.min(self.config.segment_bytes.max(4096));
         if self.end + built.size() as u64 > len {
             built = build(Some((&self.index.hard_state, self.index.truncated)));
@@ -423,7 +423,7 @@ impl Wal {
         }
         let places = std::mem::take(&mut built.entries);
         let bytes = Bytes::from(built.finish(self.sequence, self.current()?.salt));
-        // What is written in part must not stay behind a shorter frame.
+        // A partial write must be zeroed before a shorter frame is written over it.
         self.torn = true;
         self.current()?.write(&bytes, self.end)?;
         self.torn = false;
@@ -484,14 +484,14 @@ impl Wal {
         }
         self.index.evict(self.config.cache_bytes);
         if batch.reset.is_some() {
-            // What replaces them must be there before the old segments go.
+            // The reset must be durable before the old segments are deleted.
             self.flush()?;
             self.drop_segments()?;
         }
         Ok(())
     }
 
-    /// Forgets entries up to a place, durably.
+    /// Durably drops entries up to a position.
     fn cut_below(&mut self, to: Position) -> Result<(), LogError> {
         self.append(|checkpoint| Builder::truncation(to, checkpoint))?;
         self.flush()?;

@@ -1,13 +1,13 @@
-//! What holds of every stream of records that another server, or who restores a backup, may send. A property test and the fuzz
-//! target `record_stream` ask it.
+//! Invariants for arbitrary record streams from a peer or a backup. Used by a property test and the fuzz target
+//! `record_stream`.
 
 use super::{Decoder, Encoder, split_record};
 use crate::state_machine::Record;
 
 const MAGIC: &[u8; 8] = b"sealane?";
 
-/// Panics where records are not read back as they were written, or where a part of their stream passes for a whole one. These
-/// bytes are taken for a stream, and then for the records of one.
+/// Panics if records do not survive a round trip, or if a truncated stream is accepted. The bytes are tried as a stream, and
+/// then as its records.
 pub(crate) fn check(bytes: &[u8]) {
     if let Some(found) = read(bytes) {
         assert_eq!(read(&write(&found)), Some(found));
@@ -24,7 +24,7 @@ pub(crate) fn check(bytes: &[u8]) {
     }
 }
 
-/// The records of a whole stream.
+/// Decodes all records of a complete stream.
 pub(super) fn read(bytes: &[u8]) -> Option<Vec<Record>> {
     let mut stream = Decoder::begin(bytes, MAGIC, "it begins otherwise").ok()?;
     let mut found = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<Vec<Record>> {
     Some(found)
 }
 
-/// A stream of these records.
+/// Encodes the records as a stream.
 pub(super) fn write(records: &[Record]) -> Vec<u8> {
     let written = Encoder::begin(Vec::new(), MAGIC, b"head").and_then(|mut stream| {
         records.iter().try_for_each(|record| stream.push(record))?;

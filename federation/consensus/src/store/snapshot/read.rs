@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-/// A snapshot being read, record by record. It ends without an error only if everything in it was whole.
+/// Reads a snapshot record by record. The iteration ends without an error only if the whole file is intact.
 #[derive(Debug)]
 pub struct Reader {
     path: PathBuf,
@@ -18,7 +18,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens a file and reads its head.
+    /// Opens a file and reads its header.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         let file = File::open(path).map_err(io_error("open", path))?;
         let file = BufReader::with_capacity(64 << 10, file);
@@ -27,7 +27,7 @@ impl Reader {
         Ok(Reader { path: path.to_owned(), file, header, done: false })
     }
 
-    /// What it covers.
+    /// The snapshot's header.
     pub(crate) fn header(&self) -> &Header {
         &self.header
     }
@@ -61,7 +61,7 @@ impl Iterator for Reader {
     }
 }
 
-/// Reads all of a file, to know that it is whole.
+/// Reads a whole file to verify it.
 pub(crate) fn verify(path: &Path) -> Result<Header, SnapshotError> {
     let mut reader = Reader::open(path)?;
     for record in reader.by_ref() {

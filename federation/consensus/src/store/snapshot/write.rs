@@ -1,4 +1,4 @@
-//! Writing a snapshot: our own from records, or a peer's as it arrives.
+//! Writes snapshots: from local records, or as received from a peer.
 
 use super::{Header, MAGIC, SnapshotError, io_error, path_of, verify};
 use crate::state_machine::Record;
@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-/// A snapshot of our own state under construction; what is not finished is removed.
+/// Writes a snapshot of the local state. An unfinished file is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Writer {
     dir: PathBuf,
@@ -22,7 +22,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts a file.
+    /// Creates a temporary snapshot file.
     pub(crate) fn create(dir: &Path, header: &Header) -> Result<Self, SnapshotError> {
         let position = header.position();
         let tmp = path_of(dir, position).with_extension("tmp");
@@ -30,24 +30,24 @@ impl Writer {
         let file = BufWriter::with_capacity(CHUNK_BYTES, file);
         let file = Encoder::begin(file, MAGIC, &header.to_wire().encode_to_vec());
         let file = file.map_err(|error| {
-            // What is not finished is removed, and nobody else knows of this one.
+            // Remove the file here, because no writer exists yet to do it on drop.
             let _ = fs::remove_file(&tmp);
             io_error("write", &tmp)(error)
         })?;
         Ok(Writer { dir: dir.to_owned(), tmp, position, file, finished: false })
     }
 
-    /// Adds a record.
+    /// Appends a record to the snapshot.
     pub(crate) fn push(&mut self, record: &Record) -> Result<(), SnapshotError> {
         self.file.push(record).map_err(io_error("write", &self.tmp))
     }
 
-    /// Ends the file, makes it durable, reads it once and gives it its name.
+    /// Ends the file, syncs it, verifies it and gives it its final name.
     pub(crate) fn finish(mut self) -> Result<PathBuf, SnapshotError> {
         self.file.end_records().map_err(io_error("write", &self.tmp))?;
         self.file.finish().map_err(io_error("write", &self.tmp))?;
         self.file.out().get_ref().sync_all().map_err(io_error("sync", &self.tmp))?;
-        // What bears the name of a snapshot can be read.
+        // Verify before the rename, so that every named snapshot is readable.
         verify(&self.tmp)?;
         let path = path_of(&self.dir, self.position);
         durable::rename(&self.tmp, &path).map_err(io_error("rename", &path))?;
@@ -64,7 +64,7 @@ impl Drop for Writer {
     }
 }
 
-/// A peer's snapshot as it arrives; what is not finished is removed.
+/// Writes a peer's snapshot as it arrives. An unfinished file is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     dir: PathBuf,
@@ -76,7 +76,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Starts to receive `size` bytes from a peer; one at a time from each.
+    /// Starts receiving a snapshot of `size` bytes from a peer. Each peer can send one at a time.
     pub(crate) fn create(
         dir: &Path,
         from: ServerId,
@@ -88,7 +88,7 @@ impl Incoming {
         Ok(Incoming { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
     }
 
-    /// Takes the next bytes.
+    /// Appends the next bytes.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let len = bytes.len() as u64;
         if len > self.left {
@@ -99,7 +99,7 @@ impl Incoming {
         self.file.write_all(bytes).map_err(io_error("write", &self.tmp))
     }
 
-    /// Verifies all of it, makes it durable and gives it its name.
+    /// Syncs and verifies the file, and gives it its final name.
     pub(crate) fn finish(mut self, federation: FederationId) -> Result<(Header, PathBuf), SnapshotError> {
         let damaged = |why| SnapshotError::Damaged { path: self.tmp.clone(), why };
         if self.left > 0 {

@@ -1,5 +1,4 @@
-//! Three replicas over real connections on loopback. Who a peer is stands in a header here; certificates are tested
-//! where they are checked.
+//! Three replicas over real loopback connections. A header identifies the peer here; certificates are tested elsewhere.
 
 use super::*;
 use crate::error::{ChangeError, ProposeError};
@@ -54,7 +53,7 @@ impl PeerApi for Service {
     }
 }
 
-/// The ways between servers, which can be cut.
+/// The links between servers, which can be cut.
 #[derive(Clone, Default)]
 struct Ways {
     addresses: Arc<Mutex<BTreeMap<ServerId, String>>>,
@@ -139,7 +138,7 @@ async fn a_peer_that_vanishes_and_comes_back_catches_up() {
     for n in 0..20 {
         leader.propose(cluster::set(&format!("k{n}"), "v")).await.unwrap();
     }
-    // On another port, as after a move: the address is asked for at every dial.
+    // Restart on another port: the address is looked up at every dial.
     start(&mut cluster, &ways, away, Bootstrap::Restart).await;
     cluster.converged().await;
 }
@@ -176,7 +175,7 @@ async fn what_a_peer_may_not_say_is_refused() {
         let answer = client.raft(tokio_stream::once(batch)).await;
         assert_eq!(answer.err().map(|s| s.code()), refused);
     }
-    // Half a snapshot leaves nothing and reaches nobody.
+    // A partial snapshot leaves no file and never reaches raft.
     let mut head = whole.messages[0].clone();
     head.r#type = pb::MessageType::Snapshot.into();
     let conf_state = pb::ConfState { voters: vec![1, 2, 3], ..pb::ConfState::default() };

@@ -13,7 +13,7 @@ use sealane_proto::Wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A federation of these clusters.
+/// A federation state with the named clusters as members.
 fn members(names: &[&str]) -> State {
     let mut machine = Machine::restore(std::iter::empty()).unwrap();
     let mut index = 0;
@@ -162,7 +162,7 @@ fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_ca
         state.clusters.insert(placed.id, Arc::new(placed));
     }
     let from = |importer: &str| causes(&state, &cluster(&state, importer), names.iter(), &seen);
-    // The one that joined later is to change, whichever of them calls.
+    // The cluster that joined later must change, whichever one calls.
     let cause = |exporter: &str| {
         Cause {
         cluster: exporter.to_owned(),

@@ -1,5 +1,5 @@
-//! The map: clusters on a ring, and the lanes between them. With many clusters it shows their regions, or the worst ones, so that it
-//! can be read with 3 and with 300. The tables below it say the same in words.
+//! The SVG map: clusters on a ring, with the lanes between them. With many clusters it shows regions or only the worst
+//! clusters, so it stays readable with 3 or 300. The tables below it hold the same data as text.
 
 use super::Row;
 use crate::components::{Health, count, encoded};
@@ -8,25 +8,25 @@ use sealane_api::{LaneVerdict, Pair};
 use std::collections::BTreeMap;
 use std::f64::consts::{PI, TAU};
 
-/// The most places on the ring.
+/// The maximum number of nodes on the ring.
 const MOST: usize = 16;
-/// The drawing's size, and the ring's.
+/// The size of the SVG and the radii of the ring.
 const SIZE: (f64, f64) = (960.0, 480.0);
 const RING: (f64, f64) = (370.0, 170.0);
-/// The longest name that has room.
+/// The maximum length of a node label.
 const NAME: usize = 20;
 
-/// What stands on the ring.
+/// A node on the ring: a cluster or a region.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) name: String,
     url: String,
     health: Health,
-    /// What is to say of it.
+    /// A short status summary of the node.
     note: String,
 }
 
-/// The lanes between two places, in both directions.
+/// The lanes between two nodes, in both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Edge {
     pub(crate) up: usize,
@@ -35,17 +35,17 @@ pub(crate) struct Edge {
     pub(crate) failures: u64,
 }
 
-/// What is drawn.
+/// The nodes and edges of the map.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Picture {
     pub(crate) nodes: Vec<Node>,
     pub(crate) edges: BTreeMap<(usize, usize), Edge>,
-    /// How many clusters have no room.
+    /// The number of clusters that do not fit on the map.
     pub(crate) left_out: usize,
 }
 
 impl Picture {
-    /// Draws clusters that are sorted, the worst first.
+    /// Builds the map from clusters sorted worst first.
     pub(crate) fn of(rows: &[Row<'_>], pairs: &[Pair]) -> Self {
         let mut regions: BTreeMap<&str, Vec<&Row<'_>>> = BTreeMap::new();
         for row in rows {
@@ -67,7 +67,7 @@ impl Picture {
         Picture { nodes, edges: edges(rows, pairs, &places), left_out }
     }
 
-    /// The drawing. Who can not see it has the tables.
+    /// Renders the SVG. The tables are its accessible alternative.
     pub(crate) fn render(&self) -> Markup {
         let at = |place: usize| position(place, self.nodes.len());
         let said = format!(
@@ -152,13 +152,13 @@ impl Edge {
     fn health(self) -> Health {
         match self {
             Edge { down: 1.., .. } => Health::Bad,
-            // One call in twenty.
+            // More than 5 % of calls fail.
             Edge { failures, connections, .. } if failures > connections / 20 => Health::Warning,
             _ => Health::Well,
         }
     }
 
-    /// Wider for ten times the calls.
+    /// Returns the stroke width, which grows by one for every tenfold increase in calls.
     fn width(self) -> u32 {
         1 + self.connections.checked_ilog10().map_or(0, |tens| tens + 1).min(6)
     }
@@ -169,7 +169,7 @@ impl Edge {
     }
 }
 
-/// Where a place is on the ring, from the top; two are side by side.
+/// Returns a node's position on the ring, starting at the top. Two nodes are placed side by side.
 fn position(place: usize, of: usize) -> (f64, f64) {
     let center = (SIZE.0 / 2.0, SIZE.1 / 2.0 - 8.0);
     if of < 2 {
@@ -182,7 +182,7 @@ fn position(place: usize, of: usize) -> (f64, f64) {
     (round(center.0 + RING.0 * angle.cos()), round(center.1 + RING.1 * angle.sin()))
 }
 
-/// A line that leans to the middle, so that it does not run through the places between its ends.
+/// Returns an SVG path that bends towards the centre, so that it does not cross other nodes.
 fn curve(from: (f64, f64), to: (f64, f64)) -> String {
     let lean = |a: f64, b: f64, middle: f64| (a + b) / 2.0 * 0.6 + middle * 0.4;
     let (x, y) = (lean(from.0, to.0, SIZE.0 / 2.0), lean(from.1, to.1, SIZE.1 / 2.0));

@@ -1,4 +1,4 @@
-//! Callers that break the rules of HTTP/2, or go beyond their limits. It costs them their session, and nobody else anything.
+//! Callers that violate HTTP/2 or exceed their limits. They lose their session, and no other caller is affected.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// A session of a caller that writes its frames by hand, and answers nothing.
+/// Opens a session on which the test writes raw HTTP/2 frames and never responds.
 async fn raw(chain: &Chain) -> ClientStream {
     let mut stream = speaks(chain, chain.server.sidecar().await, &[tls::ALPN_SESSION]).await.unwrap();
     stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
@@ -22,10 +22,10 @@ async fn raw(chain: &Chain) -> ClientStream {
     stream
 }
 
-/// Waits until the called proxy has ended it.
+/// Waits until the called proxy has closed the session.
 async fn ends(stream: &mut ClientStream, what: &str) {
     let mut nowhere = tokio::io::sink();
-    // It may be reset.
+    // The connection may be reset instead of closed.
     let ended = timeout(PATIENCE, tokio::io::copy(stream, &mut nowhere)).await;
     assert!(ended.is_ok(), "the session goes on after {what}");
 }
@@ -48,7 +48,7 @@ async fn endless_headers_and_games_with_windows_cost_their_session_and_nobody_el
         ("data for no stream", frame(DATA, 0, 1, b"early")),
     ] {
         let mut stream = raw(&chain).await;
-        // The session may end before all of it is written.
+        // The session may end before all frames are written.
         let _ = stream.write_all(&frames).await.and(stream.flush().await);
         ends(&mut stream, what).await;
         there_and_back(chain.entry).await;
@@ -112,7 +112,7 @@ async fn a_root_that_is_replaced_during_a_handshake_opens_no_further_stream() {
         far.write_all(&piece[..hello]).await.unwrap();
         let answer = far.read(&mut piece).await.unwrap();
         near.write_all(&piece[..answer]).await.unwrap();
-        // The rest of the answer goes on, and the caller's certificate waits.
+        // Forward the rest of the response, and hold back the caller's certificate.
         let (mut from_far, mut to_far) = far.into_split();
         let (mut from_near, mut to_near) = near.into_split();
         tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });

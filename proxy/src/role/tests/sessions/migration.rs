@@ -1,4 +1,4 @@
-//! Bulk transfers that leave their session for a connection of their own.
+//! Migration of bulk transfers from their session to a dedicated connection.
 
 use super::*;
 use crate::session::migration::ticket::Ticket;
@@ -12,13 +12,13 @@ fn random(size: usize) -> Vec<u8> {
     bytes
 }
 
-/// How many transfers went on by a connection of their own, as the caller and the called side count them.
+/// The number of migrated transfers, as counted by the caller and by the called side.
 fn moved(chain: &Chain) -> [u64; 2] {
     let count = |proxy: &Proxy, direction| proxy.context.metrics.sessions.all_moved(direction);
     [count(&chain.client, Direction::Outbound), count(&chain.server, Direction::Inbound)]
 }
 
-/// Waits until both ends of a transfer know the connection by which it goes on.
+/// Waits until both ends have migrated the transfer.
 async fn has_moved(chain: &Chain) {
     eventually("the transfer moves", || moved(chain) == [1, 1]).await;
 }
@@ -32,7 +32,7 @@ async fn connected(chain: &Chain, listener: &TcpListener) -> (TcpStream, TcpStre
     (client, server)
 }
 
-/// Says all while the other end hears it, and neither ends.
+/// Sends all bytes and reads them at the other end, without closing.
 async fn carry(from: &mut TcpStream, to: &mut TcpStream, bytes: &[u8]) {
     let mut heard = vec![0u8; bytes.len()];
     let (said, read) = tokio::join!(from.write_all(bytes), to.read_exact(&mut heard));
@@ -101,7 +101,7 @@ async fn both_directions_at_once_arrive_whole_whenever_they_move() {
     for (up, down) in [(24, 24), (2, 24), (24, 2), (1, 1), (0, 16), (16, 0)] {
         both_ways(up, down).await;
     }
-    // However busy the machine is, some move while they run.
+    // However busy the machine is, some transfers migrate while they run.
     while moved(&chain)[0] == 0 {
         both_ways(24, 24).await;
     }
@@ -126,18 +126,18 @@ async fn a_moved_transfer_that_nobody_reads_keeps_no_others_out_of_its_session()
     timeout(PATIENCE, talking).await.expect("the server hears that nobody reads").unwrap();
 }
 
-/// What becomes of connections that ask for an endpoint by its name.
+/// The fault injected into connections whose SNI names an endpoint.
 #[derive(Clone)]
 enum Fate {
-    /// They are told that there is none.
+    /// They are refused as unknown.
     Refused,
-    /// They end with the first that the endpoint's proxy says.
+    /// They are closed at the first response of the endpoint's proxy.
     Lost,
-    /// They end at the word.
+    /// They are closed when the token is cancelled.
     Cut(CancellationToken),
 }
 
-/// A way to a gateway for the caller's proxy.
+/// Puts a faulty relay between the caller's proxy and the gateway.
 async fn by_way_of(chain: &mut Chain, fate: Fate) {
     let (listener, address) = listener().await;
     let to = chain.gateway_address;
@@ -229,7 +229,7 @@ async fn a_moved_transfer_ends_with_the_right_to_call() {
     assert_eq!(broken.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-/// Says a token to the called proxy, as whoever has this identity. Gives the connection and the answer.
+/// Sends a migration token to the called proxy under this identity. Returns the connection and the response.
 async fn says_token(chain: &Chain, at: SocketAddr, own: &Identity, token: u128) -> (ClientStream, u8) {
     let accepted = BTreeSet::from([chain.west.id("ns/shop/sa/cart")]);
     let config = tls::client::config(own, chain.west.ca.bundle(), accepted, Answerer::Anyone);
@@ -265,7 +265,7 @@ async fn a_token_is_for_its_caller_and_for_one_time() {
     assert_eq!(says_token(&chain, at, own, token).await.1, UNKNOWN, "it was used");
     assert!(timeout(Duration::ZERO, listener.accept()).await.is_err(), "no application is dialled for them");
 
-    // The rest as a caller does it, with its first words right behind the one that it goes on.
+    // Continue as a real caller does, with the first data right behind the confirmation.
     send.send_data(Bytes::from_static(b"by the stream, "), false).unwrap();
     let mut trailers = http::HeaderMap::new();
     trailers.insert("sealane-continued", http::HeaderValue::from_static("1"));

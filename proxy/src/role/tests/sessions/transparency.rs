@@ -1,4 +1,5 @@
-//! The same scripts with and without proxies: both ends must see the same, and the proxies must free everything afterwards.
+//! Transparency tests: the same scripts run with and without proxies. Both ends must observe the same behaviour, and the
+//! proxies must free all resources afterwards.
 
 use super::*;
 use crate::io::linger::reset_on_drop;
@@ -13,17 +14,17 @@ use tokio::time::sleep;
 const DEADLINE: Duration = Duration::from_secs(60);
 const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
 
-/// What lies between a client and a server.
+/// The network path between a test client and server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Via {
     Direct,
-    /// A captured connection that is no import.
+    /// A captured connection whose destination is not an import.
     Passthrough,
     /// Two sidecars and a gateway, without sessions.
     Tls,
-    /// The same with sessions.
+    /// Two sidecars and a gateway, with sessions.
     Session,
-    /// A stream that has left its session.
+    /// A stream that has migrated to a dedicated connection.
     Moved,
 }
 
@@ -63,7 +64,7 @@ impl Network {
         (client, server)
     }
 
-    /// Waits until no proxy keeps a connection of an application.
+    /// Waits until the proxies have released all application connections.
     async fn freed(&self) {
         let Chain { client, gateway, server, .. } = &self.chain;
         let sessions = || usize::try_from(calling(client).0).unwrap();
@@ -110,7 +111,8 @@ async fn fill(stream: &mut TcpStream) {
     while let Ok(Ok(())) = timeout(Duration::from_millis(300), stream.write_all(&chunk)).await {}
 }
 
-/// Plays a script on each path, by the client and by the server, so many times. The script gives back the end that stays open.
+/// Runs a script `rounds` times on each path, from the client's and the server's side. The script returns the end that stays
+/// open.
 async fn compare<T: PartialEq + std::fmt::Debug>(
     rounds: usize,
     script: impl AsyncFn(TcpStream, TcpStream) -> (T, TcpStream),
@@ -166,7 +168,7 @@ async fn a_server_that_rejects_an_upload_after_its_head_is_always_heard() {
             };
             let uploading = async {
                 let mut stream = TcpStream::connect(entry).await.unwrap();
-                // It fails if the reset comes first.
+                // The write fails if the reset arrives first.
                 let _ = stream.write_all(&vec![7; 900_000]).await;
                 read_all(&mut stream).await.0
             };
@@ -246,9 +248,9 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
         {
             sleep(Duration::from_millis(10)).await;
         }
-        // The kernel answers a keepalive probe like this once it has forgotten a closed socket.
+        // Send a reset, as the kernel does for a keepalive probe once it has forgotten a closed socket.
         abort(writer);
-        // Longer than a look of the watch and the flush timeout together.
+        // Longer than a dead peer check and the flush timeout together.
         sleep(Duration::from_secs(7)).await;
         assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
         network.freed().await;
@@ -259,7 +261,7 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
 #[tokio::test]
 async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
     let mut network = Network::new(Via::Session).await;
-    // So that its age does not retire the session.
+    // Set a long drain time, so that the session is not retired for its age.
     network.chain.server.drains(Some(3_600));
     let (mut client, mut server) = network.connect().await;
     let Network { server: listener, entry, chain, .. } = network;
@@ -269,15 +271,15 @@ async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
         }
     });
     let (mut aborted, connections) = (0, &chain.client.context.connections);
-    // Until the session of the open connection takes no new streams.
+    // Wait until the session of the open connection accepts no new streams.
     while on_shelf(&chain).iter().any(|session| session["streams"] != 0) {
         assert!(aborted < 2 * MAX_ABORTED_STREAMS, "{:#?}", connections.dump().last());
         for _ in 0..50 {
-            // Blocking, so that the proxy finds the reset before the called side can answer.
+            // Use a blocking connect, so that the proxy sees the reset before the called side can respond.
             reset_on_drop(&std::net::TcpStream::connect(entry).unwrap());
         }
         aborted += 50;
-        // The proxy accepts in order, so it has seen the others when this one is answered.
+        // The proxy accepts in order, so it has seen the other connections once this one gets a response.
         assert_eq!(
             timeout(DEADLINE, exchange(TcpStream::connect(entry).await.unwrap(), vec![])).await,
             Ok(vec![])
@@ -312,7 +314,7 @@ async fn load_balancer(to: SocketAddr, reads: Arc<AtomicUsize>) -> SocketAddr {
     address
 }
 
-/// Lets time pass at once, and gives the sockets a moment.
+/// Advances the clock at once, and gives the sockets a moment.
 async fn skip(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -335,7 +337,7 @@ async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize
 async fn a_session_at_rest_sends_pings_through_a_load_balancer() {
     let (_network, (mut client, mut server), reads) = balanced(Via::Session).await;
     for _ in 0..5 {
-        // The answer follows that to the last ping.
+        // The response follows the reply to the last ping.
         transfer(&mut client, &mut server, 1).await;
         transfer(&mut server, &mut client, 1).await;
         sleep(Duration::from_millis(20)).await;

@@ -1,15 +1,15 @@
-//! Makes the sockets of all pods of a run behave alike, for the reasons that `namespace` gives. The pods' networks would have the
-//! settings of the machine.
+//! Sets the same TCP congestion control in all pods of a run, as the loopback run does in its network namespace. Pods would
+//! otherwise inherit the machine's setting.
 
 use anyhow::Result;
 use sealane_tests::clusters::{Network, Pod};
 
-/// The congestion control of every socket in a run.
+/// The TCP congestion control algorithm of every socket in a run.
 pub(super) const CONGESTION_CONTROL: &str = "reno";
-/// The kernel's name of it.
+/// The name of the sysctl.
 const SETTING: &str = "tcp_congestion_control";
 
-/// A pod whose new connections have that congestion control. When this is dropped, the pod has its former one again.
+/// Overrides a pod's congestion control for new connections, and restores it on drop.
 #[derive(Debug)]
 pub(super) struct Alike {
     network: Network,

@@ -1,6 +1,8 @@
-//! The objects of a run in Kubernetes: pods that call, pods that are called, and Envoy where Sealane's proxies are. Pure.
+//! Builds the Kubernetes objects of a run, without I/O: client pods, server pods, and Envoy in the positions of Sealane's
+//! proxies.
 //!
-//! Applications and clients are threads of the benchmark, in the networks of pods whose own program only waits.
+//! Clients and servers are threads of the benchmark inside the pods' network namespaces. The pods' own containers only
+//! sleep.
 
 use crate::datapath::envoy::config::{self, Passage, Speaks};
 use sealane_core::labels::{LABEL, PROXY};
@@ -9,37 +11,37 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-/// The namespace of all of them, in both clusters.
+/// The namespace of all benchmark objects, in both clusters.
 pub(super) const NAMESPACE: &str = "sealane-bench";
-/// A pod without a proxy, in each cluster. Its Service has the same name.
+/// The name of the pod without a sidecar in each cluster, and of its Service.
 pub(super) const BARE: &str = "bare";
-/// A pod with a sidecar of Sealane, in each cluster. Its Service has the same name.
+/// The name of the pod with a Sealane sidecar in each cluster, and of its Service.
 pub(super) const SIDED: &str = "sided";
-/// A pod with Envoy as its sidecar, in each cluster; also the name of each container of Envoy.
+/// The name of the pod with an Envoy sidecar in each cluster, and of every Envoy container.
 pub(super) const ENVOY: &str = "envoy";
-/// The pods with Envoy as a gateway, in each cluster. Their Service has the same name.
+/// The name of the Envoy gateway pods in each cluster, and of their Service.
 pub(super) const GATEWAY: &str = "gateway";
-/// The image of Envoy in the nodes.
+/// The name of the Envoy image on the nodes.
 pub(super) const IMAGE: &str = "docker.io/library/sealane-bench-envoy:1";
-/// The Secret with the certificates of Envoy.
+/// The name of the Secret with Envoy's certificates.
 pub(super) const IDENTITIES: &str = "envoy";
-/// Where applications listen, in the pods that are called.
+/// The application port of the server pods.
 pub(super) const APPLICATION: u16 = 8080;
 /// The port of each Service.
 pub(super) const PORT: u16 = 80;
-/// Where the node of the called cluster leads to the pod without a proxy.
+/// The NodePort of the server pod without a proxy.
 pub(super) const DIRECT: u16 = 31_600;
-/// Where it leads to Envoy's gateways.
+/// The NodePort of Envoy's gateways.
 const PASSING: u16 = 31_601;
 
-/// Where Envoy takes connections of clients: as a sidecar those that the kernel redirects, as Sealane's does.
+/// Envoy's outbound port. As a sidecar it receives redirected connections there, like Sealane's.
 const OUTBOUND: u16 = 15_001;
-/// Where it takes sessions as a sidecar, and as a gateway.
+/// Envoy's inbound ports as a sidecar and as a gateway.
 const INBOUND: u16 = 15_008;
 const ENTRANCE: u16 = 15_443;
-/// Where it finds its certificates.
+/// The directory of Envoy's certificates.
 const FILES: &str = "/etc/envoy";
-/// The server names that Envoy is asked for, of the kind that Sealane's proxies ask for.
+/// The SNI names for Envoy, in the same form as Sealane's.
 const TO_SIDED: &str = "p80.sided.sealane-bench.west.sealane.internal";
 const TO_BARE: &str = "p80.bare.sealane-bench.west.sealane.internal";
 
@@ -47,12 +49,12 @@ pub(super) fn namespace() -> Value {
     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
 }
 
-/// The pods that call, but for those with Envoy.
+/// The client pods, except those with Envoy.
 pub(super) fn callers() -> Vec<Value> {
     vec![pod(BARE), sided()]
 }
 
-/// The pods that are called, but for those with Envoy, and the ways to them.
+/// The server pods, except those with Envoy, and their Services and exports.
 pub(super) fn called() -> Vec<Value> {
     let exported = |name: &str| {
         let mut export = export(name);
@@ -70,40 +72,40 @@ pub(super) fn called() -> Vec<Value> {
     ]
 }
 
-/// What pods with Envoy are given as those of Sealane are.
+/// The settings that Envoy pods copy from a pod with Sealane's sidecar.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Injected {
-    /// The container that tells the kernel to redirect a pod's connections.
+    /// The init container that sets up traffic capture.
     rules: Value,
-    /// What a sidecar requests of its node.
+    /// The sidecar's resource requests.
     requests: Value,
 }
 
 impl Injected {
-    /// Of a pod to which Sealane added its sidecar; none of another one.
+    /// Reads the settings from an injected pod. Returns `None` if it has no sidecar.
     pub(super) fn of(pod: &Value) -> Option<Self> {
         let containers = pod["spec"]["initContainers"].as_array()?;
         let proxy = containers.iter().find(|container| container["name"] == PROXY)?;
         let mut rules = containers.iter().find(|container| container["args"][0] == "capture")?.clone();
-        // The API server adds those of each pod by itself.
+        // The API server adds each pod's own volume mounts.
         rules.as_object_mut()?.remove("volumeMounts");
         Some(Injected { rules, requests: proxy["resources"]["requests"].clone() })
     }
 }
 
-/// Envoy in pods.
+/// Builds the pods that run Envoy.
 #[derive(Debug)]
 pub(super) struct Envoy {
-    /// What its sidecars are given.
+    /// The settings for Envoy sidecars.
     pub(super) injected: Injected,
-    /// What each of its gateways requests of its node: as Sealane's do.
+    /// The resource requests of each Envoy gateway, the same as Sealane's.
     pub(super) gateway_requests: Value,
-    /// How many worker threads each one has.
+    /// Envoy's number of worker threads.
     pub(super) workers: usize,
 }
 
 impl Envoy {
-    /// The pod that calls the called cluster, whose node has this address.
+    /// The client pod. `node` is the address of the server cluster's node.
     pub(super) fn caller(&self, node: IpAddr) -> Value {
         let way = config::first(
             every(OUTBOUND),
@@ -117,14 +119,14 @@ impl Envoy {
         pod
     }
 
-    /// The pod that is called.
+    /// The server pod.
     pub(super) fn called(&self) -> Value {
         let application = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), APPLICATION);
         let way = config::last(every(INBOUND), application, Path::new(FILES), Speaks::Tcp);
         self.beside(pod(ENVOY), &way, &self.injected.requests)
     }
 
-    /// The gateways of the calling cluster, for its pods without a proxy.
+    /// The calling cluster's Envoy gateways, for its pods without a sidecar.
     pub(super) fn ways_out(&self, count: usize, node: IpAddr) -> Vec<Value> {
         let way = config::first(
             every(OUTBOUND),
@@ -136,7 +138,7 @@ impl Envoy {
         self.gateways(count, &way, service(GATEWAY, GATEWAY, OUTBOUND, None))
     }
 
-    /// The gateways of the called cluster, which lead to the pods with these addresses.
+    /// The called cluster's Envoy gateways, which route to the pods with these addresses.
     pub(super) fn ways_in(&self, count: usize, sided: IpAddr, bare: IpAddr) -> Vec<Value> {
         let passages = [
             Passage { name: TO_SIDED, to: SocketAddr::new(sided, INBOUND), ends: None },
@@ -155,7 +157,7 @@ impl Envoy {
         (0..count).map(gateway).chain([service]).collect()
     }
 
-    /// A pod with one more container, which is Envoy.
+    /// Adds an Envoy container to a pod.
     fn beside(&self, mut pod: Value, config: &Value, requests: &Value) -> Value {
         let (config, workers) = (config.to_string(), self.workers.to_string());
         let args =
@@ -172,7 +174,7 @@ impl Envoy {
     }
 }
 
-/// Every address of a pod.
+/// The wildcard address with this port.
 fn every(port: u16) -> SocketAddr {
     SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port)
 }
@@ -194,12 +196,12 @@ fn sided() -> Value {
     pod
 }
 
-/// A Service of the pods with this label, which other clusters reach too where a port of the node leads to it.
+/// A Service for the pods with this label. With a NodePort, other clusters can reach it too.
 fn service(name: &str, app: &str, target: u16, node: Option<u16>) -> Value {
     let mut spec = json!({"selector": {"app": app}, "ports": [{"port": PORT, "targetPort": target}]});
     if let Some(node) = node {
         spec["type"] = json!("NodePort");
-        // As for Sealane's gateways.
+        // The same traffic policy as for Sealane's gateways.
         spec["externalTrafficPolicy"] = json!("Local");
         spec["ports"][0]["nodePort"] = json!(node);
     }
@@ -222,7 +224,7 @@ mod tests {
         Envoy { injected, gateway_requests: json!({"cpu": "100m"}), workers: 2 }
     }
 
-    /// What the Envoy of a pod is told.
+    /// The Envoy configuration of a pod.
     fn told(pod: &Value) -> Value {
         let envoy = &pod["spec"]["containers"][1];
         assert_eq!((&envoy["name"], &envoy["args"][3]), (&json!(ENVOY), &json!("2")));

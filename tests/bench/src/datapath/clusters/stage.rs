@@ -1,4 +1,4 @@
-//! Puts the pods of a run into the clusters, and finds everything that a load meets there.
+//! Deploys the benchmark's pods, and finds the addresses and processes of each target.
 
 use super::alike::Alike;
 use super::objects::{
@@ -24,15 +24,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// How long pods may take to run or to go, and chains to answer, on a machine that is busy.
+/// The timeout for pods to start or terminate and for chains to respond, generous for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How long the agents may take to add sidecars after an installation.
+/// The timeout for sidecar injection to start working after an installation.
 const INJECTION: Duration = Duration::from_secs(30);
-/// The gateways of Sealane, and the container of each.
+/// The label selector of Sealane's gateway pods, and their container name.
 const GATEWAYS: &str = "app.kubernetes.io/component=gateway";
 const CONTAINER: &str = "gateway";
 
-/// The clusters: pods of one call pods of the other.
+/// The client cluster and the server cluster.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sides<'a> {
     pub(super) environment: &'a Environment,
@@ -40,32 +40,32 @@ pub(super) struct Sides<'a> {
     pub(super) called: &'a Plan,
 }
 
-/// All that a run needs, as long as it lasts.
+/// The deployed targets, kept for the whole run.
 #[derive(Debug)]
 pub(super) struct Stage {
-    /// Who is measured between pods with a sidecar, and who between pods without a proxy.
+    /// The targets for pods with a sidecar, and for pods without a proxy.
     pub(super) ways: [BTreeMap<Who, Target>; 2],
-    /// How many gateways of each kind the calling cluster has, and the called one.
+    /// The number of gateways of each kind in the calling cluster and in the called cluster.
     pub(super) gateways: [usize; 2],
-    /// The worker threads of each Envoy.
+    /// The number of worker threads of each Envoy.
     pub(super) workers: usize,
     _alike: Vec<Alike>,
 }
 
-/// The pods of one cluster.
+/// The benchmark's pods in one cluster.
 #[derive(Debug)]
 struct Cast {
     bare: Pod,
     sided: Pod,
     envoy: Pod,
-    /// The gateways of Sealane.
+    /// Sealane's gateway pods.
     gateways: Vec<Pod>,
-    /// Envoy in their place.
+    /// The Envoy gateways.
     envoys: Vec<Pod>,
 }
 
 impl Sides<'_> {
-    /// Removes what a run puts into the clusters.
+    /// Deletes the benchmark's objects from the clusters.
     pub(super) async fn clear(&self) -> Result<()> {
         let delete = ["delete", "namespace", NAMESPACE, "--ignore-not-found", "--timeout=50s"];
         for cluster in self.names() {
@@ -77,7 +77,7 @@ impl Sides<'_> {
         Ok(())
     }
 
-    /// Puts everything there, and waits until every way is open.
+    /// Deploys everything and waits until every route works.
     pub(super) async fn set(&self, sealane: &Path, envoy: &Path) -> Result<Stage> {
         let [caller, called] = self.names();
         let (out, into) = (self.gateways(caller, sealane).await?, self.gateways(called, sealane).await?);
@@ -114,7 +114,7 @@ impl Sides<'_> {
         [&self.caller.name, &self.called.name]
     }
 
-    /// Makes the namespaces, with Envoy's certificates, and refuses clusters whose pods get no sidecar.
+    /// Creates the namespaces with Envoy's certificates. Fails if sidecar injection is off.
     async fn open(&self) -> Result<()> {
         let files = tempfile::tempdir().context("no temporary folder")?;
         identities::write(files.path())?;
@@ -141,7 +141,7 @@ impl Sides<'_> {
         .map(drop)
     }
 
-    /// Gives every node the image of Envoy.
+    /// Loads the Envoy image into every node.
     async fn load(&self, envoy: PathBuf) -> Result<()> {
         let pack = move || -> Result<NamedTempFile> {
             let archive = NamedTempFile::new().context("no temporary file")?;
@@ -165,12 +165,12 @@ impl Sides<'_> {
         .map(drop)
     }
 
-    /// The gateways of Sealane in a cluster. They must run the program that is to be measured.
+    /// Sealane's gateway pods in a cluster. They must run the binary under test.
     async fn gateways(&self, cluster: &str, program: &Path) -> Result<Vec<Pod>> {
         let gateways = self.environment.pods(cluster, charts::NAMESPACE, GATEWAYS).await?;
         let read =
             |path: &Path| std::fs::read(path).with_context(|| format!("can not read {}", path.display()));
-        // The image has the program without its symbols.
+        // The image contains the stripped binary.
         let folder = tempfile::tempdir().context("no temporary folder")?;
         let expected = read(&binary::stripped(program, folder.path()))?;
         for gateway in &gateways {
@@ -200,12 +200,12 @@ impl Sides<'_> {
         })
     }
 
-    /// Starts the applications, and says who calls them by which way.
+    /// Starts the backends and returns the targets of each route.
     async fn ways(&self, here: &Cast, there: &Cast) -> Result<[BTreeMap<Who, Target>; 2]> {
         let import = "{.spec.ips[0]}";
         let to_sided = self.entry(&format!("serviceimport/{SIDED}"), import).await?;
         let to_bare = self.entry(&format!("serviceimport/{BARE}"), import).await?;
-        // The kernel leads what its pod sends there to Envoy in that pod, as it does with all that goes to Services.
+        // In the Envoy pod, capture redirects this to the Envoy sidecar, like all traffic to Services.
         let to_envoy = self.entry(&format!("service/{GATEWAY}"), "{.spec.clusterIP}").await?;
         let direct = SocketAddr::new(self.called.first().address().into(), DIRECT);
         let (bare, sided, envoy) =
@@ -237,7 +237,7 @@ impl Sides<'_> {
         Ok([with_sidecars, without])
     }
 
-    /// Where pods of the calling cluster call an object, once it has an address.
+    /// Waits until an object in the client cluster has an address, and returns it.
     async fn entry(&self, object: &str, path: &str) -> Result<SocketAddr> {
         let (cluster, path) = (&self.caller.name, format!("--output=jsonpath={path}"));
         let get = ["get", object, "--namespace", NAMESPACE, &path];
@@ -256,19 +256,19 @@ impl Cast {
     }
 }
 
-/// What each of the gateways requests of its node.
+/// The resource requests of a gateway pod.
 fn requests(gateways: &[Pod]) -> Value {
     gateways
         .first()
         .map_or(Value::Null, |pod| pod.object()["spec"]["containers"][0]["resources"]["requests"].clone())
 }
 
-/// One process of each pod.
+/// The process ID of `container` in each pod.
 fn processes(pods: &[Pod], container: &str) -> Result<Vec<u32>> {
     pods.iter().map(|pod| pod.process(container)).collect()
 }
 
-/// The application of a pod.
+/// Starts a backend in a pod's network namespace.
 fn application(pod: &Pod) -> Result<Arc<Backend>> {
     let at = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), APPLICATION);
     pod.network()?.within(|| Backend::start(at)).map(Arc::new)
@@ -276,12 +276,12 @@ fn application(pod: &Pod) -> Result<Arc<Backend>> {
 
 fn target(client: &Pod, entry: SocketAddr, hops: Vec<Vec<u32>>, backend: &Arc<Backend>) -> Result<Target> {
     let network = client.network()?;
-    // More than the usual ones: each new connection takes a port for a minute.
+    // Widen the ephemeral port range: each new connection holds a port for a minute.
     network.set("ip_local_port_range", "10000 65535")?;
     Ok(Target { entry, hops: Hops::of(hops), backend: Arc::clone(backend), client: Some(network) })
 }
 
-/// Waits until a chain stands.
+/// Waits until a chain responds.
 async fn answers(who: Who, target: &Target) -> Result<()> {
     until_true(&format!("{who:?} answers at {}", target.entry), PATIENCE, async || {
         let target = target.clone();

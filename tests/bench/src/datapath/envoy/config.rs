@@ -1,5 +1,5 @@
-//! What Envoy is told. Pure, and the same on loopback addresses and in pods. The first proxy opens
-//! mutual TLS, the last one ends it, and a gateway between them goes by the server name.
+//! Builds Envoy's configuration, the same on loopback and in pods. The outbound sidecar originates mTLS, the inbound sidecar
+//! terminates it, and the gateway between them routes by SNI.
 
 use crate::datapath::identities::{CALLED, CALLER, End, ROOT};
 use serde_json::{Value, json};
@@ -7,39 +7,39 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 const TYPES: &str = "type.googleapis.com/envoy.extensions";
-/// Where a proxy with one target sends everything.
+/// The Envoy cluster name of a proxy's only upstream.
 const NEXT: &str = "next";
 
-/// What the first proxy speaks to the last one.
+/// The protocol between the two sidecars.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speaks {
-    /// The client's bytes, on a connection for each of the client's.
+    /// TCP, with one upstream connection per client connection.
     Tcp,
-    /// The client's requests, on connections that it keeps.
+    /// HTTP/1.1 over pooled connections.
     Http1,
-    /// The same, as streams of one connection.
+    /// HTTP/2 streams on one connection.
     Http2,
 }
 
 impl Speaks {
-    /// What it speaks with applications then.
+    /// The matching protocol towards applications.
     fn outside(self) -> Self {
         if self == Speaks::Tcp { Speaks::Tcp } else { Speaks::Http1 }
     }
 }
 
-/// What a gateway does with the sessions under one server name.
+/// A gateway's route for one SNI name.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Passage<'a> {
-    /// The server name.
+    /// The TLS server name (SNI) to match.
     pub(crate) name: &'a str,
-    /// Where they go.
+    /// The upstream address.
     pub(crate) to: SocketAddr,
-    /// The folder with the certificates by which the gateway ends them itself. Without it, it passes them on unread.
+    /// The certificate directory, if the gateway terminates TLS. Otherwise it passes TLS through.
     pub(crate) ends: Option<&'a Path>,
 }
 
-/// The first proxy: it opens sessions under this name.
+/// The outbound sidecar, which originates TLS with this SNI name.
 pub(crate) fn first(at: SocketAddr, next: SocketAddr, name: &str, files: &Path, speaks: Speaks) -> Value {
     let chain = chain(NEXT, json!({}), speaks.outside());
     let mut cluster = cluster(NEXT, next, Some(upstream(files, name)));
@@ -54,13 +54,13 @@ pub(crate) fn first(at: SocketAddr, next: SocketAddr, name: &str, files: &Path, 
     bootstrap(&listener("out", at, vec![chain]), vec![cluster])
 }
 
-/// The last proxy: it ends sessions in front of an application.
+/// The inbound sidecar, which terminates TLS in front of the application.
 pub(crate) fn last(at: SocketAddr, application: SocketAddr, files: &Path, speaks: Speaks) -> Value {
     let chain = chain(NEXT, downstream(files), speaks);
     bootstrap(&listener("in", at, vec![chain]), vec![cluster(NEXT, application, None)])
 }
 
-/// A gateway. It closes what asks for another name.
+/// A gateway. It closes connections with any other SNI name.
 pub(crate) fn gateway(at: SocketAddr, passages: &[Passage<'_>]) -> Value {
     let chains = passages.iter().map(|passage| {
         let mut properties = passage.ends.map_or_else(|| json!({}), downstream);
@@ -107,7 +107,7 @@ fn upstream(files: &Path, name: &str) -> Value {
     })
 }
 
-/// The part of a filter chain that makes it mutual TLS.
+/// The filter chain settings that terminate mutual TLS.
 fn downstream(files: &Path) -> Value {
     json!({
         "transport_socket": {
@@ -135,7 +135,7 @@ fn listener(name: &str, at: SocketAddr, chains: Vec<Value>) -> Value {
     json!({ "name": name, "address": address(at), "filter_chains": chains })
 }
 
-/// A filter chain with these properties that passes on to a cluster what it hears.
+/// A filter chain with these properties that proxies to an Envoy cluster.
 fn chain(cluster: &str, mut properties: Value, hears: Speaks) -> Value {
     let filter = match hears {
         Speaks::Tcp => bytes(cluster),
@@ -146,7 +146,7 @@ fn chain(cluster: &str, mut properties: Value, hears: Speaks) -> Value {
     properties
 }
 
-/// A filter that routes every request to a cluster, and does nothing else.
+/// An HTTP filter that only routes every request to one Envoy cluster.
 fn requests(cluster: &str, codec: &str) -> Value {
     let route = json!({ "match": { "prefix": "/" }, "route": { "cluster": cluster } });
     json!({
@@ -181,7 +181,7 @@ fn cluster(name: &str, at: SocketAddr, transport: Option<Value>) -> Value {
         "name": name,
         "type": "STATIC",
         "connect_timeout": "5s",
-        // Else it refuses beyond 1,024.
+        // The default circuit breakers reject connections beyond 1,024.
         "circuit_breakers": { "thresholds": [{ "max_connections": 100_000, "max_pending_requests": 100_000 }] },
         "load_assignment": {
             "cluster_name": name,

@@ -1,5 +1,4 @@
-//! A network device whose packets this program reads and writes: `TUNSETIFF` of Linux's tun driver, which no library of ours
-//! does.
+//! Creates a TUN device with the `TUNSETIFF` ioctl, which none of our dependencies wraps.
 #![allow(unsafe_code)]
 
 use anyhow::{Context, Result};
@@ -8,16 +7,16 @@ use std::ffi::c_int;
 use std::fs::File;
 
 const TUNSETIFF: Opcode = opcode::write::<c_int>(b'T', 202);
-/// `IFF_TUN | IFF_NO_PI`: IP packets, and nothing before them.
+/// `IFF_TUN | IFF_NO_PI`: raw IP packets without a packet information header.
 const FLAGS: u16 = 0x0001 | 0x1000;
-/// `struct ifreq`: its size, and where the flags are. The name is before them.
+/// The size of `struct ifreq`, and the offset of its flags. The interface name precedes the flags.
 const REQUEST: usize = 40;
 const FLAGS_AT: usize = 16;
 
-/// Makes the device, which is there until the file is closed.
+/// Creates the TUN device, which exists until the file is closed.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// Fails if the kernel refuses.
 pub(super) fn create(name: &str) -> Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun");
     let file = file.context("can not open /dev/net/tun, which the link is made of")?;

@@ -1,6 +1,7 @@
-//! One turn: small exchanges at fixed times, on connections that are kept and on new ones, beside something large.
+//! One turn: small requests on a fixed schedule, on persistent and on new connections, next to a background load.
 //!
-//! Law: an exchange is counted from when it was due, sent or not. Fewer connections are open at a time than one session carries.
+//! Invariant: latency counts from when a request was due, not when it was sent. The open connections always fit in one
+//! session.
 
 use super::Beside;
 use crate::datapath::backend::{Backend, CHUNK, PIECE, PIECE_BYTES, SINK, SOURCE, room};
@@ -19,34 +20,35 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long the large one runs before exchanges count. Its slow start overflows the link's queue, with sessions and without.
+/// How long the background load runs before counting starts. Its slow start overflows the link's queue, with or without
+/// sessions.
 const WARM: Duration = Duration::from_millis(2_500);
-/// Connections that are kept, and how often each asks.
+/// The number of persistent connections, and the request interval of each.
 const KEPT: u32 = 8;
 const KEPT_EACH: Duration = Duration::from_millis(100);
-/// How often a new connection asks.
+/// The interval between new connections.
 const NEW_EACH: Duration = Duration::from_millis(20);
 
-/// The pause after a piece.
+/// The pause after each 1 MiB download.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What was heard.
+/// The measurements of one or more turns.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Heard {
-    /// Exchanges on connections that are kept.
+    /// Request latency on persistent connections.
     pub(crate) kept: Samples,
-    /// Those on new connections, which took the time to open one too.
+    /// Request latency on new connections, including the connect.
     pub(crate) new: Samples,
-    /// The bytes of the large one.
+    /// The bytes that the background load transferred.
     pub(crate) bytes: u64,
-    /// In that time.
+    /// The measured duration.
     pub(crate) span: Duration,
-    /// How many sessions began.
+    /// The number of sessions opened.
     pub(crate) sessions: u64,
 }
 
 impl Heard {
-    /// One more turn of the same kind.
+    /// Merges another turn of the same case.
     pub(crate) fn add(&mut self, other: Heard) {
         self.kept.extend(other.kept);
         self.new.extend(other.new);
@@ -55,25 +57,25 @@ impl Heard {
         self.sessions += other.sessions;
     }
 
-    /// Megabytes a second of the large one.
+    /// The background load's throughput in MB/s.
     pub(crate) fn megabytes(&self) -> f64 {
         self.bytes as f64 / 1e6 / self.span.as_secs_f64()
     }
 
-    /// For whoever waits for the end.
+    /// A one-line summary for progress output.
     pub(crate) fn in_short(&self) -> String {
         let (kept, new) = (self.kept.millis(0.99), self.new.millis(0.99));
         format!("p99 {kept} ms, on new connections {new} ms; {:.1} MB/s", self.megabytes())
     }
 }
 
-/// Does it all on this thread.
+/// Runs one turn on this thread.
 pub(super) fn turn(entry: SocketAddr, backend: &Backend, beside: Beside, span: Duration) -> Result<Heard> {
     alone(async {
         let received = Rc::new(Cell::new(0u64));
         let moved = || received.get() + backend.swallowed.load(Ordering::Relaxed);
         let mut large = JoinSet::new();
-        // First of all, so that all others find its session.
+        // Open this connection first, so that all others reuse its session.
         let first = answered(entry).await?;
         large.spawn_local(transfer(entry, first, beside, Rc::clone(&received)));
         let streams = try_join_all((0..KEPT).map(|_| answered(entry))).await?;
@@ -93,14 +95,14 @@ pub(super) fn turn(entry: SocketAddr, backend: &Backend, beside: Beside, span: D
     })
 }
 
-/// A connection that the far end has taken.
+/// Opens a connection and completes one request on it.
 async fn answered(entry: SocketAddr) -> Result<TcpStream> {
     let mut stream = open(entry).await?;
     ask(&mut stream, &mut room()).await?;
     Ok(stream)
 }
 
-/// What is beside the exchanges, until it is ended.
+/// Runs the background load until it is cancelled.
 async fn transfer(
     entry: SocketAddr,
     mut stream: TcpStream,
@@ -122,7 +124,7 @@ async fn transfer(
         Beside::Pieces => {
             let mut piece = vec![0u8; PIECE_BYTES];
             loop {
-                // A connection that carried several would have left the session.
+                // A connection that carried several downloads would migrate out of the session.
                 let mut stream = open(entry).await?;
                 stream.write_all(PIECE).await?;
                 stream.read_exact(&mut piece).await?;
@@ -142,7 +144,7 @@ async fn transfer(
     pending().await
 }
 
-/// Exchanges on one connection, each when it is due and the last one is answered.
+/// Sends requests on one connection, each when it is due and the previous one is answered.
 async fn on_one(mut stream: TcpStream, first: Instant, until: Instant) -> Result<Samples> {
     let mut answer = room();
     let mut samples = Samples::default();
@@ -156,7 +158,7 @@ async fn on_one(mut stream: TcpStream, first: Instant, until: Instant) -> Result
     Ok(samples)
 }
 
-/// Exchanges on a new connection each, which do not wait for each other.
+/// Sends each request on a new connection, concurrently.
 async fn on_new(entry: SocketAddr, first: Instant, until: Instant) -> Result<Samples> {
     let mut asking = JoinSet::new();
     let mut due = first;

@@ -1,7 +1,7 @@
-//! A long road on one machine: packets to and from one port arrive later, wait for their turn, and may be lost.
+//! A link emulator: delays, rate-limits and drops the packets to and from one TCP port.
 //!
-//! Law: the kernel gives these packets to a device of ours, and not to the loopback device. Each direction is a [`Lane`], which
-//! decides when a packet arrives. It then goes back to the kernel, which delivers it.
+//! The kernel routes these packets to a TUN device instead of loopback. One [`Lane`] per direction decides when each packet
+//! arrives, and the packet is then written back for the kernel to deliver.
 
 use super::device;
 use anyhow::{Context, Result, ensure};
@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// The device.
+/// The name of the TUN device.
 const DEVICE: &str = "far";
-/// Leads the packets of a port (`$2`) into the device (`$1`). Both ends have addresses of this machine: so the kernel must
-/// look at these rules before its table of local addresses, and accept local addresses from the device.
+/// Routes the packets of a port (`$2`) into the device (`$1`). Both ends have local addresses, so these rules must precede
+/// the local routing table, and the device must accept local source addresses.
 const ROUTES: &str = "ip link set dev \"$1\" up mtu 1500 txqueuelen 10000 \
     && cd /proc/sys/net/ipv4/conf \
     && echo 1 > \"$1/route_localnet\" && echo 1 > \"$1/accept_local\" \
@@ -26,51 +26,51 @@ const ROUTES: &str = "ip link set dev \"$1\" up mtu 1500 txqueuelen 10000 \
     && ip rule add pref 200 lookup local && ip rule del pref 0 \
     && ip rule add pref 100 iif lo ipproto tcp dport \"$2\" lookup 100 \
     && ip rule add pref 100 iif lo ipproto tcp sport \"$2\" lookup 100";
-/// Packets may arrive so much too early: to sleep before each one would cost more than to carry it.
+/// Packets may arrive this much early, because sleeping before each one would cost more than forwarding it.
 const GRAIN: Duration = Duration::from_micros(250);
-/// More than the device's packets have.
+/// Larger than the device's MTU.
 const PACKET: usize = 2048;
 /// The protocol number of TCP.
 const TCP: u8 = 6;
 
-/// What a road is like.
+/// The parameters of an emulated link.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Nature {
-    /// The TCP port whose packets go by it, both ways.
+    /// The TCP port whose packets use the link, in both directions.
     pub(super) port: u16,
-    /// From one end to the other and back.
+    /// The round-trip time.
     pub(super) trip: Duration,
-    /// Of each direction.
+    /// The bandwidth of each direction.
     pub(super) bytes_per_second: u64,
 }
 
-/// What became of the packets.
+/// Counts of forwarded and dropped packets.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fate {
     pub(super) carried: u64,
     pub(super) lost: u64,
-    /// Those that found the queue full.
+    /// Packets dropped because the queue was full.
     pub(super) turned_away: u64,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// How many of 10,000 packets are lost.
+    /// The number of packets dropped per 10,000.
     loss: AtomicU64,
     carried: AtomicU64,
     lost: AtomicU64,
     turned_away: AtomicU64,
 }
 
-/// A road, until this program ends.
+/// An emulated link, which lasts until the program exits.
 #[derive(Debug)]
 pub(super) struct Road(Arc<Shared>);
 
 impl Road {
-    /// Builds it. Only in a network namespace of the run's own.
+    /// Creates the link. Call this only in the run's own network namespace.
     ///
     /// # Errors
-    /// When the kernel refuses the device or its routes.
+    /// Fails if the kernel refuses the device or its routes.
     pub(super) fn build(nature: Nature) -> Result<Self> {
         let device = Arc::new(device::create(DEVICE)?);
         let routes = Command::new("sh").args(["-c", ROUTES, "sh", DEVICE, &nature.port.to_string()]).output();
@@ -88,12 +88,12 @@ impl Road {
         Ok(road)
     }
 
-    /// From now on, so many of 10,000 packets are lost.
+    /// Sets the number of lost packets per 10,000.
     pub(super) fn lose(&self, loss: u64) {
         self.0.loss.store(loss, Ordering::Relaxed);
     }
 
-    /// What became of the packets so far.
+    /// The packet counts so far.
     pub(super) fn fate(&self) -> Fate {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Shared { carried, lost, turned_away, .. } = &*self.0;
@@ -101,14 +101,14 @@ impl Road {
     }
 }
 
-/// Connections that stand still then fail by themselves, and end the run.
+/// Only logs the error: stalled connections then time out and end the run.
 fn told(ended: io::Result<()>) {
     if let Err(error) = ended {
         eprintln!("the link broke: {error}");
     }
 }
 
-/// A packet, and when it arrives.
+/// A packet with its scheduled arrival time.
 type Arrival = (Instant, Vec<u8>);
 
 fn carry(
@@ -122,7 +122,7 @@ fn carry(
     loop {
         let length = device.read(&mut packet)?;
         let packet = &packet[..length];
-        // The kernel says a few things of its own on every device.
+        // Skip the packets that the kernel itself sends on every device.
         let Some(direction) = direction(packet, port) else { continue };
         let (lane, arrivals) = &mut lanes[direction];
         number += 1;
@@ -149,7 +149,7 @@ fn deliver(mut device: &File, arriving: &Receiver<Arrival>) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a packet of TCP over IPv4 goes to the port (0) or comes from it (1).
+/// The direction of a TCP/IPv4 packet: 0 if it goes to the port, 1 if it comes from the port.
 fn direction(packet: &[u8], port: u16) -> Option<usize> {
     let first = packet.first()?;
     if first >> 4 != 4 || *packet.get(9)? != TCP {
@@ -160,21 +160,21 @@ fn direction(packet: &[u8], port: u16) -> Option<usize> {
     Some(usize::from(destination != port.to_be_bytes()))
 }
 
-/// Whether the packet of this number is lost: as if by chance, and the same ones in each run.
+/// Whether this packet is lost. Pseudo-random, and the same in each run.
 fn is_lost(number: u64, loss: u64) -> bool {
     let mut hasher = DefaultHasher::new();
     hasher.write_u64(number);
     hasher.finish() % 10_000 < loss
 }
 
-/// One direction: a queue, then a wire that takes its time for each byte, then the way.
+/// One direction of the link: a queue, a serialization delay per byte, then the propagation delay.
 #[derive(Debug)]
 struct Lane {
     way: Duration,
     bytes_per_second: f64,
-    /// How long a packet may wait: the queue holds as much as is on the wire in a round trip.
+    /// How long a packet may wait. The queue holds one bandwidth-delay product.
     patience: Duration,
-    /// When the wire has taken everything that waits.
+    /// When the queue will be empty.
     free: Instant,
 }
 
@@ -184,7 +184,7 @@ impl Lane {
         Lane { way: nature.trip / 2, bytes_per_second, patience: nature.trip, free: now }
     }
 
-    /// When a packet arrives that comes now; never, when the queue has no room for it.
+    /// Returns the arrival time of a packet sent now, or `None` if the queue is full.
     fn take(&mut self, now: Instant, bytes: usize) -> Option<Instant> {
         let start = self.free.max(now);
         if start - now > self.patience {

@@ -1,4 +1,4 @@
-//! What was heard, in round trips.
+//! Reports the link benchmark's latencies, in round trips.
 
 use super::road::Fate;
 use super::{Args, BESIDE, Beside, Case, Found, Heard, namespace};
@@ -6,12 +6,12 @@ use crate::datapath::sealane::{Reach, Sessions};
 use crate::quantile::Samples;
 use crate::report::{Report, Table};
 
-/// One kind of exchange.
+/// Selects the samples of persistent or of new connections.
 type Kind = fn(&Heard) -> &Samples;
 const KEPT: Kind = |heard| &heard.kept;
 const NEW: Kind = |heard| &heard.new;
 
-/// All that was found.
+/// Builds the report.
 pub(super) fn report(args: &Args, found: &Found, fate: &Fate) -> Report {
     let mut report = Report::new("Streams of one session over a slow link");
     let cases = [0, args.loss].into_iter().flat_map(|loss| BESIDE.map(|beside| (loss, beside)));
@@ -21,7 +21,7 @@ pub(super) fn report(args: &Args, found: &Found, fate: &Fate) -> Report {
     report
 }
 
-/// How many round trips the p99 of a case is above the median of the same exchanges beside nothing and without loss.
+/// A case's p99 minus the median without background load and loss, in round trips.
 fn added(args: &Args, found: &Found, case: Case, kind: Kind) -> Option<f64> {
     let quiet = found.get(&Case { loss: 0, beside: Beside::Nothing, ..case })?;
     let (slow, usual) = (kind(found.get(&case)?).quantile(0.99)?, kind(quiet).quantile(0.5)?);
@@ -110,7 +110,7 @@ fn name(beside: Beside) -> &'static str {
     }
 }
 
-/// Of 10,000 packets.
+/// Converts a loss per 10,000 packets to percent.
 fn percent(loss: u64) -> f64 {
     loss as f64 / 100.0
 }

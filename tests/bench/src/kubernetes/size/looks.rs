@@ -1,4 +1,4 @@
-//! What was seen of both agents, moment by moment.
+//! Samples of both agents' memory and CPU usage.
 
 use super::{Args, World};
 use crate::report::{Report, Table};
@@ -7,21 +7,21 @@ use anyhow::{Context, Result};
 use sealane_demo::harness::Process;
 use std::time::{Duration, Instant};
 
-/// The moment whose memory is told first.
+/// The label of the sample that the report's headline uses.
 pub(super) const REST: &str = "at rest";
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// An agent at one moment.
+/// A sample of one agent's resource usage.
 #[derive(Clone, Copy)]
 struct Agent {
     process: u32,
     resident: f64,
-    /// The most that was ever resident.
+    /// The peak resident memory.
     peak: f64,
     cpu: Duration,
 }
 
-/// Both agents at one moment.
+/// A sample of both agents' resource usage.
 struct Look {
     when: String,
     at: Instant,
@@ -29,7 +29,7 @@ struct Look {
     east: Agent,
 }
 
-/// Everything that was seen.
+/// All samples and timings of a run.
 pub(super) struct Looks {
     looks: Vec<Look>,
     since: Instant,
@@ -43,24 +43,24 @@ impl Default for Looks {
 }
 
 impl Looks {
-    /// Looks at both agents.
+    /// Samples both agents.
     pub(super) fn look(&mut self, when: &str, world: &World) -> Result<()> {
         let (west, east) = (Agent::of(world.west.agent()?)?, Agent::of(world.east.agent()?)?);
         self.looks.push(Look { when: when.to_owned(), at: Instant::now(), west, east });
         Ok(())
     }
 
-    /// Times are counted from now on.
+    /// Restarts the timer.
     pub(super) fn begin(&mut self) {
         self.since = Instant::now();
     }
 
-    /// So much time has passed.
+    /// Records the timer's elapsed time under a label.
     pub(super) fn time(&mut self, what: &str) {
         self.times.push((what.to_owned(), self.since.elapsed()));
     }
 
-    /// What was seen, and why it ended before all was.
+    /// Builds the report, with the error if the run ended early.
     pub(super) fn report(&self, args: &Args, broken: Option<anyhow::Error>) -> Report {
         let mut report = Report::new("An agent of a very large cluster");
         let size = format!("{} Services of {} endpoints and their Pods", args.services, args.endpoints);
@@ -128,14 +128,14 @@ impl Agent {
         Ok(Agent { process: id, resident, peak: peak(id)? as f64 / MIB, cpu: usage::cpu(id)? })
     }
 
-    /// Its processor time since it was looked at before, or since it was started.
+    /// The agent's CPU time since the previous sample, or since its start.
     fn used(&self, before: Option<&Agent>) -> Duration {
         let before = before.filter(|before| before.process == self.process).map_or(Duration::ZERO, |b| b.cpu);
         self.cpu.saturating_sub(before)
     }
 }
 
-/// The largest resident memory that a process had, in bytes.
+/// The peak resident memory of a process, in bytes.
 fn peak(process: u32) -> Result<u64> {
     let path = format!("/proc/{process}/status");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;

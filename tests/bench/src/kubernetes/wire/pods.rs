@@ -1,5 +1,5 @@
-//! Pods by the hundred thousand: put into etcd as an API server puts them there. It takes two requests for each that runs,
-//! and minutes for all; its watches tell of these as of any others.
+//! Writes hundreds of thousands of Pods directly into etcd, in the API server's format. The API would need two requests per
+//! running Pod and minutes in total. Watches report these Pods like any others.
 
 use super::{Metadata, Time, envelope, metadata};
 use crate::kubernetes::services::Endpoints;
@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-/// When all of them were made: some time in 2026.
+/// The creation timestamp of all Pods, in 2026.
 const CREATED: i64 = 1_780_000_000;
 
 #[derive(Clone, PartialEq, Message)]
@@ -69,21 +69,21 @@ struct Put {
     value: Vec<u8>,
 }
 
-/// Its answer, of which nothing is read.
+/// etcd's response, which is ignored.
 #[derive(Clone, PartialEq, Message)]
 struct Done {}
 
-/// The Pods of a cluster, in its etcd.
+/// Writes Pods into a cluster's etcd.
 pub(in crate::kubernetes) struct Pods(Channel);
 
 impl Pods {
-    /// Of the cluster whose etcd has this address.
+    /// Connects to the etcd at this address.
     pub(in crate::kubernetes) fn at(address: IpAddr) -> Result<Self> {
         let socket = SocketAddr::new(address, ETCD_PORT);
         Ok(Pods(Endpoint::from_shared(format!("http://{socket}"))?.connect_lazy()))
     }
 
-    /// Puts the Pod of an endpoint there, which runs as far as is told.
+    /// Writes an endpoint's Pod with the phase Running.
     pub(in crate::kubernetes) async fn put(&self, endpoints: &Endpoints, at: u32) -> Result<()> {
         let name = endpoints.pod(at);
         let value = envelope(["v1", "Pod"], &pod(endpoints, at));

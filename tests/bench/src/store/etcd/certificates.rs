@@ -1,4 +1,4 @@
-//! The certificates of an etcd cluster that asks its clients and its peers for theirs, as Sealane does.
+//! Certificates for an etcd cluster with mTLS to clients and peers, like Sealane.
 
 use anyhow::{Context, Result};
 use rcgen::{
@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// An authority, one certificate for all members, and one for all clients: P-256, as Sealane's.
+/// A CA, one certificate for all members, and one for all clients. They use P-256, like Sealane's.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     directory: PathBuf,
@@ -19,10 +19,10 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Makes them, for members at these addresses, in a directory.
+    /// Creates the certificates in a directory, for members at these addresses.
     ///
     /// # Errors
-    /// When they can not be made or written.
+    /// Fails if they cannot be created or written.
     pub(crate) fn make(directory: &Path, members: &[Ipv4Addr]) -> Result<Self> {
         let mut params = CertificateParams::new(Vec::<String>::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -34,7 +34,7 @@ impl Certificates {
             std::fs::write(&path, text).with_context(|| format!("can not write {}", path.display()))
         };
         write("ca.pem", authority.pem())?;
-        // A member checks where another comes from, which on loopback is this.
+        // A member checks its peer's source address, which on loopback is 127.0.0.1.
         let from = [Ipv4Addr::LOCALHOST];
         let member = leaf(&[members, &from].concat())?;
         let key = KeyPair::generate()?;
@@ -55,12 +55,12 @@ impl Certificates {
         Ok(Certificates { directory: directory.to_owned(), client: Arc::new(client) })
     }
 
-    /// TLS of a client.
+    /// The TLS configuration for clients.
     pub(crate) fn client(&self) -> Arc<ClientConfig> {
         self.client.clone()
     }
 
-    /// The options of a member that is to ask everyone for a certificate, and to take no version of TLS before 1.3.
+    /// The etcd flags that require client certificates and TLS 1.3.
     pub(crate) fn options(&self) -> Vec<String> {
         let at = |name: &str| self.directory.join(name).to_string_lossy().into_owned();
         let certificates = ["", "peer-"].iter().flat_map(|who| {

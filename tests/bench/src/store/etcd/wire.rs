@@ -1,4 +1,4 @@
-//! The few messages of etcd's public API (etcdserverpb) that are needed, and a client of one member.
+//! The required subset of etcd's public API (etcdserverpb), and a client for one member.
 
 use crate::store::load::Client;
 use crate::store::session::PAYLOAD;
@@ -31,7 +31,7 @@ struct PutResponse {
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusRequest {}
 
-/// What a member says of itself.
+/// A member's status.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct StatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -45,7 +45,7 @@ pub(crate) struct StatusResponse {
 }
 
 impl StatusResponse {
-    /// Whether the member that said it leads.
+    /// Whether the responding member is the leader.
     pub(crate) fn leads(&self) -> bool {
         self.leader != 0 && self.header.as_ref().is_some_and(|h| h.member_id == self.leader)
     }
@@ -63,15 +63,15 @@ where
     Ok(reply.into_inner())
 }
 
-/// Asks a member how it is.
+/// Requests a member's status.
 ///
 /// # Errors
-/// When it does not answer.
+/// Fails if the member does not respond.
 pub(crate) async fn status(channel: &Channel) -> Result<StatusResponse> {
     call(channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
 }
 
-/// One who puts values under a key of its own.
+/// A client that puts values under its own key.
 #[derive(Debug, Clone)]
 pub(crate) struct Putter {
     channel: Channel,
@@ -80,7 +80,7 @@ pub(crate) struct Putter {
 }
 
 impl Putter {
-    /// Puts by this connection.
+    /// Creates a client on this connection.
     pub(crate) fn new(channel: Channel, number: usize) -> Self {
         Putter { channel, key: format!("sealane/bench/{number:04}").into_bytes(), count: 0 }
     }

@@ -1,19 +1,19 @@
-//! Which endpoints of a group are in which of its slices: those that are somewhere stay there, so that what comes or goes
-//! rewrites as few objects as it can. As Kubernetes' own EndpointSlice controller does it.
+//! Packs a group's endpoints into slices. Like Kubernetes' EndpointSlice controller, it leaves endpoints where they are, so
+//! that a change rewrites few objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The most endpoints in a slice: as many as Kubernetes itself puts there.
+/// The same as Kubernetes' default.
 pub(super) const MOST: usize = 100;
-/// A slice that lost something joins another one where both together have no more than this: far below, so that what comes
-/// next does not part them again.
+/// A shrunk slice merges with another if together they have at most this many endpoints. It is well below the maximum, to
+/// avoid flapping.
 const FEW: usize = 50;
 
-/// The endpoints of the slices of a group, by the slices' numbers.
+/// The endpoint addresses of each slice in a group, by slice number.
 pub(super) type Packs = BTreeMap<usize, BTreeSet<IpAddr>>;
 
-/// The slices that hold what is wanted, each endpoint once, changed as little as can be from those that are there.
+/// Assigns each wanted endpoint to exactly one slice, with minimal changes to `existing`.
 pub(super) fn pack(there: &Packs, wanted: &BTreeSet<IpAddr>) -> Packs {
     let mut homeless = wanted.clone();
     let (mut packs, mut lost) = (Packs::new(), BTreeSet::new());
@@ -29,7 +29,7 @@ pub(super) fn pack(there: &Packs, wanted: &BTreeSet<IpAddr>) -> Packs {
         }
         packs.insert(*number, kept);
     }
-    // Where something goes the slice is written anyway.
+    // Fill the shrunk slices first, since they are rewritten anyway.
     for number in &lost {
         if let Some(pack) = packs.get_mut(number) {
             fill(pack, &mut homeless);
@@ -43,7 +43,7 @@ pub(super) fn pack(there: &Packs, wanted: &BTreeSet<IpAddr>) -> Packs {
     packs
 }
 
-/// Puts into a slice what it has room for.
+/// Moves unassigned endpoints into a slice until it is full.
 fn fill(pack: &mut BTreeSet<IpAddr>, homeless: &mut BTreeSet<IpAddr>) {
     while pack.len() < MOST
         && let Some(address) = homeless.pop_first()
@@ -52,7 +52,7 @@ fn fill(pack: &mut BTreeSet<IpAddr>, homeless: &mut BTreeSet<IpAddr>) {
     }
 }
 
-/// Where so many go: the fullest slice that has room for all of them, else a new one.
+/// The fullest slice that fits `count` more endpoints, or else a new number.
 fn place(packs: &Packs, count: usize) -> usize {
     let fits = packs.iter().filter(|(_, pack)| pack.len() + count <= MOST);
     let fullest = fits.max_by_key(|(number, pack)| (pack.len(), usize::MAX - **number));
@@ -60,7 +60,7 @@ fn place(packs: &Packs, count: usize) -> usize {
     fullest.map_or_else(free, |(number, _)| *number)
 }
 
-/// A slice that has few left goes into another that has few.
+/// Merges a small slice with another small one.
 fn join(packs: &mut Packs, number: usize) {
     let Some(few) = packs.get(&number).map(BTreeSet::len) else { return };
     let others = packs.iter().filter(|(other, pack)| **other != number && pack.len() + few <= FEW);
@@ -89,7 +89,7 @@ mod tests {
         packs.iter().map(|(number, pack)| (*number, pack.len())).collect()
     }
 
-    /// How many slices are made, changed or removed.
+    /// How many slices are created, changed or deleted.
     fn touched(before: &Packs, after: &Packs) -> usize {
         let numbers: BTreeSet<&usize> = before.keys().chain(after.keys()).collect();
         numbers.into_iter().filter(|number| before.get(number) != after.get(number)).count()
@@ -104,10 +104,10 @@ mod tests {
         assert_eq!(touched(&hundred, &more), 1, "one more at the limit moves no other");
         let many = pack(&Packs::new(), &set(0..250));
         assert_eq!(sizes(&many), [(0, 100), (1, 100), (2, 50)]);
-        // One goes and another one comes: the slice that lost one takes it.
+        // One endpoint replaces another in the same slice.
         let other = pack(&many, &set((0..250).map(|n| if n == 7 { 999 } else { n })));
         assert_eq!((sizes(&other), touched(&many, &other)), (sizes(&many), 1));
-        // It stays apart until both are far below.
+        // The slices stay separate until both are small.
         let fewer = pack(&more, &set((50..101).chain([200])));
         assert_eq!(sizes(&fewer), [(0, 51), (1, 1)]);
         let few = pack(&fewer, &set((52..101).chain([200])));

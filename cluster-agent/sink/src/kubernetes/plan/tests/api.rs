@@ -1,4 +1,4 @@
-//! An API server in memory, as far as plans can tell: versions, UIDs, ownership of fields, addresses of Services.
+//! An in-memory API server for planner tests: resource versions, UIDs, field ownership and Service addresses.
 
 use super::super::*;
 use crate::kubernetes::cache::by_service::Observed;
@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(super) struct Api {
     pub(super) objects: BTreeMap<ObjectKey, Value>,
-    /// The fields that our applies own, by part.
+    /// The fields that the agent's applies own, by part.
     owned: BTreeMap<(ObjectKey, Part), Value>,
     pub(super) told: Vec<(String, String)>,
-    /// What an admission policy makes of each object that is written.
+    /// An admission policy that mutates each written object.
     pub(super) policy: Option<fn(&ObjectKey, &mut Value)>,
-    /// Addresses that are taken by somebody.
+    /// Addresses that other Services use.
     pub(super) taken: BTreeSet<IpAddr>,
     version: u64,
     addresses: u8,
@@ -38,12 +38,12 @@ impl Api {
         self.observed().scene(&ServiceKey::parse(service).unwrap())
     }
 
-    /// An object, as a client gets it.
+    /// Returns a stored object as an API client would receive it.
     pub(super) fn object(&self, key: &ObjectKey) -> Option<Object> {
         self.objects.get(key).map(|object| serde_json::from_value(object.clone()).unwrap())
     }
 
-    /// Somebody makes an object.
+    /// Creates an object as another writer.
     pub(super) fn others(&mut self, key: &ObjectKey, mut object: Value) {
         object["metadata"]["namespace"] = json!(key.namespace.as_str());
         object["metadata"]["name"] = json!(key.name);
@@ -51,7 +51,7 @@ impl Api {
         self.store(key, object);
     }
 
-    /// Somebody changes an object, and what it is about.
+    /// Changes an object as the field manager `by`.
     pub(super) fn change(&mut self, key: &ObjectKey, by: &str, change: impl FnOnce(&mut Value)) {
         let mut object = self.objects[key].clone();
         change(&mut object);
@@ -61,7 +61,7 @@ impl Api {
         self.store(key, object);
     }
 
-    /// Takes a step; the addresses that were refused where that is why it fails.
+    /// Executes an effect. Fails with the addresses that were denied.
     pub(super) fn take(&mut self, effect: Effect) -> Result<(), Vec<IpAddr>> {
         match effect {
             Effect::Look(_) | Effect::Compare(_) => {}
@@ -122,7 +122,7 @@ impl Api {
         let mut entries: Vec<Value> =
             [entry(Part::Main, None), entry(Part::Status, Some("status"))].into_iter().flatten().collect();
         if part == Part::Status {
-            // What others own of the rest stays theirs.
+            // Other managers keep their remaining fields.
             let all = object["metadata"]["managedFields"].as_array().into_iter().flatten();
             entries.extend(all.filter(|entry| entry["manager"] != MANAGER).cloned());
         }

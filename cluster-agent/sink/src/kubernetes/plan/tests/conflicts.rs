@@ -1,4 +1,4 @@
-//! Somebody who keeps changing what is ours.
+//! Tests for another writer that keeps changing managed objects.
 
 use super::refused::{begin, rounds, show};
 use super::*;
@@ -6,7 +6,7 @@ use crate::kubernetes::reconciler::Conductor;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An import that stands as it should.
+/// A fully reconciled import.
 fn standing(change: impl FnOnce(&mut Import)) -> (Api, Conductor, Instant) {
     let (mut api, now) = (Api::default(), Instant::now());
     let mut conductor = begin(&api, sources(change), now);
@@ -14,7 +14,7 @@ fn standing(change: impl FnOnce(&mut Import)) -> (Api, Conductor, Instant) {
     (api, conductor, now)
 }
 
-/// For so many seconds somebody undoes, again and again, what we write. Gives our steps.
+/// Another writer reverts every write for `seconds`. Returns the agent's effects.
 fn fight(
     (api, conductor, start): &mut (Api, Conductor, Instant),
     seconds: u64,
@@ -44,7 +44,7 @@ fn who_keeps_changing_an_import_is_answered_ever_more_seldom_and_named() {
     let mut world = standing(|_| {});
     let local = |object: &mut Value| object["spec"]["internalTrafficPolicy"] = json!("Local");
     let steps = fight(&mut world, 60, |api| api.change(&import, "gitops", local));
-    // At 0, 1, 3, 7, 15 and 31 seconds; its status follows at a rate of its own.
+    // At 0, 1, 3, 7, 15 and 31 seconds. The status has its own backoff.
     assert_eq!(count(&steps, "apply ServiceImport"), 6, "{steps:?}");
     let of_status = count(&steps, "apply ServiceImport status");
     assert!((1..=7).contains(&of_status), "{of_status}");
@@ -57,7 +57,7 @@ fn who_keeps_changing_an_import_is_answered_ever_more_seldom_and_named() {
     let ready = |api: &Api| api.objects[&import]["status"]["conditions"][0].clone();
     assert_eq!((&ready(&api)["status"], &ready(&api)["message"]), (&json!("False"), &json!(why)));
 
-    // What should be something else now does not wait.
+    // New desired content does not wait.
     let now = start + Duration::from_secs(60);
     conductor.follow(sources(|web| web.labels = BTreeMap::from([("team".to_owned(), "b".to_owned())])));
     let steps = rounds(&mut conductor, &mut api, "nothing", now);
@@ -78,7 +78,7 @@ fn a_status_says_what_is_new_while_the_rest_of_the_import_is_fought_over() {
     let local = |object: &mut Value| object["spec"]["internalTrafficPolicy"] = json!("Local");
     fight(&mut world, 10, |api| api.change(&import, "gitops", local));
     let (mut api, mut conductor, start) = world;
-    // The import itself stays what it should be: only who exports it is another.
+    // Only the exporters change, so the import's spec stays the same.
     conductor.follow(sources(|web| web.clusters = [name("north")].into()));
     rounds(&mut conductor, &mut api, "nothing", start + Duration::from_secs(10));
     let object = &api.objects[&import];

@@ -1,4 +1,4 @@
-//! A derived Service that was removed, and the address that it had.
+//! Tests for a deleted derived Service and its previous address.
 
 use super::refused::{begin, rounds, show};
 use super::*;
@@ -21,7 +21,7 @@ fn derived() -> ObjectKey {
     key(Kind::Service, &derived::name(&name("shop/web")))
 }
 
-/// So many milliseconds later.
+/// Reconciles at this many milliseconds after the start.
 fn after(world: &mut (Api, Conductor, Instant), milliseconds: u64) {
     let (api, conductor, start) = world;
     let now = *start + Duration::from_millis(milliseconds);
@@ -56,7 +56,7 @@ fn an_address_that_stays_denied_is_somebody_else_s() {
     let told = "Pending: another Service took the address 10.96.0.1; clients get a new one";
     assert_eq!(world.0.told, [("ServiceImport shop/web".to_owned(), told.to_owned())]);
 
-    // The next one that is removed is not given up at once either.
+    // The next deletion gets its own grace period.
     world.0.objects.remove(&derived());
     world.0.taken.insert("10.96.0.2".parse().unwrap());
     show(&mut world.1, &world.0, &derived());

@@ -1,4 +1,4 @@
-//! IP families: of the cluster, of an import, and of its endpoints.
+//! Tests for the IP families of the cluster, an import and its endpoints.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn an_address_that_an_import_has_is_never_taken_away() {
     settle(&mut api, &of(&[V6]), &dual, &mut Learnt::default());
     assert_eq!(spec(&api), (json!(["fd00::1"]), json!(["IPv6"])));
     let uid = api.objects[&derived]["metadata"]["uid"].clone();
-    // What the oldest export has comes and goes; what is there stays, in its order.
+    // The oldest export's families change, but existing addresses stay, in order.
     let both = (json!(["fd00::1", "10.96.0.2"]), json!(["IPv6", "IPv4"]));
     let steps: [&[IpFamily]; 5] = [&[V4, V6], &[V6, V4], &[V6], &[V4], &[]];
     for families in steps {

@@ -1,4 +1,4 @@
-//! Objects of others: those that no watch tells of, because they do not bear our label, and those of other controllers.
+//! Tests for unmanaged objects: unlabelled ones that no watch covers, and those of other controllers.
 
 use super::refused::{begin, rounds};
 use super::*;

@@ -1,4 +1,4 @@
-//! What the API server stores otherwise than it was written, and what an old CRD can not say.
+//! Tests for objects that admission mutates, and for old CRDs that lack fields.
 
 use super::refused::{begin, rounds, rounds_in};
 use super::*;
@@ -6,7 +6,7 @@ use crate::kubernetes::reconciler::Conductor;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A policy that keeps the clients of every Service on their own node.
+/// An admission policy that sets `internalTrafficPolicy: Local` on every Service.
 fn local(key: &ObjectKey, object: &mut Value) {
     if key.kind == Kind::Service {
         object["spec"]["internalTrafficPolicy"] = json!("Local");
@@ -22,7 +22,7 @@ fn derived_service() -> ObjectKey {
     key(Kind::Service, &derived::name(&name("shop/web")))
 }
 
-/// Runs for so many seconds. Gives how often the derived Service was written.
+/// Runs for `seconds`. Returns how often the derived Service was written.
 fn run(conductor: &mut Conductor, api: &mut Api, start: Instant, seconds: std::ops::Range<u64>) -> usize {
     let mut writes = 0;
     for second in seconds {
@@ -53,7 +53,7 @@ fn what_a_policy_changes_is_tried_a_few_times_and_told_until_the_policy_is_gone(
     assert_eq!(conductor.troubles().get(&name("shop/web")), Some(&trouble));
     assert_eq!(conductor.told().2, Some(why));
 
-    // What the exporter changes gets through meanwhile.
+    // The exporter's changes are still written meanwhile.
     let now = start + Duration::from_secs(600);
     conductor.follow(sources(|web| web.session_affinity = SessionAffinity::ClientIp));
     rounds(&mut conductor, &mut api, "nothing", now);

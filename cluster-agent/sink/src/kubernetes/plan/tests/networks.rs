@@ -1,4 +1,4 @@
-//! Imports from other networks: doors are recorded in slices, gateways come and go, and headless endpoints get addresses.
+//! Tests for imports from other networks: gateway ports in slices, changing gateways, and addresses for headless endpoints.
 
 use super::refused::{begin, rounds_in};
 use super::*;
@@ -10,7 +10,7 @@ use sealane_core::model::service::Protocol;
 use sealane_core::name::EndpointId;
 use tokio::time::Instant;
 
-/// The agent, as far as it is about doors: which it gives, and which gateways listen.
+/// The agent's state for gateway ports: the allocations and the listening gateways.
 struct Agent {
     register: Register,
     setting: Setting,
@@ -22,11 +22,11 @@ impl Agent {
         Agent { register: Register::default(), setting: setting(), learnt: Learnt::default() }
     }
 
-    /// Takes the steps that are to be taken, as the conductor does.
+    /// Executes the planned effects, as the reconciler does.
     fn settle(&mut self, api: &mut Api, sources: &Sources) -> Vec<String> {
         let service: ServiceKey = name("shop/web");
         let mut steps = Vec::new();
-        // What a step changes may need other doors.
+        // An effect may change which gateway ports are needed.
         for _ in 0..2 {
             self.register.record(&service, &api.observed().doors(&service));
             let wanted = sources.import(&service);
@@ -40,7 +40,7 @@ impl Agent {
         steps
     }
 
-    /// These gateways listen at these of the doors that slices record.
+    /// Sets which of the recorded gateway ports each gateway listens on.
     fn hear(&mut self, gateways: &[(&str, &[u16])]) {
         let open = |ports: &[u16]| -> BTreeSet<u16> {
             let doors = self.register.doors().iter().filter(|(key, _)| ports.contains(&key.port));
@@ -56,7 +56,7 @@ impl Agent {
     }
 }
 
-/// Only west and edge export it, and both are in other networks.
+/// A service that only west and edge export, both in other networks.
 fn away(change: impl FnOnce(&mut Import)) -> Sources {
     sources(|web| {
         web.candidates =
@@ -66,7 +66,7 @@ fn away(change: impl FnOnce(&mut Import)) -> Sources {
     })
 }
 
-/// With a second port.
+/// Adds a second port.
 fn two_ports(web: &mut Import) {
     web.ports.push(Port { name: name("other"), port: 81, ..port() });
     for candidate in &mut web.candidates {
@@ -81,7 +81,7 @@ fn ready(api: &Api) -> String {
     format!("{}: {}", ready["reason"].as_str().unwrap(), ready["message"].as_str().unwrap())
 }
 
-/// The slices of west, in short.
+/// Short descriptions of the slices from the cluster `west`.
 fn in_west(api: &Api) -> Vec<String> {
     served(api).into_iter().filter(|slice| slice.starts_with("west")).collect()
 }

@@ -1,4 +1,4 @@
-//! What the API server refuses, as the conductor and the plan deal with it.
+//! Tests for how the reconciler and the planner handle rejected writes.
 
 use super::super::super::writer::{Done, Outcome, Went, answered, compared};
 use super::*;
@@ -8,7 +8,7 @@ use sealane_agent_model::proxy_config::Given;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What the API server has of an object is seen.
+/// Feeds an object's current state to the reconciler.
 pub(super) fn show(conductor: &mut Conductor, api: &Api, key: &ObjectKey) {
     let observed = api.observed();
     let found = observed.get(key).map(|seen| (key.clone(), name("shop/web"), seen.clone()));
@@ -18,7 +18,7 @@ pub(super) fn show(conductor: &mut Conductor, api: &Api, key: &ObjectKey) {
     });
 }
 
-/// Takes one round of steps; what is refused by kind and verb is answered as the API server would.
+/// Runs one round of effects. Those that match `refuses` by verb and kind are rejected as by an API server.
 pub(super) fn round(
     conductor: &mut Conductor,
     api: &mut Api,
@@ -78,7 +78,7 @@ pub(super) fn round(
     Some(steps)
 }
 
-/// The object that a step looks at, or that is where it was to make one.
+/// The object that an effect checks, or that exists where it would create one.
 fn somebodys(api: &Api, effect: &Effect) -> Option<ObjectKey> {
     match effect {
         Effect::Look(key) => Some(key.clone()),

@@ -1,4 +1,4 @@
-//! Lists that are older than what is known: of a cluster whose etcd was restored, or overtaken by an answer.
+//! Tests for lists that are older than the cache: after an etcd restore, or overtaken by a write response.
 
 use super::refused::{begin, rounds};
 use super::*;

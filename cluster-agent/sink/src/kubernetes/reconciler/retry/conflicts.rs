@@ -1,5 +1,5 @@
-//! Somebody else who keeps changing what we own: the same content is written again at a bounded rate, so that it is not
-//! fought over at the speed of the API server. What should be something else now is never held up by it.
+//! Rate limits repairs when another writer keeps changing a managed object, so that the two do not fight at the API server's
+//! speed. New desired content is never delayed.
 
 use crate::kubernetes::cache::object::Digest;
 use crate::kubernetes::effect::Target;
@@ -7,28 +7,26 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first repair is made at once, the second one so long after it, each next one after twice the time, at most this.
+/// The first repair is immediate. The delay before each further one starts at the first value and doubles up to the second.
 const REPAIRS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// What was left alone for so long is not fought over any more. It is more than the longest wait, so that a fight does not
-/// end by our own patience.
+/// A target that is unchanged for this long is no longer contested. It exceeds the maximum backoff, so that the backoff
+/// itself does not end the contention.
 const QUIET: Duration = Duration::from_secs(180);
-/// After so many repairs in a row it is a fight, and no accident.
+/// The number of consecutive repairs from which a target counts as contested.
 const FIGHT: u32 = 2;
-/// What was left alone for so long after it was written may stay so. Where there is need of room, it is forgotten if it was written
-/// only once.
+/// A write that is unchanged for this long is probably stable. Under memory pressure it is evicted if it needed no repair.
 const SETTLED: Duration = Duration::from_secs(10);
-/// Of how many parts of objects it is remembered what was written last. Fights stay, as far as there is room.
+/// Limit on the targets whose last write is tracked. Contested ones are evicted last.
 const KNOWN: usize = 4_096;
-/// How often room is made at most.
 const SWEEP: Duration = Duration::from_secs(1);
 
-/// How one part of an object was written last.
+/// The last write to one target.
 #[derive(Debug, Clone, PartialEq)]
 struct Written {
-    /// What was written; `None` when the object was removed.
+    /// The content digest; `None` if the object was deleted.
     content: Option<Digest>,
     at: Instant,
-    /// How often in a row the same was written again.
+    /// How many consecutive times the same content was rewritten.
     repairs: u32,
 }
 
@@ -37,7 +35,7 @@ impl Written {
         now.saturating_duration_since(self.at) < QUIET
     }
 
-    /// When this content may be written; `None` at once.
+    /// When this content may be written; `None` for immediately.
     fn until(&self, content: Digest, now: Instant) -> Option<Instant> {
         let again = self.content == Some(content) && self.repairs > 0 && self.lasts(now);
         let until = self.at + pause(self.repairs);
@@ -49,12 +47,12 @@ impl Written {
     }
 }
 
-/// The wait after so many repairs.
+/// The delay after this many repairs.
 fn pause(repairs: u32) -> Duration {
     REPAIRS.0.saturating_mul(1 << repairs.saturating_sub(1).min(20)).min(REPAIRS.1)
 }
 
-/// What was written lately.
+/// Tracks recent writes to detect contention.
 #[derive(Debug, Default)]
 pub(super) struct Contests {
     written: BTreeMap<Target, Written>,
@@ -62,8 +60,8 @@ pub(super) struct Contests {
 }
 
 impl Contests {
-    /// A part of an object was written, or the object removed (`None`). Says whether the same was written before, so that
-    /// somebody must have changed it.
+    /// Records a write, or a deletion (`None`). Returns whether the same content was written before, which means that
+    /// another writer changed it.
     pub(super) fn wrote(&mut self, target: Target, content: Option<Digest>, now: Instant) -> bool {
         if let Some(written) = self.written.get_mut(&target) {
             let same = content.is_some() && written.content == content;
@@ -89,23 +87,23 @@ impl Contests {
         self.written.len() < KNOWN
     }
 
-    /// When a part of an object may be written so; `None` at once.
+    /// When this content may be written to the target; `None` for immediately.
     pub(super) fn until(&self, target: &Target, content: Digest, now: Instant) -> Option<Instant> {
         self.written.get(target)?.until(content, now)
     }
 
-    /// Whether a part of an object is fought over.
+    /// Whether another writer keeps changing the target.
     pub(super) fn is_fought_over(&self, target: &Target, now: Instant) -> bool {
         self.written.get(target).is_some_and(|w| w.is_fought_over(now))
     }
 
-    /// Until when it is not known whether a fight over a part of an object is over: somebody may change it again any moment.
+    /// Until when it is unknown whether the contention over a target has ended.
     pub(super) fn unsettled(&self, target: &Target, now: Instant) -> Option<Instant> {
         let written = self.written.get(target).filter(|w| w.is_fought_over(now))?;
         Some(written.at + SETTLED).filter(|until| *until > now)
     }
 
-    /// Everything that is fought over.
+    /// All contested targets.
     pub(super) fn fought_over(&self, now: Instant) -> impl Iterator<Item = &Target> {
         self.written.iter().filter(move |(_, w)| w.is_fought_over(now)).map(|(target, _)| target)
     }
@@ -125,7 +123,7 @@ mod tests {
         Digest::of(Kind::Import, Part::Main, &serde_json::json!({ "spec": text }))
     }
 
-    /// Somebody changes it the moment it is written. Gives after how many seconds it is written again each time.
+    /// Another writer changes the object after every write. Returns the delay in seconds before each repair.
     fn fight(contests: &mut Contests, start: Instant, times: usize) -> Vec<u64> {
         let (web, ours) = (target("web"), content("a"));
         let mut now = start;

@@ -1,8 +1,8 @@
-//! What the API server stores otherwise than it is written, by a rule of the cluster: a few tries at once, then a slow one now
-//! and then. What should be something else now is written at once.
+//! Backoff for objects that an admission rule mutates: a few quick retries, then occasional ones. New desired content is
+//! written immediately.
 //!
-//! Such a rule often changes thousands of objects. So the more there are, the longer each of them waits. Once one of them is
-//! stored as it should be, the rule may be gone, and all the others are tried.
+//! Such a rule often mutates thousands of objects, so the backoff grows with their number. Once one is stored intact, the
+//! rule may be gone, and all others are retried.
 
 use crate::kubernetes::cache::object::Digest;
 use crate::kubernetes::effect::Target;
@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first wait, and the longest while there are few.
+/// The initial backoff, and the maximum while few services are affected.
 const WAITS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// From so many services on they wait longer: all of them together are written a few times a second at most.
+/// The backoff is multiplied once per this many affected services, which keeps the total at a few writes per second.
 const FEW: u32 = 120;
 
 #[derive(Debug)]
@@ -25,14 +25,14 @@ struct Rest {
     why: String,
 }
 
-/// The objects that are stored otherwise.
+/// The backoff state of mutated objects.
 #[derive(Debug, Default)]
 pub(super) struct Alterations {
     rests: BTreeMap<ServiceKey, BTreeMap<Target, Rest>>,
 }
 
 impl Alterations {
-    /// This was written, and something else is stored.
+    /// Records that the API server stored something other than `content`.
     pub(super) fn add(
         &mut self,
         service: &ServiceKey,
@@ -52,7 +52,7 @@ impl Alterations {
         (rest.content, rest.until, rest.why) = (content, until, why);
     }
 
-    /// When this may be written again; `None` at once.
+    /// When this content may be written again; `None` for immediately.
     pub(super) fn until(
         &self,
         service: &ServiceKey,
@@ -64,12 +64,12 @@ impl Alterations {
         (rest.content == content && rest.until > now).then_some(rest.until)
     }
 
-    /// Forgets what is not to be written any more.
+    /// Drops the targets that are no longer planned.
     pub(super) fn keep(&mut self, service: &ServiceKey, planned: &BTreeSet<Target>) {
         super::keep(&mut self.rests, service, |target| planned.contains(target));
     }
 
-    /// This was stored as it was written. Gives the services of which something can be tried again, if that is news.
+    /// Records an intact write. If the target was mutated before, clears all backoffs and returns their services.
     pub(super) fn stored(&mut self, service: &ServiceKey, target: &Target) -> Vec<ServiceKey> {
         match self.rests.get(service).is_some_and(|rests| rests.contains_key(target)) {
             true => std::mem::take(&mut self.rests).into_keys().collect(),
@@ -77,12 +77,12 @@ impl Alterations {
         }
     }
 
-    /// One of them, and how it is otherwise.
+    /// The description of one mutation, if any.
     pub(super) fn first(&self) -> Option<&str> {
         self.rests.values().flat_map(BTreeMap::values).next().map(|rest| rest.why.as_str())
     }
 
-    /// Which they are.
+    /// The mutated targets.
     pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
         self.rests.values().flat_map(BTreeMap::keys)
     }
@@ -106,7 +106,7 @@ mod tests {
         Digest::of(Kind::Service, Part::Main, &json!({ "spec": text }))
     }
 
-    /// How often the first service is written within so many seconds, if every answer is otherwise.
+    /// How often the first service is written within `seconds`, if every write is mutated.
     fn tries(all: &mut Alterations, start: Instant, seconds: u64) -> usize {
         let (mut now, mut tries) = (start, 0);
         while now < start + Duration::from_secs(seconds) {
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn a_few_tries_come_soon_and_then_one_now_and_then() {
         let start = Instant::now();
-        // The waits are random, between a twentieth and the whole of 1, 2, 4, ... 60 seconds.
+        // Each delay is random, from 5% to 100% of 1, 2, 4, ... 60 seconds.
         let first = tries(&mut Alterations::default(), start, 4);
         assert!((2..=40).contains(&first), "{first}");
         let all = tries(&mut Alterations::default(), start, 3_600);

@@ -1,4 +1,4 @@
-//! What holds of every segment and every payload that may be on a disk. Property tests and the fuzz target `log_frame` ask it.
+//! Invariants for arbitrary segment and payload bytes. Used by property tests and the fuzz target `log_frame`.
 
 use super::{Builder, HEAD, Record, find_after, parse, read_entry, records};
 use crate::store::log::Batch;
@@ -6,8 +6,8 @@ use crate::store::log::Batch;
 const SEQUENCE: u64 = 3;
 const SALT: u32 = 7;
 
-/// Panics where a place that is named is not in these bytes, where records that are read would not be read back once they are
-/// written, or where a part of a frame passes for one.
+/// Panics if a reported offset is out of bounds, if decoded records do not survive a round trip, or if a truncated frame
+/// parses.
 pub(crate) fn check(bytes: &[u8]) {
     if let Some(at) = find_after(bytes, 0, SALT) {
         assert!(parse(bytes, at, SALT).is_some_and(|frame| at + HEAD + frame.payload.len() <= bytes.len()));
@@ -30,7 +30,7 @@ pub(crate) fn check(bytes: &[u8]) {
     }
 }
 
-/// The batch of which these are the records.
+/// Rebuilds a batch from its records.
 pub(super) fn gathered(records: impl IntoIterator<Item = Record>) -> Batch {
     let mut batch = Batch::default();
     for record in records {

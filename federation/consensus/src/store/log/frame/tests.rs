@@ -34,7 +34,7 @@ proptest! {
             payload[at] = value;
         }
         check(&payload);
-        // As a segment, in which something unreadable comes first.
+        // Also check it as a segment that starts with garbage.
         check(&[&[0xffu8; ALIGN][..], &frame].concat());
     }
 }

@@ -37,7 +37,7 @@ fn append(wal: &mut Wal, range: std::ops::Range<u64>, term: u64, len: usize) {
     }
 }
 
-/// What a log must look like, by the simplest means.
+/// A simple in-memory model of the log.
 #[derive(Debug, Clone, PartialEq)]
 struct Model {
     hard_state: HardState,
@@ -85,7 +85,7 @@ impl Model {
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Overwrite so many of the last entries, append so many of such a size.
+    /// Overwrite the last `over` entries, and append `count` entries of `size` bytes.
     Append {
         over: u64,
         count: u64,
@@ -111,7 +111,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The batch that an operation means for a log in this state, in this term.
+/// The batch that a test operation produces for the model log in the given term.
 fn batch_of(op: &Op, model: &Model, term: u64) -> Option<Batch> {
     match op {
         Op::Append { over, count, size } => {
@@ -156,7 +156,7 @@ proptest! {
         }
     }
 
-    /// Whatever a crash leaves of the last frame, everything before it is there and the log goes on.
+    /// However a crash tears the last frame, all earlier frames survive and the log stays writable.
     #[test]
     fn a_torn_tail_is_cut(writes in 1..20u64, size in 1..900usize, kept in 0.0..1.0f64, junk in any::<u8>()) {
         let dir = tempfile::tempdir().unwrap();
@@ -175,7 +175,7 @@ proptest! {
         drop(wal);
         let file = fs::File::options().write(true).open(&path).unwrap();
         let torn = from + ((to - from) as f64 * kept) as u64;
-        // The frame's last bytes may be padding, which nobody misses.
+        // The frame's last bytes may be padding, whose loss is harmless.
         let torn = torn.min(to - frame::ALIGN as u64 - 1);
         file.write_all_at(&vec![junk; (to - torn) as usize], torn).unwrap();
         let bytes = fs::read(&path).unwrap();
@@ -189,7 +189,7 @@ proptest! {
         prop_assert_eq!(Model::of(&open(dir.path()).unwrap()), after);
     }
 
-    /// A flipped bit anywhere that was acknowledged and followed is refused.
+    /// A flipped bit in any frame before the last is detected.
     #[test]
     fn a_flipped_bit_before_the_last_frame_is_refused(at in 0.0..1.0f64, bit in 0..8u8, size in 1..600usize) {
         let dir = tempfile::tempdir().unwrap();
@@ -207,7 +207,7 @@ proptest! {
         match open(dir.path()) {
             Err(LogError::Damaged { .. } | LogError::Format { .. }) => {}
             Err(other) => prop_assert!(false, "{other}"),
-            // Padding and zeros after the last frame say nothing, and a last frame may count as torn.
+            // Flips in padding or trailing zeros are harmless, and a damaged last frame may count as torn.
             Ok(wal) => {
                 let found = Model::of(&wal);
                 let same = found == whole;
@@ -252,7 +252,7 @@ fn a_missing_segment_is_refused() {
     assert!(matches!(error, LogError::Damaged { .. }), "{error}");
 }
 
-/// A log of entries 2 to 39 whose oldest two segments are gone; which entry comes first now.
+/// Builds a log of entries 2 to 39 and deletes its two oldest segments. Returns the first remaining index.
 fn beheaded(dir: &Path) -> u64 {
     let mut wal = create(dir);
     append(&mut wal, 2..40, 2, 500);
@@ -272,7 +272,7 @@ fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() 
         let first = beheaded(dir.path());
         let at = |index, term| Position { index, term };
         let place = at(first - 1 + beyond, 2);
-        // Too old, of another history, beyond the end: none of these covers what is missing.
+        // None of these snapshots covers the gap: too old, from another history, or beyond the end.
         for useless in [at(first - 2, 2), at(first + 1, 1), at(40, 2)] {
             let error = Wal::open(dir.path(), SMALL, || vec![useless]).unwrap_err();
             assert!(matches!(error, LogError::Damaged { .. }), "{useless:?}: {error}");
@@ -288,7 +288,7 @@ fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() 
     }
 }
 
-/// A snapshot makes up for the oldest segments, and for nothing else that is missing.
+/// A snapshot can replace the oldest segments, but no other missing segment.
 #[test]
 fn without_its_oldest_segments_a_log_that_lacks_a_later_one_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -301,7 +301,7 @@ fn without_its_oldest_segments_a_log_that_lacks_a_later_one_is_refused() {
     assert!(error.to_string().contains("is missing before it"), "{error}");
 }
 
-/// The server was killed between making a segment and writing the first frame into it, and then the older segments went.
+/// The server was killed after creating a segment and before writing its first frame, and then the older segments were lost.
 #[test]
 fn a_log_of_which_only_an_empty_segment_is_left_is_refused() {
     let (dir, aside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -331,7 +331,7 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..20, 2, 500);
-    // Votes, until a segment begins with one and holds no entry.
+    // Write votes until a new segment starts with one and holds no entry.
     let before = wal.current;
     while wal.current == before {
         wal.write(&Batch { hard_state: Some(hard_state(3, 1, 19)), ..Batch::default() }).unwrap();
@@ -374,7 +374,7 @@ fn a_command_that_holds_a_frame_does_not_pass_for_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..3, 2, 100);
-    // As an attacker would, who knows the format and the sequence but not the salt.
+    // Forge a frame as an attacker would who knows the format and the sequence number but not the salt.
     let forged =
         Builder::new(&Batch { entries: vec![entry(3, 2, b"x")], ..Batch::default() }, None).finish(4, 0);
     let at = wal.end;
@@ -421,7 +421,7 @@ fn compaction_gives_the_disk_back_and_keeps_the_hard_state() {
     assert_eq!((wal.term(190), wal.term(189), wal.last().index), (Some(5), None, 199));
 }
 
-/// From now on a new segment finds no space, until somebody has tried to make one.
+/// Makes the next attempt to create a segment fail with a full disk.
 fn fill_disk(wal: &mut Wal) {
     wal.spare = None;
     let spare = wal.dir.join("spare.tmp");
@@ -472,7 +472,7 @@ fn what_a_failed_write_or_sync_left_is_put_right_before_the_log_goes_on() {
     let (at, len) = (frame.at, frame.bytes.len());
     wal.current().unwrap().write(&vec![0; len], at).unwrap();
     wal.sync().unwrap();
-    // A write ended in the middle.
+    // Simulate a partial write.
     wal.current().unwrap().write(&[0xff; 700], wal.end).unwrap();
     wal.torn = true;
     append(&mut wal, 4..40, 2, 300);
