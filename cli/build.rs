@@ -69,7 +69,7 @@ fn released(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Er
     const ANNOTATIONS: &str = "\nannotations:\n";
     let text = std::fs::read_to_string(file)?;
     if !text.contains(ANNOTATIONS) {
-        return Err(format!("{} has no annotations to name the image in", file.display()).into());
+        return Err(format!("{} has no annotations section to add the image to", file.display()).into());
     }
     let named = text.replacen(ANNOTATIONS, &format!("{ANNOTATIONS}  sealane.dev/image: {image:?}\n"), 1);
     if let Some(folder) = copy.parent() {

@@ -38,7 +38,7 @@ impl Cause {
     /// The effect on calls to the exporter, as a phrase.
     #[must_use]
     pub fn effect(&self) -> &'static str {
-        if self.misleads() { "fail, or reach a wrong pod" } else { "fail" }
+        if self.misleads() { "fail, or reach the wrong pod" } else { "fail" }
     }
 }
 

@@ -371,7 +371,7 @@ pub enum ServerCommand {
 }
 
 fn server_id(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| "the id of a server is a number, which `sealane status` shows".to_owned())
+    text.parse().map_err(|_| "a server id is a number, which `sealane status` shows".to_owned())
 }
 
 #[cfg(test)]
@@ -496,6 +496,6 @@ mod tests {
         assert!(Args::try_parse_from(["sealane", "dns", "plan", "--context", "east"]).is_err());
         let said =
             Args::try_parse_from(["sealane", "uninstall", "--context", "east"]).unwrap_err().to_string();
-        assert!(said.contains("this command does not ask the federation's servers"), "{said}");
+        assert!(said.contains("this command does not query the federation's servers"), "{said}");
     }
 }

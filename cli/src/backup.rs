@@ -108,7 +108,7 @@ pub async fn backup(context: &AdminContext, args: &BackupArgs, format: Format) -
     let keep = args.keep.map(|keep| keep as usize);
     ensure!(
         keep.is_none() || matches!(args.to, Place::Bucket(_)),
-        "--keep counts the backups in a bucket: it has no effect on a file"
+        "--keep applies only to backups in a bucket, not to a file"
     );
     let mut saving = Saving::begin(&args.to, context.federation(), args.credentials.metadata_credentials)?;
     let mut coming = StatusClient::new(context.clone()).backup().await?;
@@ -132,14 +132,14 @@ pub async fn backup(context: &AdminContext, args: &BackupArgs, format: Format) -
 /// Copies a backup to its destination, and returns its length. Fails if it is incomplete.
 async fn pass(coming: &mut Coming, saving: &mut Saving) -> Result<u64> {
     let (mut passing, mut bytes) = (Passing::default(), 0);
-    while let Some(piece) = coming.piece().await.context("the backup broke off: try again")? {
+    while let Some(piece) = coming.piece().await.context("the backup was interrupted: try again")? {
         passing.see(&piece);
         bytes += piece.len() as u64;
         saving.put(piece).await?;
     }
     ensure!(
         passing.is_whole(),
-        "the backup broke off, or what sent it is no server of this version: try again"
+        "the backup was interrupted, or the sender is not a server of this version: try again"
     );
     Ok(bytes)
 }
@@ -168,7 +168,7 @@ pub async fn read(
         Place::File(path) => {
             let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
             if file.metadata()?.is_dir() {
-                bail!("{} is a directory: name the backup in it", path.display());
+                bail!("{} is a directory: give the path of a backup file in it", path.display());
             }
             Box::new(file)
         }

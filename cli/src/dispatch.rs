@@ -101,7 +101,7 @@ fn refuse(global: &GlobalArgs, has_format: bool) -> Result<()> {
     );
     ensure!(
         (has_format || global.output == Format::default()) && !global.consistent,
-        "{} no effect here: only commands that ask the federation's servers use {}",
+        "{} no effect here: only commands that query the federation's servers use {}",
         if has_format { "--consistent has" } else { "--output and --consistent have" },
         if has_format { "it" } else { "them" }
     );
@@ -218,7 +218,7 @@ async fn once(client: StatusClient, command: &Command, format: Format) -> Result
         Command::Explain { asked, .. } => explain::run(&client, asked, format).await,
         Command::History(asked) => history::run(&client, asked, format).await,
         Command::WhatIf(asked) => what_if::run(&client, asked, format).await,
-        _ => bail!("this command is not one that reads"),
+        _ => bail!("this is not a read-only command"),
     }
 }
 

@@ -75,8 +75,8 @@ impl Common {
     fn ensure_balanced(&self, value: &str) -> Result<()> {
         ensure!(
             !self.dry_run,
-            "the load balancers do not exist yet, so nobody knows their addresses: state {value} in a file for --values, \
-             and give --expose none"
+            "the load balancers do not exist yet, so their addresses are not known: state {value} in a \
+             file for --values, and give --expose none"
         );
         Ok(())
     }

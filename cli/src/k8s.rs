@@ -17,7 +17,7 @@ use tokio::time::timeout;
 pub(crate) async fn in_time<T>(
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> anyhow::Result<Result<T, kube::Error>> {
-    timeout(REQUEST, request).await.context("the API server did not answer in time")
+    timeout(REQUEST, request).await.context("the API server request timed out")
 }
 
 /// Awaits an API request; `None` on a conflict.
@@ -25,7 +25,7 @@ pub(crate) async fn ask<T>(
     what: &str,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<Option<T>> {
-    match in_time(request).await.with_context(|| format!("can not {what}"))? {
+    match in_time(request).await.with_context(|| format!("cannot {what}"))? {
         Ok(answer) => Ok(Some(answer)),
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
         Err(error) => Err(error).with_context(|| format!("can not {what}")),

@@ -67,7 +67,8 @@ pub struct ServiceFrom {
 pub(crate) fn pattern(text: &str) -> Result<String, String> {
     match text.contains([',', ' ']) {
         true => {
-            Err("a pattern has no comma and no space: for several patterns, repeat the option".to_owned())
+            Err("a pattern must not contain commas or spaces: for several patterns, repeat the option"
+                .to_owned())
         }
         false => Ok(text.to_owned()),
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub(crate) fn file(path: &Path) -> Result<PathBuf> {
     ensure!(
         !path.exists() || path.is_file(),
-        "{} is no regular file, and would be replaced: name a file, or `-` for standard output",
+        "{} is not a regular file, and would be replaced: give a file path, or `-` for standard output",
         path.display()
     );
     let file = if path.is_symlink() {
@@ -21,7 +21,7 @@ pub(crate) fn file(path: &Path) -> Result<PathBuf> {
         path.to_owned()
     };
     let folder = parent(&file);
-    ensure!(folder.is_dir(), "cannot write into {}: there is no such folder", folder.display());
+    ensure!(folder.is_dir(), "cannot write to {}: there is no such folder", folder.display());
     Ok(file)
 }
 
@@ -42,9 +42,9 @@ mod tests {
         symlink("/dev/null", &device).unwrap();
         symlink(folder.join("nothing"), &dangling).unwrap();
         for (bad, why) in [
-            (folder.clone(), "is no regular file"),
-            (PathBuf::from("/dev/null"), "is no regular file"),
-            (device, "is no regular file"),
+            (folder.clone(), "is not a regular file"),
+            (PathBuf::from("/dev/null"), "is not a regular file"),
+            (device, "is not a regular file"),
             (dangling, "cannot follow the symbolic link"),
             (folder.join("none/new"), "there is no such folder"),
         ] {

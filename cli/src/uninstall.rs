@@ -164,7 +164,7 @@ impl Cleaner {
                     left(
                         kind,
                         &named(&object.metadata),
-                        "it has the label of Sealane's agents, but they did not write it",
+                        "it has the label of Sealane's agents, but was not created by them",
                     );
                     continue;
                 }

@@ -102,7 +102,7 @@ async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
     let claim = match (&args.namespace, &args.service_account) {
         _ if args.gateway => Claim::Gateway,
         (Some(namespace), Some(account)) => Claim::workload(namespace, account),
-        _ => bail!("give --namespace and --service-account, or --gateway"),
+        _ => bail!("specify --namespace and --service-account, or --gateway"),
     };
     await_agent(&args.dir).await?;
     if args.out == Path::new("-") {
@@ -112,7 +112,7 @@ async fn workload_token(args: WorkloadTokenArgs) -> anyhow::Result<()> {
     }
     write_workload_token(&args.dir, claim, args.ttl, &args.out).await?;
     let (out, seconds) = (args.out.display(), args.ttl.as_secs());
-    writeln!(std::io::stdout().lock(), "wrote {out} (single use, for {seconds} s at most)")?;
+    writeln!(std::io::stdout().lock(), "wrote {out} (single use, valid for at most {seconds} s)")?;
     Ok(())
 }
 
@@ -159,7 +159,8 @@ impl Ground {
             Some(address) => address.clone(),
             None if local.ip().is_unspecified() => {
                 bail!(
-                    "proxies cannot dial {local} (--listen): say with --advertise HOST:PORT where they reach the agent"
+                    "proxies cannot dial {local} (--listen): set --advertise HOST:PORT to an address where \
+                     they reach the agent"
                 )
             }
             None => local.to_string(),
@@ -312,7 +313,7 @@ impl Agent {
         stop.cancelled().await;
         tasks.close();
         if tokio::time::timeout(ENDING, tasks.wait()).await.is_err() {
-            tracing::warn!(open = tasks.len(), "the agent stops, though some of its tasks have not ended");
+            tracing::warn!(open = tasks.len(), "shutdown timed out: some tasks are still running");
         }
         tasks.outcome()
     }
@@ -631,7 +632,7 @@ fn last_view(state: &StateDir, membership: &Membership) -> Held {
             let (revision, imports) = (held.revision, held.imports().count());
             tracing::info!(
                 %revision, imports,
-                "the agent serves the view on disk until a federation server answers"
+                "serving the cached view from disk until a federation server responds"
             );
             held
         }
@@ -641,7 +642,7 @@ fn last_view(state: &StateDir, membership: &Membership) -> Held {
             let moved = std::fs::rename(state.view(), &aside).is_ok();
             tracing::error!(
                 error = %error, moved, aside = %aside.display(),
-                "cannot use the view on disk: waiting for a federation server to send a new one"
+                "cannot use the cached view on disk: waiting for a federation server to send a new one"
             );
             Held::nothing()
         }

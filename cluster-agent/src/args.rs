@@ -29,8 +29,8 @@ use std::time::Duration;
 #[command(
     name = "sealane-agent",
     version,
-    about = "Runs the agent of one cluster: it tells the federation what the cluster exports, brings imported services \
-             into the cluster, and configures the cluster's proxies",
+    about = "Runs the agent of one cluster: it publishes the cluster's exports to the federation, writes its \
+         imports, and configures its proxies",
     after_help = "EXAMPLES:\n  sealane agent run --dir /var/lib/sealane --join-token-file token --manifests \
                   /etc/sealane/manifests \\\n      --out /run/sealane/out --listen 10.0.0.5:7450 --gateway \
                   10.0.0.9:15443\n  sealane agent run --dir /var/lib/sealane --join-token-file token --source \
@@ -332,10 +332,10 @@ impl RunArgs {
         let of = "kubernetes";
         let foreign = |argument, why| Err(SourceError::Foreign { of, argument, why });
         if self.manifests.is_some() {
-            return foreign("--manifests", "the API server describes the cluster");
+            return foreign("--manifests", "the cluster's objects are read from the API server");
         }
         if self.recursive {
-            return foreign("--recursive", "the API server describes the cluster");
+            return foreign("--recursive", "the cluster's objects are read from the API server");
         }
         if self.out.is_some() {
             return foreign("--out", "imports are written to the API server");
@@ -471,7 +471,7 @@ pub(crate) fn parse_gateway(text: &str) -> Result<GatewayAddress, String> {
     let host = match bare.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
             return Err(format!(
-                "other clusters cannot connect to {text:?}: give an address at which they can reach the gateway"
+                "other clusters cannot connect to {text:?}: specify an address at which they can reach the gateway"
             ));
         }
         Ok(ip) => GatewayHost::Ip(ip),
@@ -598,7 +598,7 @@ mod tests {
             );
         }
         for key in ["app.kubernetes.io/managed-by", "argocd.argoproj.io/instance"] {
-            assert!(told(parse_label(&format!("{key}=x"))).contains("marks what belongs to a tool"));
+            assert!(told(parse_label(&format!("{key}=x"))).contains("is an ownership marker of a tool"));
         }
         assert_eq!(told(parse_label("owner")), "\"owner\" has no value: write KEY=VALUE");
         assert_eq!(

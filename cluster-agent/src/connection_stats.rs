@@ -98,7 +98,7 @@ impl Experiences {
                     self.began.send_modify(|count| *count += 1);
                 }
             }
-            Err(error) => tracing::debug!(proxy, %error, "the agent ignores counts that a proxy sent"),
+            Err(error) => tracing::debug!(proxy, %error, "ignoring invalid stats from a proxy"),
         }
     }
 }

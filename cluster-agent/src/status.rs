@@ -267,7 +267,7 @@ impl Reporter {
         }
         let unknown = read(&self.parts.dns, |dns| dns.as_ref().is_some_and(|dns| !dns.known));
         if unknown {
-            return Some("DNS does not know the names of imports yet".to_owned());
+            return Some("the DNS zone for imports is not loaded yet".to_owned());
         }
         read(&self.parts.injection, Option::clone)
     }

@@ -74,10 +74,10 @@ pub enum StreamError {
     #[error(transparent)]
     Invalid(#[from] sealane_proto::Invalid),
     /// The server violated the protocol.
-    #[error("the server broke the protocol: {0}")]
+    #[error("the server violated the protocol: {0}")]
     Protocol(String),
     /// The server stopped responding.
-    #[error("the server has not answered for {0:?}")]
+    #[error("the server has not responded for {0:?}")]
     Silent(Duration),
     /// The server ended the stream cleanly.
     #[error("the server ended the stream")]

@@ -83,7 +83,7 @@ pub enum Fatal {
     },
     /// The log does not start with the entry that creates the federation.
     #[error(
-        "entry {index} of the log comes before the entry that creates the federation: the beginning of the log is missing"
+        "entry {index} of the log precedes the entry that creates the federation: the start of the log is missing"
     )]
     NotFounded {
         /// The log index.
@@ -91,8 +91,8 @@ pub enum Fatal {
     },
     /// The log index did not increase.
     #[error(
-        "entry {index} of the log came again after entry {applied} was applied: the log and the state do not belong \
-         together"
+        "entry {index} of the log was replayed after entry {applied} was applied: the log does not match \
+         the state"
     )]
     OutOfOrder {
         /// The log index.

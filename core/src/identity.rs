@@ -124,7 +124,7 @@ impl SpiffeId {
         };
         if !path.split('/').all(segment) {
             return Err(refuse(
-                "the parts of its path may contain only A-Z, a-z, 0-9, '.', '-' and '_', and must not be '.' or '..'",
+                "its path segments may contain only A-Z, a-z, 0-9, '.', '-' and '_', and must not be '.' or '..'",
             ));
         }
         Ok(SpiffeId { trust_domain: TrustDomain::parse(domain)?, path: path.into() })

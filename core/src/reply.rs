@@ -136,7 +136,7 @@ pub enum CatalogError {
     #[error("a newer session of the same cluster has replaced this one")]
     Fenced,
     /// The write's sequence number skips an earlier write.
-    #[error("write {expected} was expected, but write {got} came")]
+    #[error("write {expected} was expected, but write {got} was received")]
     Gap {
         /// The expected sequence number.
         expected: u64,

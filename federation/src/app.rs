@@ -88,8 +88,8 @@ async fn listen(args: &RunArgs, directory: &Directory) -> anyhow::Result<Listene
         }
         None => bind_named(advertised).await.with_context(|| {
             format!(
-                "cannot listen on {advertised}, where others reach this server (if it listens elsewhere, say \
-                 where with {flag})"
+                "cannot listen on {advertised}, this server's advertised address (to listen on another \
+                 address, use {flag})"
             )
         }),
     };

@@ -166,7 +166,7 @@ pub struct RunArgs {
 
 /// The web UI listener with sign-in. It is off unless it has an address.
 #[derive(Debug, Clone, clap::Args)]
-#[command(next_help_heading = "Web pages for people who sign in")]
+#[command(next_help_heading = "Web UI with OIDC sign-in")]
 pub struct WebArgs {
     /// The listen address of the read-only web UI and status API for users who sign in at your identity provider. Requests
     /// need a token from the issuer in `Authorization: Bearer`, as forwarded by an authenticating proxy.
@@ -288,7 +288,7 @@ pub fn host_port(text: &str) -> Result<String, String> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     if bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return Err(format!(
-            "others cannot connect to {text:?}: give an address that they can reach (use --listen for the local address)"
+            "clients cannot connect to {text:?}: specify a reachable address (use --listen for the local address)"
         ));
     }
     Ok(text.to_owned())

@@ -53,11 +53,11 @@ pub enum BackupError {
     #[error("cannot read the backup: {}", system(.0))]
     Io(io::Error),
     /// The backup is truncated or corrupt.
-    #[error("this is not a whole backup of a federation ({0}): use another one")]
+    #[error("the file is not a complete federation backup ({0}): use another backup")]
     Damaged(&'static str),
     /// A newer build wrote the backup.
     #[error(
-        "the backup was made by version {0} of Sealane, and this version cannot read it: use that one or a newer one"
+        "the backup was made by Sealane {0}, and this version cannot read it: use that version or a newer one"
     )]
     TooNew(String),
     /// The state exceeds this machine's capacity.
@@ -69,10 +69,10 @@ pub enum BackupError {
     #[error("the root certificates in the backup cannot be used: {0}")]
     Roots(#[from] BundleError),
     /// The signature is invalid.
-    #[error("no server of the federation made this backup, or somebody changed it: {0}")]
+    #[error("the backup was not made by a server of the federation, or was modified: {0}")]
     Unproven(#[from] StatementError),
     /// The signer is not a server.
-    #[error("no server of the federation made this backup: another member signed it")]
+    #[error("the backup was not made by a server of the federation: another member signed it")]
     Signer,
     /// The records do not form a valid state.
     #[error("the content of the backup cannot be used: {0}")]
@@ -137,7 +137,7 @@ impl Backup {
     }
 
     fn read_within(input: impl Read, most: u64) -> Result<Self, BackupError> {
-        let mut input = Decoder::begin(input, MAGIC, "it does not begin like one")?;
+        let mut input = Decoder::begin(input, MAGIC, "the magic bytes are wrong")?;
         let head = decode::<BackupHead>(input.head())?;
         if head.format != FORMAT || head.min_version > VERSION {
             // Sanitize the version text, which is not verified yet.
@@ -169,14 +169,14 @@ impl Backup {
         }
         let machine = Machine::restore(records.into_iter().map(Ok::<Record, Fatal>))?;
         if !machine.state.is_founded() {
-            return Err(BackupError::Damaged("it holds no federation"));
+            return Err(BackupError::Damaged("it contains no federation"));
         }
         Ok(Backup { machine, roots, taken: Millis(head.taken_ms) })
     }
 }
 
 fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, BackupError> {
-    M::decode(bytes).map_err(|_| BackupError::Damaged("its head or its seal cannot be read"))
+    M::decode(bytes).map_err(|_| BackupError::Damaged("its header or its signature cannot be decoded"))
 }
 
 fn certificates(ders: Vec<Vec<u8>>) -> Vec<CertificateDer<'static>> {

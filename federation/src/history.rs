@@ -113,7 +113,7 @@ impl History {
             keeper = match round.await {
                 Ok(keeper) => keeper,
                 Err(error) => {
-                    tracing::error!(%error, "the history of changes ends here: this is a defect in Sealane, please report it");
+                    tracing::error!(%error, "the change history stopped recording: this is a bug in Sealane, please report it");
                     return;
                 }
             };

@@ -163,36 +163,40 @@ impl Metrics {
 
     fn register(&mut self) {
         let r = &mut self.registry;
-        r.register("raft_term", "The current term", self.term.clone());
-        r.register("raft_leader", "Whether this server leads", self.leader.clone());
-        r.register("raft_commit_index", "The last committed entry known here", self.commit.clone());
-        r.register("raft_applied_index", "The last applied entry", self.applied.clone());
-        r.register("raft_log_entries", "Entries in the log", self.log_entries.clone());
-        r.register("raft_snapshot_index", "What the latest snapshot covers", self.snapshot.clone());
-        r.register("raft_stalls", "How often the raft loop stopped for over a second", self.stalls.clone());
-        r.register("disk_full", "Whether this server waits for space on its disk", self.full.clone());
+        r.register("raft_term", "The current raft term", self.term.clone());
+        r.register("raft_leader", "Whether this server is the raft leader", self.leader.clone());
+        r.register(
+            "raft_commit_index",
+            "The highest raft commit index known to this server",
+            self.commit.clone(),
+        );
+        r.register("raft_applied_index", "The index of the last applied raft entry", self.applied.clone());
+        r.register("raft_log_entries", "Entries in the raft log", self.log_entries.clone());
+        r.register("raft_snapshot_index", "The log index of the latest snapshot", self.snapshot.clone());
+        r.register("raft_stalls", "Raft loop stalls longer than one second", self.stalls.clone());
+        r.register("disk_full", "Whether this server is paused because its disk is full", self.full.clone());
         r.register("writes", "Attempted writes, by outcome", self.writes.clone());
-        let help = "Time from the start of a write to its answer";
+        let help = "Write latency, from request to reply";
         r.register_with_unit("write_duration", help, Unit::Seconds, self.write_seconds.clone());
-        r.register("leases", "Clusters, by the state of their lease", self.leases.clone());
-        r.register("watchers", "Watchers of views", self.watchers.clone());
-        let help = "Items of views that were computed again because of a change, one for each cluster that it concerns";
+        r.register("leases", "Clusters, by lease state", self.leases.clone());
+        r.register("watchers", "Open view watch streams", self.watchers.clone());
+        let help = "View items recomputed after a change, counted once per affected cluster";
         r.register("view_items_recomputed", help, self.recomputed.clone());
-        r.register("view_messages", "Messages to watchers of views", self.view_messages.clone());
-        let help = "Bytes of messages to watchers of views, as encoded";
+        r.register("view_messages", "Messages sent on view watch streams", self.view_messages.clone());
+        let help = "Encoded bytes sent on view watch streams";
         r.register_with_unit("view", help, Unit::Bytes, self.view_bytes.clone());
         r.register("streams", "Open streams", self.streams.clone());
         r.register("call_errors", "Calls and streams that ended with an error", self.errors.clone());
         r.register(
             "suspected",
-            "Whether no lease expires for now, because most clusters fell silent at once",
+            "Whether lease expiry is suspended because most clusters stopped sending heartbeats at once",
             self.suspected.clone(),
         );
-        let help = "When this server's certificate expires, in seconds since 1970";
+        let help = "Expiry of this server's certificate, in Unix seconds";
         r.register("certificate_not_after_timestamp", help, self.leaf_not_after.clone());
-        let help = "When this server's issuer expires, in seconds since 1970";
+        let help = "Expiry of this server's issuer certificate, in Unix seconds";
         r.register("issuer_not_after_timestamp", help, self.issuer_not_after.clone());
-        let help = "When the federation's root expires, in seconds since 1970";
+        let help = "Expiry of the federation's root certificate, in Unix seconds";
         r.register("root_not_after_timestamp", help, self.root_not_after.clone());
         self.federation.register(r);
     }

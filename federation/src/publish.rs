@@ -177,7 +177,7 @@ impl Publisher {
             return;
         }
         if let Err(error) = self.aside(move |publisher| publisher.advance(to)).await {
-            tracing::error!(%error, "cannot compute the views of a new state: this is a defect in Sealane, please report it");
+            tracing::error!(%error, "cannot compute the views of a new state: this is a bug in Sealane, please report it");
         }
     }
 

@@ -85,12 +85,12 @@ pub fn router(serving: Serving) -> Router {
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .nest("/api/v1", api)
-        .fallback(|| async { Refused::not_found("there is nothing at this path; see /api/v1/openapi.json") })
+        .fallback(|| async { Refused::not_found("path not found; see /api/v1/openapi.json") })
         .method_not_allowed_fallback(|| async {
             Refused(
                 StatusCode::METHOD_NOT_ALLOWED,
                 ErrorCode::MethodNotAllowed,
-                "this path does not take this method; see /api/v1/openapi.json".into(),
+                "method not allowed for this path; see /api/v1/openapi.json".into(),
             )
         })
         .with_state(serving)
@@ -114,7 +114,7 @@ const JSON: &str = "application/json";
 
 fn encoded(answer: &impl Serialize) -> Result<String, StatusCode> {
     serde_json::to_string(answer).map(visible).map_err(|error| {
-        tracing::error!(%error, "cannot encode an answer");
+        tracing::error!(%error, "cannot encode a response");
         StatusCode::INTERNAL_SERVER_ERROR
     })
 }
@@ -151,16 +151,16 @@ async fn livez() -> &'static str {
 /// Readiness probe: the server has a leader and the federation's state, so writes and consistent reads succeed.
 #[utoipa::path(get, path = "/readyz", tag = "probes", security(()),
     responses((status = 200, body = String, content_type = "text/plain"),
-              (status = 503, body = String, content_type = "text/plain", description = "Why not, as a sentence")))]
+              (status = 503, body = String, content_type = "text/plain", description = "The reason why the server is not ready")))]
 async fn readyz(State(serving): State<Serving>) -> Response {
     let raft = serving.replica.status().borrow().clone();
     let reason = if raft.full.is_some() {
-        "the disk of this server is full: make room on it, and the server goes on by itself"
+        "the disk of this server is full: free up space, and the server goes on automatically"
     } else if raft.is_stalled() {
-        "the raft loop of this server makes no progress: its disk may be slow"
+        "the raft loop of this server is stalled: its disk may be slow"
     } else if raft.leader.is_none() {
-        "there is no leader: a majority of the servers must run and reach each other. The log says which ones this server \
-         cannot reach"
+        "there is no leader: a majority of the servers must be running and reach each other. The log lists \
+         the servers that this one cannot reach"
     } else if !serving.replica.state().1.state.is_founded() {
         "this server has not received the state of the federation yet"
     } else {
@@ -192,9 +192,9 @@ impl Reading {
     ) -> Result<(T, Freshness), Refused> {
         let computed = tokio::task::spawn_blocking(move || (answer(&self), self.freshness.clone())).await;
         computed.map_err(|error| {
-            tracing::error!(%error, "cannot build an answer");
+            tracing::error!(%error, "cannot build a response");
             let message =
-                "the server could not build its answer: this is a defect in Sealane, please report it"
+                "the server could not build the response: this is a bug in Sealane, please report it"
                     .to_owned();
             Refused(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
         })
@@ -211,7 +211,7 @@ impl Reading {
             })?;
         }
         let busy = || {
-            let message = format!("it answers {READS} requests at a time, and too many others wait");
+            let message = format!("it serves {READS} requests at a time, and too many others are queued");
             Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message)
         };
         let turn = timeout(TURN, Arc::clone(&serving.reads).acquire_owned()).await;

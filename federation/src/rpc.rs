@@ -39,7 +39,7 @@ impl Serving {
         let status = self.replica.status();
         let raft = status.borrow();
         if raft.full.is_some() && raft.voters.len() > 1 {
-            return Err(Status::unavailable("the disk of this server is full: use another one"));
+            return Err(Status::unavailable("the disk of this server is full: use another server"));
         }
         Ok(())
     }
@@ -84,6 +84,6 @@ pub(crate) fn refused(refusal: &Refusal) -> Status {
 /// The error for a reply of the wrong kind. That is a bug, but not a fatal one.
 pub(crate) fn unexpected() -> Status {
     Status::internal(
-        "the store's answer does not match the request: this is a defect in Sealane, please report it",
+        "the store's reply does not match the request: this is a bug in Sealane, please report it",
     )
 }

@@ -65,18 +65,21 @@ impl Config {
     /// Returns why the configuration is invalid, or `None` if it is valid.
     fn flaw(&self) -> Option<String> {
         let Ok(url) = self.issuer.parse() else {
-            return Some(format!("--web-issuer: {:?} is not the URL of an issuer", self.issuer));
+            return Some(format!("--web-issuer: {:?} is not a valid issuer URL", self.issuer));
         };
         let issuer = Issuer::Discovery { url, authorities: self.authorities.clone() };
         if let Some(flaw) = issuer.flaw() {
             return Some(format!("--web-issuer: {flaw}"));
         }
         if self.audience.is_empty() {
-            return Some("--web-audience: name the client that the issuer knows for these pages".to_owned());
+            return Some(
+                "--web-audience: set the OIDC client ID that is registered for the web UI".to_owned(),
+            );
         }
         let is_closed = self.readers.iter().chain(&self.administrators).all(String::is_empty);
         is_closed.then(|| {
-            "nobody could read: name a group with --web-reader-group or --web-admin-group".to_owned()
+            "no user would have access: specify a group with --web-reader-group or --web-admin-group"
+                .to_owned()
         })
     }
 }
@@ -178,12 +181,12 @@ async fn reopen(
 ) -> (TcpListener, Served) {
     loop {
         let why = causes(error.as_ref());
-        tracing::error!(error = why, "cannot serve the pages for people who sign in");
+        tracing::error!(error = why, "cannot open the web listener");
         closed(Some(why));
         sleep(LOOK).await;
         match Served::read(config).and_then(|served| Ok((acceptor::bind(address)?, served))) {
             Ok(opened) => {
-                tracing::info!(%address, "serves the pages for people who sign in");
+                tracing::info!(%address, "web listener opened");
                 closed(None);
                 return opened;
             }
@@ -212,7 +215,7 @@ async fn follow(served: Served, config: Config) {
         let (chain, key) = match read(&config) {
             Ok(files) => files,
             Err(error) => {
-                tracing::warn!(error = format!("{error:#}"), "cannot read the certificate for browsers");
+                tracing::warn!(error = format!("{error:#}"), "cannot read the web certificate");
                 continue;
             }
         };
@@ -223,11 +226,11 @@ async fn follow(served: Served, config: Config) {
         match certificate.replace(&chain, &key) {
             Ok(()) => tracing::info!(
                 not_after = certificate.not_after().map(rfc3339),
-                "took up a new certificate for browsers"
+                "loaded a new web certificate"
             ),
             // Only one of the two files may have been replaced so far.
             Err(error) => {
-                tracing::warn!(%error, "cannot use the new certificate for browsers");
+                tracing::warn!(%error, "cannot use the new web certificate");
                 continue;
             }
         }

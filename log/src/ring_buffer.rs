@@ -14,7 +14,7 @@ const MOST: usize = 512 * 1024;
 /// The maximum size of one line.
 const LONGEST: usize = 8 * 1024;
 /// Appended to a truncated line.
-const CUT: &str = "… (cut)";
+const CUT: &str = "… (truncated)";
 
 static LINES: Mutex<Lines> = Mutex::new(Lines::new(KEPT, MOST));
 

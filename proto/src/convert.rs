@@ -53,8 +53,8 @@ impl Invalid {
     pub(crate) fn unknown(field: &str) -> Self {
         Invalid::new(
             field,
-            "is empty or of a kind that this process does not know; if a newer version wrote it, this one is too old \
-             and must be upgraded",
+            "is empty or of an unknown kind; if a newer version wrote it, this version is too old and must \
+             be upgraded",
         )
     }
 }
@@ -95,8 +95,8 @@ pub trait Wire: Sized {
     /// # Errors
     /// Fails if the bytes are not such a message, or a field is invalid.
     fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
-        let message =
-            Self::Message::decode(bytes).map_err(|e| Invalid::new("", format!("undecodable bytes: {e}")))?;
+        let message = Self::Message::decode(bytes)
+            .map_err(|e| Invalid::new("", format!("cannot decode the message: {e}")))?;
         Self::from_wire(message)
     }
 }
@@ -128,8 +128,8 @@ macro_rules! wire_enum {
                     Ok(<$wire>::Unspecified) => Err($crate::convert::Invalid::new(field, "is unspecified")),
                     Err(_) => Err($crate::convert::Invalid::new(
                         field,
-                        format!("is {number}, a value that this process does not know; if a newer version wrote it, \
-                                 this one is too old and must be upgraded"),
+                        format!("has the unknown value {number}; if a newer version wrote it, this version is \
+                             too old and must be upgraded"),
                     )),
                 }
             }

@@ -44,7 +44,7 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
 /// # Errors
 /// Fails if the bytes are not a valid key.
 pub fn decode(bytes: &[u8]) -> Result<RecordKey, Invalid> {
-    let refusal = || Invalid::new("key", "is not a record key that this process knows");
+    let refusal = || Invalid::new("key", "is not a known record key");
     let (tag, rest) = bytes.split_first().ok_or_else(refusal)?;
     let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| refusal());
     Ok(match *tag {

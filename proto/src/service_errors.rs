@@ -25,8 +25,8 @@ const ACCESS: &str = "access ";
 /// The marker line for truncated access lines.
 const CUT: &str = "access cut";
 /// The text shown to users in place of that marker.
-const UNTOLD: &str = "there may be more: this cluster has more policies and refused callers than its agent can tell here. Look at \
-                      the conditions of its AccessPolicies";
+const UNTOLD: &str = "the list is truncated: this cluster has more policies and refused callers than its agent can report \
+     here. See the conditions of its AccessPolicies";
 
 /// Formats errors about manifests, services and other objects. If they do not all fit, the last line counts the rest.
 #[must_use]

@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 /// Generates a name of any type from a regex. The regex must match only valid names.
 fn named<T: FromStr<Err = NameError> + Debug>(pattern: &'static str) -> BoxedStrategy<T> {
-    pattern.prop_map(|text: String| text.parse().expect("the pattern is within the rule")).boxed()
+    pattern.prop_map(|text: String| text.parse().expect("the pattern generates only valid names")).boxed()
 }
 
 /// Generates an RFC 1123 label as a name of any type.

@@ -56,7 +56,7 @@ const LEFTOVERS: Duration = Duration::from_secs(1);
 /// Fails if the proxy cannot start: an address is in use, the directory is unusable, or the identity is refused.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some((flag, why)) = args.of_no_use() {
-        bail!("{flag} is of no use here, so leave it out: {why}");
+        bail!("{flag} does not apply to this role, so remove it: {why}");
     }
     let runtime = args.runtime().context("cannot start the runtime")?;
     let ended = runtime.block_on(run_until_told(args));
@@ -99,7 +99,7 @@ async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>)
         return;
     }
     drain.leave();
-    tracing::info!(linger = ?time, "stopping: connections are still taken for a while");
+    tracing::info!(linger = ?time, "stopping: still accepting connections during --linger");
     tokio::select! {
         () = tokio::time::sleep(time) => {}
         () = signal => {}
@@ -216,8 +216,8 @@ impl Traffic {
         for (listener, import) in self.outbound {
             let (service, port) = (&import.service, import.port);
             if !context.current.load().outbound.get(service).is_some_and(|o| o.ports.contains_key(&port)) {
-                tracing::warn!(%service, port, "--outbound names a service or port that is not imported at the moment: \
-                                                connections to it are refused until it is");
+                tracing::warn!(%service, port, "--outbound names a service or port that is not currently imported: connections to it \
+                     are refused until it is");
             }
             background.spawn(listeners::serve(Arc::clone(context), listener, import));
         }
@@ -253,7 +253,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
         drain: drain.clone(),
     });
     let admin_address = listeners.admin.local_addr()?;
-    tracing::info!(address = %admin_address, "the admin listener is open");
+    tracing::info!(address = %admin_address, "admin listener started");
     background.spawn(admin::serve(Arc::clone(&shown), listeners.admin, admin_proxy_header(&args)));
     if let Some(listener) = listeners.probes {
         // Serve app probes even without an identity, which does not affect the application's health.
@@ -263,8 +263,8 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<Background> {
     let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::MARK);
     if args.capture.is_some() && mark.is_none() {
         tracing::warn!(
-            "the proxy may not mark its sockets (CAP_NET_ADMIN is missing): the rule that redirects connections must \
-             exclude the proxy's user"
+            "the proxy cannot mark its sockets (CAP_NET_ADMIN is missing): the redirect rule must exclude \
+             the proxy's user"
         );
     }
     let (token, directory, agent) = (args.token_file.clone(), args.dir.clone(), args.agent.clone());
@@ -331,7 +331,8 @@ fn admin_proxy_header(args: &Args) -> admin::ProxyHeader {
 fn warn_without_pod(args: &Args) {
     if args.role == Role::Sidecar && args.pod.is_none() {
         tracing::warn!(
-            "--pod is missing, so this sidecar belongs to no Service and refuses all connections to one at --inbound"
+            "--pod is missing, so this sidecar belongs to no Service and rejects all connections to \
+             Services at --inbound"
         );
     }
 }
@@ -386,7 +387,7 @@ fn raise_descriptor_limit() {
     if limit.current != limit.maximum {
         limit.current = limit.maximum;
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::warn!(%error, "cannot raise the limit of open files");
+            tracing::warn!(%error, "cannot raise the open file limit");
         }
     }
 }

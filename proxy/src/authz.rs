@@ -29,10 +29,10 @@ pub(crate) enum Admits {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denied {
     /// The trust domain belongs to no known cluster.
-    #[error("the trust domain {0} belongs to no cluster that this one deals with")]
+    #[error("the trust domain {0} belongs to no peer of this cluster")]
     UnknownDomain(TrustDomain),
     /// The identity is neither a workload's nor a delegated one.
-    #[error("{0} is not a workload, and does not say for which one it calls")]
+    #[error("{0} is neither a workload nor a gateway acting for a workload")]
     NoCaller(SpiffeId),
     /// The caller's cluster does not import the service.
     #[error("cluster {0} does not import this service")]

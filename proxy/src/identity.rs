@@ -64,8 +64,8 @@ const TOKEN_LOOK: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(15);
 
 /// The log message when a certificate cannot be saved.
-const UNSAVED: &str = "cannot save the proxy's new certificate: the proxy uses it, and has to get another one from the agent \
-                       after a restart";
+const UNSAVED: &str = "cannot save the proxy's new certificate: the proxy uses it now, but must get another from the agent \
+     after a restart";
 
 /// A permanent failure to get an identity.
 #[derive(Debug, thiserror::Error)]
@@ -197,7 +197,7 @@ impl Keeper {
                 Ok(issued) => issued?,
                 Err(_) => {
                     let spiffe_id = saved.current().spiffe_id;
-                    tracing::warn!(%spiffe_id, "the agent issues no identity now; the proxy keeps the one that it has");
+                    tracing::warn!(%spiffe_id, "the agent did not issue an identity in time; the proxy keeps its saved one");
                     saved
                 }
             },
@@ -226,8 +226,7 @@ impl Keeper {
                     Ok(issued) => (Some(issued), None),
                     Err(error) => {
                         let spiffe_id = saved.current().spiffe_id;
-                        tracing::warn!(error, %spiffe_id, "cannot get an identity with the new token; the proxy keeps \
-                                                           the one that it has");
+                        tracing::warn!(error, %spiffe_id, "cannot get an identity with the new token; the proxy keeps its current identity");
                         (Some(saved), known)
                     }
                 }
@@ -290,8 +289,8 @@ impl Keeper {
                 tokio::select! {
                     () = wait_until_due(&svid) => {}
                     () = self.disowned(&mut roots) => {
-                        tracing::warn!("the cluster dropped the root certificate that signed this proxy's certificate: \
-                                        getting another one");
+                        tracing::warn!("the cluster removed the root certificate that signed this proxy's \
+                             certificate: requesting a new certificate");
                     }
                     () = answered.cancelled(), if !is_remembered => {
                         is_remembered = true;

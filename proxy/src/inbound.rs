@@ -221,7 +221,7 @@ fn refused(context: &Context, service: &Inbound, hearing: &Hearing) -> Option<St
     let (caller, policies) = (&ruling.caller, ruling.refusal()?);
     let (service, outcome) = (Some(&service.service), Outcome::Refused);
     context.metrics.judged.note(Call { service, caller, policies: &policies, outcome }, clock::now());
-    Some(format!("{caller} is named by none of the pod's access policies ({})", policies.join(", ")))
+    Some(format!("{caller} is denied by AccessPolicy {}", policies.join(", ")))
 }
 
 /// Connects an authenticated caller to a backend that allows it: the one already dialled, or else another.
@@ -262,10 +262,10 @@ struct Dialled {
 #[derive(Debug, thiserror::Error)]
 enum Undialled {
     /// The pre-authentication limit is reached.
-    #[error("the caller has to prove who it is first")]
+    #[error("the caller must authenticate first")]
     ProveFirst,
     /// No backend answers.
-    #[error("the application does not answer: {}", .0.why)]
+    #[error("the application is not responding: {}", .0.why)]
     Dead(Unserved),
 }
 

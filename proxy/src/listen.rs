@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 pub(crate) fn is_ours(context: &Context, stream: &TcpStream, from: SocketAddr) -> bool {
     let ours = stream.local_addr().is_ok_and(|to| is_local(from, to));
     if !ours {
-        tracing::debug!(%from, "turned away a connection from another host: only local applications may call imports");
+        tracing::debug!(%from, "rejected a connection from another host: only local applications may call imports");
         context.metrics.turned_away("from_another_host");
         reset_on_drop(stream);
     }

@@ -57,7 +57,7 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// The caller's source address was released or reassigned.
 const LEFT: Over = Over {
-    why: "the caller's address belongs to another workload, or to nobody",
+    why: "the caller's address was released or now belongs to another workload",
     reason: Reason::NotAllowed,
 };
 
@@ -116,7 +116,7 @@ impl Call<'_> {
 pub(crate) async fn serve(context: Arc<Context>, client: TcpStream, from: SocketAddr, import: ImportPort) {
     if context.is_full(Direction::Outbound) {
         context.metrics.turned_away("too_many_connections");
-        let why = "this proxy has as many connections of its application as it may have";
+        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
         let failure = Failure::new(Reason::OwnLimit, why);
         context.connections.failed(Direction::Outbound, &import.service, failure);
         return reset_on_drop(&client);
@@ -343,7 +343,7 @@ impl<'a> Attempts<'a> {
             }
         }
         if choices.is_empty() {
-            reasons.push_str("this cluster has no way to any endpoint of it");
+            reasons.push_str("this cluster has no route to any of its endpoints");
         }
         let nowhere = tried.iter().all(|tried| *tried);
         let failures = nowhere.then(|| Failure::new(Reason::NowhereToGo, &reasons)).into_iter().collect();
@@ -512,7 +512,7 @@ impl<'a> Attempts<'a> {
         let (Candidate { index, choice, dial }, kind) = loser.key;
         self.tried[index] = index == winner.key.0.index;
         if kind == AttemptKind::Handshake && index != winner.key.0.index && loser.is_overtaken_by(winner) {
-            let why = "it did not answer before another candidate did";
+            let why = "another candidate responded first";
             self.eject(context, loser, why);
             self.missed(choice, why, Failure::new(Reason::PlaceUnreachable, why).at(&dial.address));
         }
@@ -521,7 +521,7 @@ impl<'a> Attempts<'a> {
     fn dial_failed(&mut self, context: &Context, attempt: &CandidateAttempt<'a>, error: DialError) {
         let Candidate { choice, dial, .. } = attempt.key.0;
         let hint =
-            if error.is_unrecognized() { " (the service is not exported there, or no longer)" } else { "" };
+            if error.is_unrecognized() { " (the service is not, or no longer, exported there)" } else { "" };
         let why = format!("{error}{hint}");
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
         if !error.is_ours() && !had_no_time {
@@ -602,8 +602,7 @@ async fn confirm(mut opened: Opened) -> Result<Opened, AttemptError> {
 fn eject(context: &Context, choice: &Choice, began: u64, why: &str) {
     if choice.health.failed(began, now_ms()) {
         context.metrics.ejections.inc();
-        tracing::info!(cluster = %choice.cluster, via = %choice.via, why, "not using a candidate for a while, \
-                                                                           because it failed");
+        tracing::info!(cluster = %choice.cluster, via = %choice.via, why, "ejected a candidate after a failure");
     }
 }
 

@@ -84,7 +84,7 @@ impl Acceptor {
         drain.cancel();
         tasks.close();
         if tokio::time::timeout(context.limits.drain, tasks.wait()).await.is_err() {
-            tracing::info!(open = tasks.len(), "closing the connections that did not finish in time");
+            tracing::info!(open = tasks.len(), "closing the connections that did not drain in time");
             kill.cancel();
             tasks.wait().await;
         }
@@ -124,7 +124,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn refused(address: SocketAddr, error: io::Error) -> io::Error {
     let said = match error.kind() {
         io::ErrorKind::PermissionDenied if (1..1024).contains(&address.port()) => {
-            "ports below 1024 are for root, and for processes with the capability CAP_NET_BIND_SERVICE: choose a higher one"
+            "ports below 1024 require root or the capability CAP_NET_BIND_SERVICE: choose a higher port"
                 .to_owned()
         }
         _ => system(&error),

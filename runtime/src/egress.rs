@@ -239,7 +239,7 @@ impl tower::Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let Connector { egress, limit } = self.clone();
         Box::pin(async move {
-            let target = Target::of(&uri).ok_or_else(|| io::Error::other(format!("{uri} names no host")))?;
+            let target = Target::of(&uri).ok_or_else(|| io::Error::other(format!("{uri} has no host")))?;
             let stream = egress.connect_within(&target, None, limit).await?;
             Ok(TokioIo::new(stream))
         })

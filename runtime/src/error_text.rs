@@ -12,9 +12,9 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 const LATE: &str = "it did not answer in time";
-const CLOSED: &str = "the connection was closed before an answer came";
-const NO_GRPC: &str = "what answers there is another service: check the address and the port";
-const NO_HTTP: &str = "what answers there speaks another protocol: check the address and the port";
+const CLOSED: &str = "the connection was closed before a response arrived";
+const NO_GRPC: &str = "a different service is listening there: check the address and the port";
+const NO_HTTP: &str = "the server uses a different protocol: check the address and the port";
 const UNRESOLVED: &str = "failed to lookup address information: ";
 
 /// Formats an error and all its sources on one line, skipping wrappers that add no information.
@@ -64,30 +64,28 @@ pub fn system(error: &io::Error) -> String {
     let errno = error.raw_os_error().map(rustix::io::Errno::from_raw_os_error);
     let said = match (errno, error.kind()) {
         (Some(rustix::io::Errno::MFILE), _) => {
-            "this process has as many open files as it may have: raise its limit (ulimit -n)"
+            "too many open files in this process: raise its limit (ulimit -n)"
         }
-        (Some(rustix::io::Errno::NFILE), _) => {
-            "this machine has as many open files as it may have: raise fs.file-max"
-        }
-        (Some(rustix::io::Errno::IO), _) => "the disk failed: see the kernel's log",
-        (Some(rustix::io::Errno::LOOP), _) => "its links lead in a circle",
+        (Some(rustix::io::Errno::NFILE), _) => "too many open files on this machine: raise fs.file-max",
+        (Some(rustix::io::Errno::IO), _) => "disk I/O error: see the kernel log",
+        (Some(rustix::io::Errno::LOOP), _) => "too many levels of symbolic links",
         (_, K::PermissionDenied) => {
             let user = rustix::process::geteuid().as_raw();
             return format!("permission denied for user {user}: give this user access, or use another one");
         }
         (_, K::NotFound) => "there is no such file or directory",
-        (_, K::AlreadyExists) => "there is something else of this name already",
+        (_, K::AlreadyExists) => "a file or directory with this name already exists",
         (_, K::IsADirectory) => "it is a directory",
-        (_, K::NotADirectory) => "a part of this path is not a directory",
-        (_, K::ReadOnlyFilesystem) => "the file system is read-only: choose another place",
-        (_, K::StorageFull) => "the disk is full: make room on it",
-        (_, K::QuotaExceeded) => "the disk quota is used up: make room, or raise it",
-        (_, K::OutOfMemory) => "this machine has no memory left",
+        (_, K::NotADirectory) => "a component of this path is not a directory",
+        (_, K::ReadOnlyFilesystem) => "the file system is read-only: choose another path",
+        (_, K::StorageFull) => "the disk is full: free up space",
+        (_, K::QuotaExceeded) => "the disk quota is exceeded: free up space, or raise the quota",
+        (_, K::OutOfMemory) => "out of memory",
         (_, K::AddrInUse) => "another process listens there: stop it, or choose another address",
-        (_, K::AddrNotAvailable) => "this machine does not have this address: choose one that it has",
+        (_, K::AddrNotAvailable) => "this machine does not have this address: use one of its local addresses",
         (_, K::ConnectionRefused) => "connection refused, because nothing listens there",
         (_, K::HostUnreachable | K::NetworkUnreachable | K::NetworkDown) => {
-            "the network knows no way there: check the address, routes and firewalls"
+            "no route to host: check the address, routes and firewalls"
         }
         (_, K::TimedOut) => LATE,
         (_, K::ConnectionReset | K::ConnectionAborted | K::BrokenPipe | K::NotConnected) => {

@@ -237,7 +237,7 @@ pub fn read_if_any(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, FileError
 /// # Errors
 /// Fails if existence cannot be determined.
 pub fn is_there(path: &Path) -> Result<bool, FileError> {
-    path.try_exists().map_err(failed("look for", path))
+    path.try_exists().map_err(failed("check for", path))
 }
 
 fn read_bounded((file, known): (File, &Metadata), path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {

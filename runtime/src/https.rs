@@ -36,7 +36,7 @@ pub struct Client {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GetError {
     /// The URL is not a valid HTTPS URL.
-    #[error("this is not the address of an HTTPS server: write https://HOST")]
+    #[error("this is not an HTTPS URL: write https://HOST")]
     Address,
     /// Connecting timed out.
     #[error("no connection{0} within {n} s", n = .1.as_secs())]
@@ -45,7 +45,7 @@ pub enum GetError {
     #[error("no answer within {n} s", n = .0.as_secs())]
     Silent(Duration),
     /// The response is too large.
-    #[error("the answer is larger than {0} bytes")]
+    #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
     /// Any other request failure.
     #[error("{0}")]

@@ -57,7 +57,7 @@ pub enum BundleError {
     #[error("root {0} of the bundle is not a well-formed certificate of at most 16 KiB")]
     Malformed(usize),
     /// A root may not sign certificates.
-    #[error("root {0} of the bundle is not a signing certificate (CA with keyCertSign)")]
+    #[error("root {0} of the bundle is not a CA certificate with keyCertSign")]
     NotSigning(usize),
     /// The roots do not all name the same trust domain.
     #[error("the certificates are not the root certificates of one cluster")]

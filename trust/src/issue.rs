@@ -40,10 +40,10 @@ const LAST: u64 = 253_402_300_799_000;
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
     /// The issuer's own certificate has expired, so no certificate that it signs would be valid.
-    #[error("the certificate of the issuer expired")]
+    #[error("the issuer's certificate expired")]
     IssuerExpired,
     /// The validity period is empty or ends later than X.509 can encode.
-    #[error("the certificate would be valid for no time, or beyond the year 9999")]
+    #[error("the certificate's validity period is empty or ends after the year 9999")]
     BadValidity,
     /// The SPIFFE ID is not in the issuer's trust domain.
     #[error("{id} does not belong to the issuer's trust domain {trust_domain}")]
@@ -57,7 +57,7 @@ pub enum IssueError {
     #[error("a certificate can have at most 16 DNS names")]
     TooManyNames,
     /// The issuer is an intermediate CA, which may not sign other CAs.
-    #[error("only a root can sign the certificate of an issuer")]
+    #[error("only a root CA can sign an intermediate CA certificate")]
     NotARoot,
     /// The issuer's chain does not start with a trust domain's CA certificate, or a certificate is not signed by the next
     /// one.
@@ -211,8 +211,7 @@ impl Authority {
         let parsed = svid::x509(own).map_err(|_| refuse("it is not a well-formed certificate"))?;
         let constraints =
             parsed.basic_constraints().map_err(|_| refuse("its basicConstraints are malformed"))?;
-        let constraints =
-            constraints.filter(|c| c.value.ca).ok_or(refuse("it is not a signing certificate"))?;
+        let constraints = constraints.filter(|c| c.value.ca).ok_or(refuse("it is not a CA certificate"))?;
         let may_delegate = constraints.value.path_len_constraint.is_none_or(|len| len > 0);
         let trust_domain =
             svid::signing_domain(&parsed).ok_or(refuse("its only URI must be spiffe://TRUST-DOMAIN"))?;
@@ -271,7 +270,7 @@ impl Authority {
     /// Fails if the next CA is in another trust domain, or this CA has expired.
     pub fn vouch_for(&self, next: &Authority) -> Result<CertificateDer<'static>, IssueError> {
         if next.trust_domain != self.trust_domain {
-            return Err(IssueError::BadAuthority("it is of another trust domain"));
+            return Err(IssueError::BadAuthority("it belongs to another trust domain"));
         }
         let not_before = Millis(clock::now().0.saturating_sub(clock::millis(BACKDATE)));
         let validity = Validity { not_before, not_after: next.not_after };
@@ -358,7 +357,7 @@ impl Authority {
     /// The root at the end of the chain.
     #[must_use]
     pub fn root_certificate(&self) -> &CertificateDer<'static> {
-        self.chain.last().expect("Authority::new refuses an empty chain")
+        self.chain.last().expect("CertificateAuthority::new rejects an empty chain")
     }
 
     /// The bundle sequence number in the root certificate, if it has one.
@@ -407,7 +406,8 @@ impl Authority {
 
 /// Copies a distinguished name exactly, because chain building compares its bytes.
 fn same_name(name: &X509Name<'_>) -> Result<DistinguishedName, IssueError> {
-    let odd = || IssueError::BadAuthority("its subject has something else than UTF-8 or printable text");
+    let odd =
+        || IssueError::BadAuthority("its subject contains a value that is neither UTF-8 nor printable text");
     let mut same = DistinguishedName::new();
     for attribute in name.iter_attributes() {
         let kind: Vec<u64> = attribute.attr_type().iter().ok_or_else(odd)?.collect();

@@ -39,7 +39,7 @@ pub enum TokenKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The prefix is missing.
-    #[error("this is not a join token, which begins with sealane-join-v1.")]
+    #[error("this is not a join token: join tokens begin with sealane-join-v1.")]
     NotAToken,
     /// The token is mistyped, truncated or has trailing data.
     #[error("the join token is damaged or incomplete: copy all of it again")]

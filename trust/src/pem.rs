@@ -25,7 +25,7 @@ pub enum PemError {
     #[error("the PEM text has no {0}")]
     Missing(&'static str),
     /// A PEM section is truncated or is not base64.
-    #[error("the PEM text is damaged: {0}")]
+    #[error("the PEM text is malformed: {0}")]
     Damaged(String),
 }
 

@@ -50,10 +50,10 @@ pub enum SvidError {
     #[error("its key is not on the curve P-256")]
     NotP256,
     /// The subject's `serialNumber` is not a cluster id, or its `generationQualifier` is not a number.
-    #[error("its subject does not name a cluster as a certificate of Sealane does")]
+    #[error("its subject has an invalid cluster id or key generation")]
     BadClusterId,
     /// The subject's `uid` is not a pod UID.
-    #[error("its subject does not name a pod as a certificate of Sealane does")]
+    #[error("its subject has an invalid pod UID")]
     BadPod,
 }
 

@@ -104,7 +104,7 @@ pub enum VerifyError {
     },
     /// The certificate's extended key usage does not allow the peer's TLS role (client or server).
     #[error(
-        "the peer's certificate does not allow its use on that side of a connection (extended key usage)"
+        "the extended key usage of the peer's certificate does not allow the peer's TLS role (client or server)"
     )]
     WrongUsage,
     /// The peer is authenticated, but the policy does not accept its identity.
@@ -117,7 +117,7 @@ pub enum VerifyError {
     )]
     PinNotFound,
     /// The pinned certificate is not a trust domain's root. The fault is in the join token.
-    #[error("the join token names a certificate that is not the root of a trust domain")]
+    #[error("the join token pins a certificate that is not the root of a trust domain")]
     BadPin,
     /// The chain is malformed or breaks another rule of path validation.
     #[error("the peer's certificate chain is not valid: {0}")]

@@ -50,7 +50,7 @@ pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Res
         match call().await {
             Ok(reply) => return Ok(reply),
             Err(status) if may_retry(&status) && tries < TRIES => {
-                tracing::warn!(reason = causes(&status), "the write got no answer; sending it again");
+                tracing::warn!(reason = causes(&status), "the write request got no answer; retrying");
                 tries += 1;
                 tokio::time::sleep(PAUSE).await;
             }
@@ -74,8 +74,8 @@ fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
         Code::ResourceExhausted => Failure::Busy(message).into(),
         Code::Cancelled | Code::DeadlineExceeded | Code::Unknown | Code::Aborted | Code::Internal => {
             anyhow::anyhow!(
-                "asked {} for this change, and got no clear answer ({message}). The change may have been made: check before \
-                 you repeat the command",
+                "sent this change to {}, but the outcome is unknown ({message}). The change may have been \
+                 applied: check before you repeat the command",
                 tried()
             )
         }

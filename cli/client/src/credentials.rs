@@ -137,7 +137,7 @@ impl Context {
         let text = file::read_text(&file, MAX_FILE)?;
         let parsed: ContextFile = serde_json::from_str(&text).with_context(|| damaged("context.json"))?;
         if parsed.servers.is_empty() {
-            bail!("{}: it names no server", damaged("context.json"));
+            bail!("{}: it lists no server", damaged("context.json"));
         }
         let domain = TrustDomain::parse(&parsed.trust_domain).with_context(|| damaged("context.json"))?;
         let certificates = |name: &str| -> Result<_> {
@@ -278,8 +278,9 @@ impl Context {
         let (end, now) = (self.identity.current().not_after, clock::now());
         if end < now {
             bail!(
-                "the certificate in {directory} expired on {}, and the clock here says {}. To renew it, copy {directory} to the machine of a federation \
-                 server, start that server with `--renew-admin DIR`, and copy the directory back",
+                "the certificate in {directory} expired on {} (the local time is {}). To renew it, copy \
+                 {directory} to the machine of a federation server, start that server with `--renew-admin \
+                 DIR`, and copy the directory back",
                 clock::rfc3339(end),
                 clock::rfc3339(now),
                 directory = self.directory.display()
@@ -295,7 +296,8 @@ impl Context {
         let validity = Validity { not_before: svid.not_before, not_after: svid.not_after };
         validity.is_ending(clock::now()).then(|| {
             format!(
-                "your own certificate, in {}, expires on {}: have a federation server renew it that runs with `--renew-admin DIR`",
+                "your own certificate, in {}, expires on {}: renew it on a federation server that runs \
+                 with `--renew-admin DIR`",
                 self.directory.display(),
                 clock::rfc3339(svid.not_after)
             )

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 /// The list of exit codes in `--help`.
-pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 wrong usage; 3 not found; 4 refused by the federation; 5 no \
-                        server could be reached; 6 the servers are busy; 7 something is wrong (only `sealane status` with \
-                        --wait or --fail-on).";
+pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not found; 4 refused by the federation; 5 no server \
+     reachable; 6 the servers are busy; 7 the federation has problems (only `sealane status` with --wait \
+     or --fail-on).";
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]

@@ -38,7 +38,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const MOST: usize = 256 * 1024 * 1024;
 
 /// The advice for a server that does not respond.
-pub const SILENT: &str = "see whether the server runs, and whether this machine reaches its port";
+pub const SILENT: &str = "check that the server runs, and that this machine reaches its port";
 
 /// The size limit for the error body of a backup request.
 const REFUSAL: usize = 64 * 1024;
@@ -111,7 +111,7 @@ impl StatusClient {
             Ok(Err(error)) => {
                 tracing::info!(error = format!("{error:#}"), "cannot refresh the servers' addresses")
             }
-            Err(_) => tracing::info!("no server sent the servers' addresses in time"),
+            Err(_) => tracing::info!("timed out refreshing the servers' addresses"),
         }
     }
 
@@ -266,7 +266,7 @@ impl StatusClient {
         let (server, coming) = first(in_turn(order, |server| self.backup_from(server, false))).await?;
         tracing::warn!(
             server = server.status,
-            "there is no leader, so the backup may lack what only other servers know"
+            "there is no leader, so the backup may lack changes that only other servers have"
         );
         Ok(coming)
     }
@@ -278,7 +278,7 @@ impl StatusClient {
             return Ok(coming);
         }
         if status == StatusCode::NOT_FOUND {
-            let message = "this server's version makes no backups: upgrade the servers first";
+            let message = "this server's version does not support backups: upgrade the servers first";
             return Err(Attempt::Next(anyhow!(message)));
         }
         let mut said = Vec::new();
@@ -359,14 +359,14 @@ impl StatusClient {
         // Every status API response is a JSON object.
         if !body.starts_with(b"{") {
             return Err(Attempt::Next(anyhow!(
-                "what answers there is not the status API of this version ({status}): check the address and the port"
+                "the response ({status}) is not from the status API of this version: check the address and the port"
             )));
         }
         if status.is_success() {
             let parsed = serde_json::from_slice(&body);
             return parsed
                 .context(
-                    "cannot read the server's answer: the server may run another version than this command",
+                    "cannot parse the server's response: the server may run a different version than this command",
                 )
                 .map_err(Attempt::Final);
         }
@@ -412,7 +412,7 @@ async fn first<'a, T>(
             }
         };
         let (server, error) = (&server.status, format!("{error:#}"));
-        tracing::info!(server, error, "a server did not answer");
+        tracing::info!(server, error, "a server did not respond");
         tried.push(format!("{server} ({error})"));
     }
     let tried = tried.join(", ");
@@ -421,7 +421,7 @@ async fn first<'a, T>(
 
 fn refusal(status: StatusCode, body: &[u8]) -> Attempt {
     let Ok(error) = serde_json::from_slice::<ApiError>(body) else {
-        return Attempt::Next(anyhow!("the answer was {status}"));
+        return Attempt::Next(anyhow!("the response status was {status}"));
     };
     match error.code {
         ErrorCode::NotFound => Attempt::Final(Failure::NotFound(error.message).into()),

@@ -69,7 +69,7 @@ pub async fn run(args: DemoArgs) -> Result<ExitCode> {
 
 async fn demo(args: &DemoArgs) -> Result<()> {
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let binary = std::env::current_exe().context("cannot find the file of this program")?;
+    let binary = std::env::current_exe().context("cannot find the path of this executable")?;
     let filter = if args.verbose { "debug,h2=info,hyper=info,sled=info" } else { "info" };
     let lab = Lab::new(binary, &parent, filter)?;
     let mut console = Console::loud();
@@ -173,7 +173,7 @@ mod tests {
         let said = with_way_out(waited.context("a step").unwrap_err()).to_string();
         assert_eq!(
             said,
-            "a step: waited 0ns in vain until it is so\nThe machine may be too busy: try again."
+            "a step: timed out after 0ns waiting until it is so\nThe machine may be too busy: try again."
         );
         let answer = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await;
         let said = with_way_out(answer.context("no answer").unwrap_err()).to_string();

@@ -108,7 +108,7 @@ impl World {
         let greeting: Greeting = answer.json()?;
         anyhow::ensure!(
             greeting.marker.as_deref() == Some(&marker),
-            "{} gave another marker back",
+            "{} returned a different marker",
             greeting.name
         );
         Ok(greeting)

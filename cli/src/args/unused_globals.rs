@@ -3,8 +3,8 @@
 use clap::{Arg, ArgAction};
 
 /// The error for such an option.
-const REFUSAL: &str = "this command does not ask the federation's servers, so the option has no effect here (use \
-                       --kube-context for the context of a kubeconfig)";
+const REFUSAL: &str = "this command does not query the federation's servers, so the option has no effect here (use \
+     --kube-context for the context of a kubeconfig)";
 
 /// Options that shadow the global ones: clap omits a global option if a command has one of the same name.
 pub(super) fn none() -> [Arg; 5] {

@@ -86,7 +86,7 @@ impl Folder {
     async fn names(&self) -> Result<Vec<String>> {
         let folder = self.at("")?;
         let listed = self.store.list_with_delimiter(Some(&folder)).await;
-        let listed = listed.context("cannot list what is in the bucket")?;
+        let listed = listed.context("cannot list the bucket")?;
         let names = listed.objects.iter().filter_map(|object| object.location.filename());
         Ok(names.map(str::to_owned).collect())
     }
@@ -151,18 +151,18 @@ pub(super) struct Upload(BufWriter);
 impl Upload {
     /// Sends the next chunk.
     pub(super) async fn put(&mut self, piece: Bytes) -> Result<()> {
-        self.0.put(piece).await.context("cannot write into the bucket")
+        self.0.put(piece).await.context("cannot write to the bucket")
     }
 
     /// Completes the upload.
     pub(super) async fn finish(mut self) -> Result<()> {
-        self.0.shutdown().await.context("cannot write into the bucket")
+        self.0.shutdown().await.context("cannot write to the bucket")
     }
 
     /// Aborts the upload, and deletes its parts.
     pub(super) async fn abandon(mut self) {
         if let Err(error) = self.0.abort().await {
-            tracing::warn!(%error, "cannot remove the parts of an unfinished backup from the bucket");
+            tracing::warn!(%error, "cannot abort the unfinished backup upload to the bucket");
         }
     }
 }

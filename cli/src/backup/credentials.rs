@@ -34,8 +34,8 @@ pub(super) fn check(cloud: Cloud, given: impl Fn(&str) -> bool) -> Result<()> {
     let said = || ways.iter().map(|way| way.join(" and ")).collect::<Vec<_>>().join(", or ");
     ensure!(
         known,
-        "there are no credentials for the bucket: set the environment variables {}. With --metadata-credentials, the machine's \
-         metadata service is asked for them",
+        "no credentials for the bucket: set the environment variables {}. Or pass --metadata-credentials \
+         to use the instance metadata service",
         said()
     );
     Ok(())

@@ -57,7 +57,7 @@ impl fmt::Display for Place {
 }
 
 const FORMS: &str =
-    "write a file, `-`, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or azblob://ACCOUNT/CONTAINER/FOLDER";
+    "use a file path, `-`, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or azblob://ACCOUNT/CONTAINER/FOLDER";
 
 impl FromStr for Place {
     type Err = String;
@@ -76,17 +76,17 @@ impl FromStr for Place {
             "s3" => Cloud::Aws,
             "gs" => Cloud::Google,
             "azblob" => Cloud::Azure,
-            _ => return Err(format!("{scheme}:// is not known: {FORMS}")),
+            _ => return Err(format!("unknown scheme {scheme}://: {FORMS}")),
         };
         let mut parts = rest.trim_end_matches('/').split('/');
         let mut next = || parts.next().filter(|part| !part.is_empty()).map(str::to_owned);
         let account = if cloud == Cloud::Azure { next() } else { Some(String::new()) };
         let (Some(account), Some(name)) = (account, next()) else {
-            return Err(format!("the name of the bucket is missing: {FORMS}"));
+            return Err(format!("the bucket name is missing: {FORMS}"));
         };
         let folders: Vec<&str> = parts.collect();
         if folders.iter().any(|part| matches!(*part, "" | "." | "..")) {
-            return Err("the path in the bucket must not have empty parts, `.` or `..`".to_owned());
+            return Err("the bucket path must not contain empty segments, `.` or `..`".to_owned());
         }
         Ok(Place::Bucket(Bucket { cloud, account, name, path: folders.join("/") }))
     }

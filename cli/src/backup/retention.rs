@@ -38,8 +38,8 @@ pub(super) fn check(name: &str, taken: Millis) -> Result<(), String> {
     match parts(name) {
         Some((_, time)) if first.as_str() <= time && time <= last.as_str() => Ok(()),
         _ => Err(format!(
-            "{name} has the name of the newest backup, but it was made at {}: somebody renamed it. Choose a backup, and write its \
-             name behind the folder",
+            "{name} has the name of the newest backup, but it was made at {}: somebody renamed it. Choose \
+             a backup, and append its name to the folder",
             clock::rfc3339(taken)
         )),
     }

@@ -24,7 +24,7 @@ impl<W: Write> Checked<W> {
         self.to.flush().context("cannot write the backup to standard output")?;
         ensure!(
             self.passing.is_whole(),
-            "only a part of the backup arrived from the server's pod: delete what was written, and try again"
+            "the backup from the server's pod is incomplete: delete the output, and try again"
         );
         Ok(())
     }
@@ -60,7 +60,9 @@ mod tests {
         };
         assert_eq!(passed(&whole), (true, Ok(())));
         let (is_written, finished) = passed(&whole[..34]);
-        assert!(is_written && finished.unwrap_err().starts_with("only a part of the backup arrived"));
+        assert!(
+            is_written && finished.unwrap_err().starts_with("the backup from the server's pod is incomplete")
+        );
         assert!(passed(b"").1.is_err(), "nothing is no backup");
     }
 }

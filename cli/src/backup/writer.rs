@@ -32,7 +32,7 @@ pub(super) enum Saving {
 pub(crate) fn spare_terminal() -> Result<()> {
     ensure!(
         !io::stdout().is_terminal(),
-        "a backup is no text: redirect standard output into a file, or name the file instead of `-`"
+        "a backup is binary: redirect standard output into a file, or name the file instead of `-`"
     );
     Ok(())
 }
@@ -43,12 +43,12 @@ fn spare_other(path: &Path) -> Result<()> {
     match File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut head)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         read => {
-            read.with_context(|| format!("cannot see whether {} is a backup", path.display()))?;
+            read.with_context(|| format!("cannot check whether {} is a backup", path.display()))?;
         }
     }
     ensure!(
         MAGIC.starts_with(&head),
-        "{} exists and is no backup, so it is not replaced: name another file, or delete this one",
+        "{} exists and is not a backup, so it is not overwritten: choose another file, or delete this one",
         path.display()
     );
     Ok(())
@@ -70,7 +70,7 @@ impl Saving {
                 spare_other(&path)?;
                 let folder = parent(&path);
                 let file = NamedTempFile::new_in(folder);
-                let file = file.with_context(|| format!("cannot write into {}", folder.display()))?;
+                let file = file.with_context(|| format!("cannot write to {}", folder.display()))?;
                 Ok(Saving::File(file, path))
             }
             Place::Bucket(bucket) => {
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!((std::fs::read(&path).unwrap(), files()), (b"whole".to_vec(), 1));
         assert!(begin(directory.path()).is_err());
         let refused = begin(&path).unwrap_err().to_string();
-        assert!(refused.contains("exists and is no backup"), "{refused}");
+        assert!(refused.contains("exists and is not a backup"), "{refused}");
         for replaced in [&b""[..], &[&MAGIC[..], b"an older one"].concat()] {
             std::fs::write(&path, replaced).unwrap();
             assert!(begin(&path).is_ok());

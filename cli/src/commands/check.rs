@@ -94,7 +94,7 @@ impl BeforeArgs {
 }
 
 fn target(text: &str) -> Result<Target, String> {
-    let refusal = || "write HOST:PORT, such as s1.example.org:7443".to_owned();
+    let refusal = || "expected HOST:PORT, such as s1.example.org:7443".to_owned();
     let uri: http::Uri = format!("https://{text}").parse().map_err(|_| refusal())?;
     let is_whole = uri.port_u16().is_some() && uri.path() == "/" && uri.query().is_none();
     Target::of(&uri).filter(|_| is_whole).ok_or_else(refusal)
@@ -107,7 +107,7 @@ fn target(text: &str) -> Result<Target, String> {
 pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let format = global.output;
     let CheckArgs { service, from, call, pre, before } = args;
-    ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context have an effect only with --pre");
+    ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context require --pre");
     if pre {
         let names_cluster = before.names_cluster();
         let mut groups = if names_cluster { cluster::groups(&before.access).await } else { Vec::new() };

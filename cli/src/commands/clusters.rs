@@ -37,7 +37,7 @@ pub async fn all(client: &StatusClient, format: Format) -> Result<()> {
 /// The table of clusters that may join with tokens of their own issuer.
 fn added(added: &[Added]) -> String {
     let row = |a: &Added| {
-        let keys = if a.fetched { "fetched".to_owned() } else { format!("{} given", a.keys.len()) };
+        let keys = if a.fetched { "fetched".to_owned() } else { format!("{} static", a.keys.len()) };
         [
             a.name.clone(),
             if a.member { "yes" } else { "not yet" }.to_owned(),
@@ -106,7 +106,7 @@ fn text(c: &Cluster) -> String {
             format!("; refusing {} since {}: two agents run with the same identity", r.instance, r.at)
         });
         let refused = refused.unwrap_or_default();
-        let closed = if s.closed { "; its stream ended" } else { "" };
+        let closed = if s.closed { "; stream closed" } else { "" };
         format!("{} of {} since {}, {synced}{closed}{fenced}{refused}", s.id, s.instance, s.opened)
     });
     let view = c.view.as_ref().map(|v| v.revision.to_string());
@@ -157,7 +157,7 @@ fn text(c: &Cluster) -> String {
     }
     for witness in &c.witnesses {
         text.push_str(&format!(
-            "{:<18} {} says {}\n",
+            "{:<18} {} reports {}\n",
             "witness",
             witness.cluster,
             super::word(&witness.says)

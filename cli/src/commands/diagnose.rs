@@ -158,7 +158,7 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, end: Instant) -> Re
         logs: BTreeMap::new(),
     };
     for (name, path) in ASKED {
-        say(&format!("ask for {name}"));
+        say(&format!("fetch {name}"));
         match within(end, client.get::<Value>(path)).await {
             Ok(mut answer) => {
                 redact::value(&mut answer);
@@ -201,7 +201,7 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, end: Instant) -> Re
 async fn within<T>(end: Instant, work: impl Future<Output = Result<T>>) -> Result<T, String> {
     match timeout_at(end.min(Instant::now() + PART), work).await {
         Ok(done) => done.map_err(|error| format!("{error:#}")),
-        Err(_) => Err("there was no answer in time".to_owned()),
+        Err(_) => Err("timed out with no answer".to_owned()),
     }
 }
 
@@ -285,7 +285,8 @@ impl Diagnosis {
 }
 
 /// The reason for data that was received but omitted.
-const FULL: &str = "the file has 128 MiB of logs and metrics already: choose clusters with --cluster";
+const FULL: &str =
+    "the file reached its limit of 128 MiB of logs and metrics: select clusters with --cluster";
 
 #[cfg(test)]
 mod tests {

@@ -23,7 +23,7 @@ pub async fn lapses(context: &AdminContext, format: Format) -> Result<()> {
     })
     .await?;
     output::print(format, &Confirmed { lapsed: reply.lapsed }, |c| match c.lapsed {
-        0 => "there is nothing to confirm: no lease is held back".to_owned(),
+        0 => "nothing to confirm: no lease expiry is being held back".to_owned(),
         1 => "1 lease expired".to_owned(),
         count => format!("{count} leases expired"),
     })

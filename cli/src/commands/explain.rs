@@ -32,7 +32,7 @@ fn text(e: &Explanation) -> String {
         Some(true) if e.causes.is_empty() => text.push_str("ready: clients can connect\n"),
         Some(true) if e.others_serve() => text.push_str("ready, but some calls may fail\n"),
         Some(true) => text.push_str("ready, but calls fail\n"),
-        Some(false) => text.push_str("not ready: clients can not connect\n"),
+        Some(false) => text.push_str("not ready: clients cannot connect\n"),
         None => {}
     }
     for sentence in &e.reach {
@@ -42,7 +42,9 @@ fn text(e: &Explanation) -> String {
         text.push_str(&format!("  {line}\n"));
     }
     match (&e.traffic, e.ready) {
-        (_, Some(_)) if e.headless => text.push_str("headless: its name answers with all ready endpoints\n"),
+        (_, Some(_)) if e.headless => {
+            text.push_str("headless: its DNS name resolves to all ready endpoints\n")
+        }
         (None, None) => {}
         (traffic, _) => text.push_str(&callers(traffic.as_deref(), &e.from)),
     }
@@ -61,7 +63,7 @@ fn text(e: &Explanation) -> String {
         for witness in &export.witnesses {
             let since = witness.since.as_ref().map(|s| format!(" since {s}")).unwrap_or_default();
             text.push_str(&format!(
-                "    witness {} says {}{since}\n",
+                "    witness {} reports {}{since}\n",
                 witness.cluster,
                 super::word(&witness.says)
             ));
@@ -71,19 +73,19 @@ fn text(e: &Explanation) -> String {
         text.push_str(&format!("  {}: {}\n", conflict.reason, one_line(conflict.message.clone())));
     }
     if !e.troubles.is_empty() {
-        text.push_str("\nproblems that the agents of these clusters report\n");
+        text.push_str("\nproblems reported by the agents of these clusters\n");
     }
     for trouble in &e.troubles {
         text.push_str(&format!("  {}: {}\n", trouble.cluster, one_line(trouble.message.clone())));
     }
     if !e.access.is_empty() {
-        text.push_str("\nwhom these clusters refuse, and by which AccessPolicies\n");
+        text.push_str("\ncallers that these clusters deny, and by which AccessPolicies\n");
     }
     for said in &e.access {
         text.push_str(&format!("  {}: {}\n", said.cluster, one_line(said.message.clone())));
     }
     if !e.failures.is_empty() {
-        text.push_str("\ncalls that failed lately, as proxies saw them\n");
+        text.push_str("\nrecent call failures reported by proxies\n");
     }
     for seen in &e.failures {
         text.push_str(&failure(seen));
@@ -91,7 +93,7 @@ fn text(e: &Explanation) -> String {
     if e.decisions.is_empty() {
         return text;
     }
-    text.push_str("\ncandidates (+ used, ~ reached through a gateway that is used, ! no client can reach it, - not used)\n");
+    text.push_str("\ncandidates (+ used, ~ reached through a used gateway, ! unreachable for all clients, - not used)\n");
     text.push_str(&output::table(
         ["", "cluster", "what", "address", "tier", "why"],
         e.decisions.iter().map(row),
@@ -107,7 +109,7 @@ fn title(e: &Explanation) -> String {
         Some(held) if held.current != Some(true) => {
             let message = one_line(held.message.clone());
             format!(
-                "{service}, as the servers have it for cluster {} at revision {revision}\nwarning: {message}\n",
+                "{service}, as the servers computed it for cluster {} at revision {revision}\nwarning: {message}\n",
                 e.from
             )
         }
@@ -148,7 +150,7 @@ fn failure(seen: &SeenFailure) -> String {
 fn callers(traffic: Option<&str>, from: &str) -> String {
     let tried = match traffic {
         None | Some("local") => "endpoints in their own cluster first",
-        Some("spread") => "endpoints in all clusters alike",
+        Some("spread") => "endpoints in all clusters equally",
         Some("zone") => "endpoints in their own zone first",
         Some(other) => other,
     };
@@ -196,8 +198,7 @@ mod tests {
         let sees = "shop/cart, as cluster east sees it at revision 1.60\n";
         assert_eq!(title(&of(None)), sees);
         assert_eq!(title(&of(held(Some(true)))), format!("{sees}east holds 1.50\n"));
-        let other =
-            "shop/cart, as the servers have it for cluster east at revision 1.60\nwarning: east holds 1.50\n";
+        let other = "shop/cart, as the servers computed it for cluster east at revision 1.60\nwarning: east holds 1.50\n";
         assert_eq!([title(&of(held(Some(false)))), title(&of(held(None)))], [other, other]);
     }
 

@@ -75,7 +75,7 @@ pub async fn run(client: &StatusClient, asked: &HistoryArgs, format: Format) -> 
                 if !matches!(error.downcast_ref(), Some(Failure::Unreachable(_) | Failure::Busy(_))) {
                     return Err(error);
                 }
-                tracing::warn!(error = format!("{error:#}"), "no server answers; trying again");
+                tracing::warn!(error = format!("{error:#}"), "no server answers; retrying");
             }
         }
         tokio::time::sleep(LOOK).await;
@@ -167,20 +167,20 @@ fn text(history: &History, since: Option<Timestamp>, absent: Option<String>, zon
         }
     };
     if history.more {
-        text.push_str("\n\nthere are earlier changes: give a higher --limit, or a --since");
+        text.push_str("\n\nthere are earlier changes: raise --limit, or use --since");
     }
     let complete = history.complete_since.as_ref().and_then(|at| at.parse::<Timestamp>().ok());
     match complete {
         Some(complete) if since.is_none_or(|since| since < complete) => {
-            text.push_str(&format!("\n\nnothing is missing since {}", shown(complete, zone)));
+            text.push_str(&format!("\n\nthe history is complete since {}", shown(complete, zone)));
         }
         Some(_) => {}
-        None => text.push_str("\n\nno server has written down any change yet"),
+        None => text.push_str("\n\nno server has recorded any change yet"),
     }
     if !history.unanswered.is_empty() {
         let servers: Vec<String> = history.unanswered.iter().map(ToString::to_string).collect();
         text.push_str(&format!(
-            "\nwarning: servers that may know more did not answer: {}",
+            "\nwarning: the history may be incomplete, because these servers did not respond: {}",
             servers.join(", ")
         ));
     }
@@ -201,12 +201,10 @@ fn parsed(text: &str) -> Result<Timestamp, String> {
     let refusal = match since(text, &Zoned::now()) {
         Some(at) if at >= Timestamp::UNIX_EPOCH => return Ok(at),
         None if span(text).is_err() => {
-            "write a time as in 02:50 or 2026-11-21T02:50:00Z, or how long ago as in 30m, 2h or 3d"
+            "expected a time such as 02:50 or 2026-11-21T02:50:00Z, or an age such as 30m, 2h or 3d"
         }
         // A duration can reach back before the earliest representable time.
-        Some(_) | None => {
-            "this is before 1970: leave --since out to see all changes that the servers still know"
-        }
+        Some(_) | None => "this is before 1970: omit --since to see all changes that the servers retain",
     };
     Err(refusal.to_owned())
 }
@@ -268,7 +266,7 @@ mod tests {
         for early in ["1000000d", "100000000000d", "1969-12-31T23:59:59Z"] {
             assert!(parsed(early).unwrap_err().starts_with("this is before 1970"), "{early}");
         }
-        assert!(parsed("soon").unwrap_err().starts_with("write a time"));
+        assert!(parsed("soon").unwrap_err().starts_with("expected a time"));
         assert!(parsed("2h").is_ok() && parsed("1970-01-01T00:00:00Z").is_ok());
     }
 
@@ -326,7 +324,7 @@ mod tests {
             "TIME (+01:00)        BY   WHAT CHANGED\n2026-11-21 02:50:00  ada  cluster west was removed";
         assert_eq!(text(&history, since, None, &zone()), table);
         history.entries.clear();
-        let expected = "nothing changed\n\nnothing is missing since 2026-11-20 01:00:00";
+        let expected = "nothing changed\n\nthe history is complete since 2026-11-20 01:00:00";
         assert_eq!(text(&history, None, None, &zone()), expected);
         let absent = text(&history, since, Some("there is no cluster nosuch".to_owned()), &zone());
         assert_eq!(absent, "there is no cluster nosuch");

@@ -15,7 +15,7 @@ Example:
 /// The value parser for problem codes.
 pub fn code() -> impl TypedValueParser<Value = Code> {
     let names = Code::ALL.iter().map(|code| code.as_str());
-    PossibleValuesParser::new(names).try_map(|name| Code::named(&name).ok_or("there is no such code"))
+    PossibleValuesParser::new(names).try_map(|name| Code::named(&name).ok_or("unknown problem code"))
 }
 
 /// The explanation of a code, as JSON output.

@@ -28,8 +28,8 @@ a tag stands for another image than before.";
 /// The agent's flag for the sidecar image.
 const SIDECAR_IMAGE: &str = "--sidecar-image=";
 /// The advice for pods that no rollout replaces.
-const ALONE: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today when \
-                     somebody makes them anew";
+const ALONE: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today \
+     when they are recreated";
 /// The labels of all gateway pods.
 const GATEWAY: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane"), ("app.kubernetes.io/component", "gateway")];
@@ -281,7 +281,7 @@ fn text(found: &Proxies, outdated: bool) -> String {
     let mut text =
         format!("new pods get\n  sidecar  {}\n  gateway  {}\n\n", said(&new.sidecar), said(&new.gateway));
     if proxies.is_empty() {
-        text.push_str(if outdated { "no proxy is of another version" } else { "no proxy runs in a pod" });
+        text.push_str(if outdated { "no proxy is outdated" } else { "no proxy runs in a pod" });
         return text;
     }
     let row = |proxy: &Proxy| {

@@ -88,7 +88,7 @@ pub async fn create(servers: Servers<'_>, args: &CreateArgs, format: Format) -> 
     let expires = write(servers, &args.who, &args.out).await?;
     output::print(format, &Made { context: args.out.clone(), expires }, |made| {
         let directory = made.context.display();
-        format!("wrote {directory}: whoever has it may read, and change nothing, until {}", made.expires)
+        format!("wrote {directory}: it grants read-only access until {}", made.expires)
     })
 }
 

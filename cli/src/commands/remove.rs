@@ -21,15 +21,15 @@ pub async fn ask(servers: Servers<'_>, name: &ClusterName) -> Result<()> {
         return Ok(());
     }
     let known = servers.clusters().await.context(
-        "nothing was removed, because no server says whether the cluster is live (with --yes, the command does not ask)",
+        "nothing was removed, because no server reported whether the cluster is live (--yes skips this check)",
     )?;
     let cluster = known.clusters.iter().find(|cluster| cluster.name == name.as_str());
     let Some(question) = cluster.and_then(question) else { return Ok(()) };
     let mut out = io::stdout();
-    write!(out, "{question} ").and_then(|()| out.flush()).context("cannot ask")?;
+    write!(out, "{question} ").and_then(|()| out.flush()).context("cannot print the confirmation prompt")?;
     let mut answer = String::new();
-    io::stdin().read_line(&mut answer).context("cannot read the answer")?;
-    ensure!(is_yes(&answer), "nothing was removed, because the answer was not yes");
+    io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
+    ensure!(is_yes(&answer), "nothing was removed, because you did not confirm");
     Ok(())
 }
 

@@ -84,7 +84,7 @@ pub async fn endpoints(client: &StatusClient, asked: &ServiceFrom, format: Forma
     output::print(format, &answer, |endpoints: &Endpoints| {
         if endpoints.candidates.is_empty() {
             return format!(
-                "connections can go nowhere: `sealane explain {} --from {}` says why",
+                "no usable endpoints: `sealane explain {} --from {}` shows why",
                 asked.service, asked.from
             );
         }
@@ -93,7 +93,8 @@ pub async fn endpoints(client: &StatusClient, asked: &ServiceFrom, format: Forma
         if endpoints.candidates.iter().any(|c| c.unreached) {
             let (service, from) = (&asked.service, &asked.from);
             text.push_str(&format!(
-                "\n\nunreachable: no client can connect there; `sealane explain {service} --from {from}` says why"
+                "\n\nunreachable: no client can connect to that target; `sealane explain {service} --from \
+                 {from}` shows why"
             ));
         }
         text

@@ -134,20 +134,23 @@ impl Glance {
                 }
             }
             (None, Some((id, leader))) if id != glance.status.server => glance.status.warnings.push(format!(
-                "the leader does not answer at {}, so it is not known which servers are reachable",
+                "the leader is not responding at {}, so server reachability is unknown",
                 leader.status
             )),
             (None, _) => {}
         }
         match told {
             Ok(None) if must_judge => bail!(
-                "the servers are of a version that does not look for problems: upgrade them, or leave out --wait and \
+                "the servers are of a version without problem detection: upgrade them, or omit --wait and \
                  --fail-on"
             ),
             Ok(found) => glance.found = found,
             Err(error) if must_judge => return Err(error),
             Err(error) => {
-                glance.status.warnings.push(format!("the servers do not say what is wrong: {error:#}"));
+                glance
+                    .status
+                    .warnings
+                    .push(format!("cannot get the list of problems from the servers: {error:#}"));
             }
         }
         glance.status.warnings.extend(client.context().ends_soon());
@@ -224,7 +227,7 @@ fn text(Glance { status, servers, found }: &Glance) -> String {
 /// The revision, with a warning if it may be stale.
 pub(super) fn freshness(freshness: &Freshness) -> String {
     let doubt = match (freshness.leader, freshness.age_ms) {
-        (None, _) => " (there is no leader: nothing can be written, and this may be old)".to_owned(),
+        (None, _) => " (there is no leader: writes fail, and this data may be stale)".to_owned(),
         (_, Some(age)) if age > 5_000 => format!(" ({} old)", ago(Duration::from_millis(age))),
         _ => String::new(),
     };

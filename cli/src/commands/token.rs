@@ -108,15 +108,16 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: Format) 
     };
     file::write(&path, text.as_bytes(), Access::Private)?;
     output::print(format, &Made { file: path, expires_ms, member }, |made| {
-        format!("wrote {} (can be used once, within {})", made.file.display(), output::ago(args.ttl))
+        format!("wrote {} (single use, valid for {})", made.file.display(), output::ago(args.ttl))
     })
 }
 
 /// The notice for a token that admits an existing member again.
 fn again(name: &ClusterName) -> String {
     format!(
-        "cluster {name} is a member: this token admits it again, as the same cluster, and ends the old key of its agent. It works \
-         only where the agent has kept its --dir (on Kubernetes, its Secrets). For a new cluster, choose another name"
+        "cluster {name} is a member: this token admits it again, as the same cluster, and revokes the old \
+         key of its agent. It works only if the agent has kept its --dir (on Kubernetes, its Secrets). For \
+         a new cluster, choose another name"
     )
 }
 
@@ -160,7 +161,7 @@ async fn create(context: &AdminContext, args: &CreateArgs) -> Result<Created> {
 /// Copies the servers and the root hash from the reply into the token. Rejects a root that the context does not trust.
 fn take_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
     let hash: [u8; 32] =
-        reply.root_hash.as_slice().try_into().context("the server's answer has no root certificate")?;
+        reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?;
     if !context.roots().iter().any(|root| RootHash::of(root).0 == hash) {
         bail!(
             "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"

@@ -77,7 +77,7 @@ pub async fn run(client: StatusClient, args: UiArgs, format: Format) -> Result<(
     let door = Arc::new(Door::new(listener.local_addr()?.port())?);
     let opened = Opened { url: door.link() };
     output::print(format, &opened, |opened| {
-        format!("{}\nThis link shows the federation, and works once. Press Ctrl-C to end.", opened.url)
+        format!("{}\nThis link opens the web UI, and works only once. Press Ctrl-C to stop.", opened.url)
     })?;
     let _page = if args.no_open { None } else { browser::open(&opened.url) };
     let mut terminate = signal(SignalKind::terminate())?;

@@ -97,7 +97,7 @@ fn text(plan: &Plan) -> String {
         let version = match (&one.version, one.answers) {
             (Some(version), _) => version.clone(),
             (None, true) => "older".to_owned(),
-            (None, false) => "not known".to_owned(),
+            (None, false) => "unknown".to_owned(),
         };
         [kind.to_owned(), one.name.clone(), version]
     };
@@ -124,9 +124,9 @@ fn sentence(step: &Step) -> String {
     match step.upgrade {
         Part::Crds => format!("the CRDs of {of}"),
         Part::Servers => format!("the servers, one after the other: {of}"),
-        Part::Agents => format!("the agents of {of}, and on Kubernetes the gateways with them"),
+        Part::Agents => format!("the agents of {of}, and on Kubernetes also the gateways"),
         Part::Proxies => {
-            format!("the older proxies of {of}; on Kubernetes, `sealane proxies --outdated` lists them")
+            format!("the outdated proxies of {of}; on Kubernetes, `sealane proxies --outdated` lists them")
         }
         Part::CommandVersion => {
             "when everything runs well and you will not roll back: `sealane server raise-version`".to_owned()

@@ -41,7 +41,7 @@ async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
                 // Escape the error like all other output.
                 text.push_str(&output::held(async { output::line(&format!("{error:#}")) }).await.1);
             } else {
-                tracing::warn!(error = format!("{error:#}"), "no answer; asking again");
+                tracing::warn!(error = format!("{error:#}"), "no answer; retrying");
             }
         }
         let text = if is_terminal { format!("{CLEAR}{text}") } else { text };

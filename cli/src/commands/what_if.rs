@@ -76,7 +76,7 @@ fn read(path: &Path) -> Result<Bytes> {
     read.with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(
         bytes.len() as u64 <= MOST,
-        "{} is larger than 2 MiB: leave out what is as it is",
+        "{} is larger than 2 MiB: leave out what does not change",
         path.display()
     );
     Ok(decode_strict(&bytes).with_context(|| path.display().to_string())?.into())
@@ -84,15 +84,15 @@ fn read(path: &Path) -> Result<Bytes> {
 
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
-        true => "nothing changes: all callers go where they go now".to_owned(),
+        true => "nothing changes: all callers keep their current routes".to_owned(),
         false => {
             output::table(["service", "callers in", "go to", "would go to"], answer.changes.iter().map(row))
         }
     };
     if answer.left_out > 0 {
         text.push_str(&format!(
-            "\n\n{} more imports may change. They were not looked at, because there are so many; more clusters still serve them \
-             than those above",
+            "\n\n{} more imports may change, but were not evaluated because there are too many. They have \
+             more remaining exporting clusters than those above",
             answer.left_out
         ));
     }
@@ -129,7 +129,7 @@ mod tests {
                      shop/cart  east        west   north";
         assert_eq!(text(&answer), table);
         answer.changes.clear();
-        assert_eq!(text(&answer), "nothing changes: all callers go where they go now");
+        assert_eq!(text(&answer), "nothing changes: all callers keep their current routes");
     }
 
     #[test]

@@ -100,7 +100,8 @@ impl Enter {
                 Step::Wait if backup.is_some() && self.place == Place::First => {
                     tracing::info!(
                         secret = self.args.at.secret,
-                        "waiting until you restore the Secret from its copy: the root key in it is needed to restore the backup"
+                        "waiting for you to restore the Secret from your copy: its root key is needed to \
+                         restore the backup"
                     );
                     sleep(PAUSE).await;
                 }
@@ -112,7 +113,7 @@ impl Enter {
                     sleep(PAUSE).await;
                 }
                 Step::Restore(federation) => {
-                    let record = found.record.context("it was recorded a moment ago")?;
+                    let record = found.record.context("the federation record is missing from the Secret")?;
                     match self.is_lost(&record).await {
                         Ok(true) => return Ok(Some(record)),
                         Ok(false) => {}
@@ -123,14 +124,15 @@ impl Enter {
                     }
                 }
                 Step::Join(federation) => {
-                    let record = found.record.context("it was recorded a moment ago")?;
+                    let record = found.record.context("the federation record is missing from the Secret")?;
                     if let Err(error) = self.join(&record).await {
                         tracing::warn!(%federation, error = causes(error.as_ref()), "cannot join the federation yet");
                         sleep(PAUSE).await;
                     }
                 }
                 Step::GoOn if backup.is_some() || !found.is_marked() => {
-                    let record = found.record.clone().context("it was recorded a moment ago")?;
+                    let record =
+                        found.record.clone().context("the federation record is missing from the Secret")?;
                     let found = match &backup {
                         Some(from) => found.with_restored(from),
                         None => found,
@@ -140,7 +142,7 @@ impl Enter {
                     }
                 }
                 Step::GoOn => {
-                    let record = found.record.context("it was recorded a moment ago")?;
+                    let record = found.record.context("the federation record is missing from the Secret")?;
                     self.ready(&record)?;
                     return Ok(None);
                 }
@@ -178,9 +180,7 @@ impl Enter {
     async fn is_lost(&self, record: &Record) -> Result<bool> {
         let context = self.administrator(record)?;
         if is_anybody_left(&context).await {
-            tracing::warn!(
-                "joining the servers of the federation that are left, instead of restoring the backup"
-            );
+            tracing::warn!("joining the federation's remaining servers instead of restoring the backup");
             self.join_by(context).await?;
             return Ok(false);
         }
@@ -188,13 +188,13 @@ impl Enter {
     }
 
     async fn download(&self, record: &Record) -> Result<Backup> {
-        let from = self.args.restore.as_ref().context("no backup is named")?;
+        let from = self.args.restore.as_ref().context("no backup was given with --restore")?;
         backup::read(from, self.args.credentials, Some(record.federation)).await
     }
 
     /// Restores the server from the backup.
     async fn restore(&self, record: &Record, backup: Backup) -> Result<()> {
-        let from = self.args.restore.as_ref().context("no backup is named")?;
+        let from = self.args.restore.as_ref().context("no backup was given with --restore")?;
         if self.records.read().await?.restored() == Some(from.to_string().as_str()) {
             // Another server has found its disk meanwhile. It records that in the Secret before it serves.
             return Ok(());
@@ -223,7 +223,7 @@ impl Enter {
         for former in servers.iter().filter(|s| mine(&s.address)) {
             tracing::warn!(
                 server = former.id,
-                "removing the server that had this address before, because its disk was lost"
+                "removing the previous server at this address, because its disk was lost"
             );
             remove::take_out(context, former.id).await?;
         }
@@ -298,8 +298,8 @@ fn kept(dir: &Path) -> Result<Record> {
     let pki = dir.join("pki");
     let key = file::read_private(&pki.join("root.key"), pki::MAX_FILE).with_context(|| {
         format!(
-            "the Secret has no record of a federation, and this server of the federation {federation} cannot write it, \
-             because its disk does not have the root's key: restore the Secret from its copy"
+            "the Secret has no federation record, and this server of the federation {federation} cannot \
+             write one, because its disk lacks the root key: restore the Secret from your copy"
         )
     })?;
     let root = Authority::load(&file::read(&pki.join("root.pem"), pki::MAX_FILE)?, &key)?;
@@ -308,7 +308,7 @@ fn kept(dir: &Path) -> Result<Record> {
 
 /// Removes a directory that holds no server, only leftovers of an interrupted attempt.
 fn clear(dir: &Path) -> Result<()> {
-    ensure!(!has_server(dir)?, "{} contains a server", dir.display());
+    ensure!(!has_server(dir)?, "{} already contains a server's data", dir.display());
     match std::fs::remove_dir_all(dir) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),

@@ -65,9 +65,9 @@ pub(super) enum Recorded {
 pub(super) enum Refusal {
     /// The disk belongs to a different federation than the recorded one.
     #[error(
-        "this disk belongs to the federation {disk}, but the Secret records the federation {recorded}. If the Secret is \
-         right, delete this server's volume: the server then joins again. If the disk is right, somebody replaced the \
-         Secret: restore it from its copy"
+        "this disk belongs to the federation {disk}, but the Secret records the federation {recorded}. If \
+         the Secret is right, delete this server's volume, and the server rejoins. If the disk is right, \
+         the Secret was replaced: restore it from your copy"
     )]
     OtherFederation {
         /// The disk's federation.
@@ -77,18 +77,18 @@ pub(super) enum Refusal {
     },
     /// The Secret has lost its record.
     #[error(
-        "the Secret has lost its content, which was the record of the federation {0}, and this disk is empty. No new \
-         federation is created, because that one may still exist. Restore the Secret from its copy, or delete the pod \
-         of a server that still has its volume: when it starts again, it writes the record again. Only if that \
-         federation is gone for good, delete the Secret and install the chart again"
+        "the Secret has lost its record of the federation {0}, and this disk is empty. No new federation \
+         is created, because that one may still exist. Restore the Secret from your copy, or delete the \
+         pod of a server that still has its volume: it rewrites the record when it restarts. Only if that \
+         federation is permanently gone, delete the Secret and reinstall the chart"
     )]
     Lost(FederationId),
     /// It is unknown whether a federation exists.
     #[error(
-        "the Secret is empty, but it is not marked as new, and this disk is empty. No federation is created, because \
-         there may already be one. If there is, restore the Secret from its copy, or delete the pod of a server that \
-         still has its volume: when it starts again, it writes the record again. If there never was a federation, run: \
-         kubectl annotate secret NAME {UNUSED}=true"
+        "the Secret is empty but not marked as new, and this disk is empty. No federation is created, \
+         because one may already exist. If so, restore the Secret from your copy, or delete the pod of a \
+         server that still has its volume: it rewrites the record when it restarts. If there never was a \
+         federation, run: kubectl annotate secret NAME {UNUSED}=true"
     )]
     Unknown,
 }

@@ -76,14 +76,14 @@ struct Given {
 }
 
 fn read(file: &Path) -> Result<Given> {
-    let bytes = std::fs::read(file).with_context(|| format!("can not read {}", file.display()))?;
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = decode_strict(&bytes).with_context(|| file.display().to_string())?;
     given(&text).with_context(|| file.display().to_string())
 }
 
 fn given(text: &str) -> Result<Given> {
-    let mut whole: Value = serde_saphyr::from_str(text).context("it is not one YAML document")?;
-    ensure!(whole["kind"] == "CustomResourceDefinition", "it holds no CustomResourceDefinition");
+    let mut whole: Value = serde_saphyr::from_str(text).context("expected a single YAML document")?;
+    ensure!(whole["kind"] == "CustomResourceDefinition", "it is not a CustomResourceDefinition");
     let metadata: ObjectMeta = serde_json::from_value(whole["metadata"].clone()).context("metadata")?;
     let name = metadata.name.clone().context("metadata.name is missing")?;
     // Add the chart's labels to files that it did not render. The next run recognizes its own CRDs by them.
@@ -115,7 +115,7 @@ impl Definitions {
             let version = there.and_then(|object| object.metadata.resource_version);
             let written = match &step {
                 Step::Leave(why) => {
-                    tracing::info!(name, why = %why, "left as it is");
+                    tracing::info!(name, why = %why, "left unchanged");
                     return Ok(());
                 }
                 Step::Create => self.create(&given.whole).await?,
@@ -128,14 +128,14 @@ impl Definitions {
                 return Ok(());
             }
         }
-        bail!("somebody else changed it {TRIES} times while it was being installed")
+        bail!("it was modified concurrently {TRIES} times during the installation")
     }
 
     /// Creates a CRD. Returns false on a conflict.
     async fn create(&self, crd: &Value) -> Result<bool> {
-        let object: DynamicObject = serde_json::from_value(crd.clone()).context("it is no object")?;
+        let object: DynamicObject = serde_json::from_value(crd.clone()).context("it is not an object")?;
         let all: Api<DynamicObject> = Api::all_with(self.0.clone().into_client(), &self.1);
-        Ok(ask("make it", all.create(&PostParams::default(), &object)).await?.is_some())
+        Ok(ask("create it", all.create(&PostParams::default(), &object)).await?.is_some())
     }
 
     /// Patches a CRD. Returns false on a conflict.
@@ -154,7 +154,7 @@ impl Definitions {
             }
             ensure!(
                 Instant::now() < deadline,
-                "the API server does not serve it within {} s",
+                "the API server did not start serving it within {} s",
                 SERVED.as_secs()
             );
             sleep(LOOK).await;

@@ -112,7 +112,7 @@ impl Records {
         let secret = in_time(self.secrets.get_opt(&self.name)).await?;
         let secret = secret.with_context(|| format!("cannot read the Secret {}", self.name))?;
         let secret = secret.with_context(|| {
-            format!("there is no Secret {}: install the chart, which creates it empty", self.name)
+            format!("the Secret {} does not exist: install the chart, which creates it empty", self.name)
         })?;
         let record = parse(secret.data.as_ref()).with_context(|| format!("the Secret {}", self.name))?;
         Ok(Found { record, secret })
@@ -153,7 +153,7 @@ fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Record>> 
         _ => bail!("it must contain {FEDERATION}, {ROOT} and {KEY}, or none of them"),
     };
     let federation = decode_value(federation).parse().context(FEDERATION)?;
-    let root = Authority::load(root, key).context("its root")?;
+    let root = Authority::load(root, key).context("its root certificate and key")?;
     Ok(Some(Record { federation, root }))
 }
 

@@ -58,10 +58,7 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
             Err(error) => {
                 let why = causes(error.as_ref());
                 if said.as_ref() != Some(&why) {
-                    tracing::warn!(
-                        error = why,
-                        "cannot keep this cluster's objects up to date; trying again"
-                    );
+                    tracing::warn!(error = why, "cannot reconcile this cluster's objects; retrying");
                     said = Some(why);
                 }
             }

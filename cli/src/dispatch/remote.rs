@@ -21,14 +21,14 @@ impl Hub {
         let writes = matches!(command, Command::Token(TokenCommand::Create(args)) if args.out.is_some());
         ensure!(
             !writes,
-            "with {OPTION} the token is made in a server's pod, which cannot write the file of --out here: leave --out \
-             out, and redirect standard output into a file that only you can read"
+            "with {OPTION} the token is created in a server's pod, which cannot write the local --out \
+             file: omit --out, and redirect standard output into a file that only you can read"
         );
         let backs_up = matches!(command, Command::Backup(args) if args.to != Place::Standard);
         ensure!(
             !backs_up,
-            "with {OPTION} the backup is made in a server's pod, which can neither write a file here nor has your \
-             credentials for a bucket: give `-`, and redirect standard output into a file"
+            "with {OPTION} the backup is created in a server's pod, which cannot write local files or use \
+             your bucket credentials: give `-`, and redirect standard output into a file"
         );
         let diagnoses = matches!(command, Command::Diagnose(args) if !args.to_standard_output());
         ensure!(

@@ -95,14 +95,14 @@ impl Cluster {
                 return Ok(plan);
             }
         }
-        bail!("somebody else changed the configuration of the DNS server {TRIES} times meanwhile: try again")
+        bail!("the DNS server's configuration was modified concurrently {TRIES} times: try again")
     }
 
     async fn look(&self) -> Result<Found> {
         let deployments = kind("apps", "Deployment", "deployments");
         let (node, version, kubeadm, coredns) = try_join!(
             self.node(None),
-            ask("ask the API server for its version", self.client.apiserver_version()),
+            ask("get the API server's version", self.client.apiserver_version()),
             self.config_map("kubeadm-config"),
             self.get(&deployments, Some(SYSTEM), "coredns"),
         )?;
@@ -206,7 +206,7 @@ impl Cluster {
                 "name": write.name, "labels": {MANAGED_BY: OWNER}, "annotations": write.annotations,
             });
             let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-            let map: DynamicObject = serde_json::from_value(map).context("it is no object")?;
+            let map: DynamicObject = serde_json::from_value(map).context("not a Kubernetes object")?;
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), SYSTEM, &kind);
             let params = PostParams { field_manager: Some(OWNER.to_owned()), ..PostParams::default() };
             return Ok(ask(&what, api.create(&params, &map)).await?.is_some());
@@ -230,7 +230,10 @@ impl Cluster {
             let applied =
                 ask(&what, api.patch(OWNER, &PatchParams::apply(OWNER), &Patch::Apply(object))).await?;
             applied.with_context(|| {
-                format!("somebody else owns the {} {OWNER}: delete it, and run the command again", kind.kind)
+                format!(
+                    "the {} {OWNER} is managed by someone else: delete it, and run the command again",
+                    kind.kind
+                )
             })?;
         }
         Ok(())

@@ -13,7 +13,7 @@ pub(super) enum Malformed {
     #[error("a quotation mark is not closed")]
     Quote,
     /// A server has no braces, so the rest of the file belongs to it.
-    #[error("the server in line {0} has no braces, so no other server can stand beside it")]
+    #[error("the server block in line {0} has no braces, so no other block can be added")]
     NoBraces(usize),
     /// A block has no closing brace.
     #[error("the block that begins in line {0} has no closing brace")]

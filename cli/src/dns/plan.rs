@@ -109,12 +109,12 @@ pub struct Setting {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "this cluster has no Deployment `coredns` in kube-system, and it is neither GKE nor EKS Auto Mode: set up its DNS \
-         server by hand, as docs/kubernetes/dns.md describes"
+        "this cluster has no Deployment `coredns` in kube-system, and is neither GKE nor EKS Auto Mode: \
+         configure its DNS server manually (see docs/kubernetes/dns.md)"
     )]
     NoServer,
     #[error(
-        "the ConfigMap kube-system/coredns has no Corefile: set up CoreDNS by hand, as docs/kubernetes/dns.md describes"
+        "the ConfigMap kube-system/coredns has no Corefile: configure CoreDNS manually (see docs/kubernetes/dns.md)"
     )]
     NoCorefile,
     #[error(
@@ -122,20 +122,22 @@ pub(super) enum Refusal {
          sealane-cluster first, with dns.enabled, or give its namespace with --namespace"
     )]
     NoService,
-    #[error("CoreDNS {0} can not read ServiceImports, only {PLUGIN} or newer can: use --method stub-domain")]
+    #[error(
+        "CoreDNS {0} cannot read ServiceImports, which requires {PLUGIN} or newer: use --method stub-domain"
+    )]
     TooOld(Version),
-    #[error("kube-dns can not read ServiceImports, only CoreDNS can: use --method stub-domain")]
+    #[error("kube-dns cannot read ServiceImports, only CoreDNS can: use --method stub-domain")]
     NoPlugin,
     #[error(
-        "cannot find out whether the pods of this GKE cluster ask kube-dns or Cloud DNS: a node's kubelet tells it to who \
-         may `get` the resource nodes/proxy"
+        "cannot find out whether the pods of this GKE cluster use kube-dns or Cloud DNS: reading that from \
+         a node's kubelet needs the permission to `get` the resource nodes/proxy"
     )]
     Unseen,
     #[error("{key} in the ConfigMap kube-system/{name} cannot be changed: {why}")]
     Malformed { name: &'static str, key: &'static str, why: String },
     #[error(
-        "somebody changed what `sealane dns apply` wrote about {ZONE} into {key} of the ConfigMap kube-system/{name}. \
-         Nothing was removed: take it out by hand, and run the command again"
+        "somebody changed the {ZONE} configuration that `sealane dns apply` wrote to {key} of the \
+         ConfigMap kube-system/{name}. Nothing was removed: remove it manually, and run the command again"
     )]
     Changed { name: &'static str, key: &'static str },
 }
@@ -191,9 +193,10 @@ pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
     }
     if served {
         plan.notes.push(format!(
-            "CoreDNS still has a configuration of {ZONE} without the comment of `sealane dns apply`, so it stays, and so do \
-             CoreDNS's rights. `kubeadm upgrade`, for one, can drop comments. If nobody else needs that configuration, \
-             delete it, and run this command again"
+            "CoreDNS still has a configuration for {ZONE} without the marker comment of `sealane dns \
+             apply`, so that configuration and CoreDNS's permissions are kept. Tools such as `kubeadm \
+             upgrade` can drop comments. If the configuration is not needed, delete it, and run this \
+             command again"
         ));
     } else if found.role || found.bound.is_some() {
         plan.changes.push(Change::Revoke);
@@ -201,7 +204,7 @@ pub(super) fn undo(found: &Found) -> Result<Plan, Refusal> {
     let of_eks = found.corefile.as_ref().is_some_and(|map| map.of_eks) && !plan.changes.is_empty();
     let elsewhere = found.auto_mode || found.cloud_dns == Some(true);
     if of_eks || elsewhere || found.node_local.as_ref().is_some_and(serves) {
-        plan.notes.push(format!("what was set by hand for {ZONE} stays: remove it where you set it"));
+        plan.notes.push(format!("the manual configuration for {ZONE} is kept: remove it where you set it"));
     }
     Ok(plan)
 }
@@ -251,7 +254,7 @@ fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan
         Next::Text(next) if !taken => next,
         _ => {
             plan.notes.push(format!(
-                "somebody else configured {ZONE} in CoreDNS, or changed what this command wrote: it stays as it is"
+                "somebody else configured {ZONE} in CoreDNS, or changed what this command wrote: it is left unchanged"
             ));
             return Ok(());
         }
@@ -270,17 +273,17 @@ fn coredns(found: &Found, server: &Server, wish: Option<Method>, plan: &mut Plan
     if next != before {
         if main.of_eks {
             plan.by_hand.push(Setting {
-                place: "the value `corefile` of the EKS add-on `coredns`. EKS manages the Corefile and may write its own \
-                        one again"
+                place: "the value `corefile` of the EKS add-on `coredns`. EKS manages the Corefile and may \
+                     overwrite it"
                     .to_owned(),
                 text: next.clone(),
             });
         }
         plan.notes.push(if file.has("reload") {
-            "CoreDNS reads its new configuration within two minutes".to_owned()
+            "CoreDNS reloads its configuration within two minutes".to_owned()
         } else {
-            "CoreDNS reads its new configuration only when it starts: kubectl -n kube-system rollout restart \
-             deployment/coredns"
+            "CoreDNS loads its new configuration only after a restart: kubectl -n kube-system rollout \
+             restart deployment/coredns"
                 .to_owned()
         });
         let part = Part::Added(delegation::block(&listen, delegation));
@@ -307,7 +310,7 @@ fn kube_dns(found: &Found, plan: &mut Plan) -> Result<(), Refusal> {
     let mark = map.and_then(|map| map.annotations.get(MARK)).map(String::as_str);
     match stub_domains::apply(before, mark, &servers).map_err(|why| malformed(KUBE_DNS, &why))? {
         Next::Theirs => {
-            plan.notes.push(format!("somebody else configured {ZONE} in kube-dns: it stays as it is"));
+            plan.notes.push(format!("somebody else configured {ZONE} in kube-dns: it is left unchanged"));
         }
         Next::Text(next) if next != before => {
             let part = Part::Added(format!("{ZONE:?}: {servers}"));
@@ -334,7 +337,8 @@ fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
         Ok(cache) => cache,
         Err(why) => {
             plan.notes.push(format!(
-                "NodeLocal DNSCache must ask CoreDNS for {ZONE}, and its Corefile does not tell whether it does: {why}"
+                "NodeLocal DNSCache must forward {ZONE} to CoreDNS, but this cannot be verified from its \
+                 Corefile: {why}"
             ));
             return;
         }
@@ -345,8 +349,9 @@ fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
     if let Some(block) = block.filter(|_| !cache.serves(ZONE)) {
         let key = format!("{ZONE}{}", block.port(own).unwrap_or_default());
         plan.by_hand.push(Setting {
-            place: "the Corefile of NodeLocal DNSCache (ConfigMap kube-system/node-local-dns), as one more block. Without it, \
-                    the cache asks the DNS servers outside of the cluster"
+            place: "the Corefile of NodeLocal DNSCache (ConfigMap kube-system/node-local-dns), as an \
+                 additional block. Without it, the cache forwards these queries to DNS servers outside the \
+                 cluster"
                 .to_owned(),
             text: block.copy(text, &key, "health"),
         });
@@ -355,9 +360,9 @@ fn node_local(found: &Found, main: &Corefile, plan: &mut Plan) {
 
 fn cloud_dns() -> Setting {
     Setting {
-        place: "Cloud DNS, as a forwarding zone of this cluster. Cloud DNS reaches no address of a Kubernetes Service: first \
-                put an internal load balancer (port 53, UDP and TCP) before port 5353 of the agents, and let \
-                35.199.192.0/19 in. ADDRESS is that of the load balancer"
+        place: "Cloud DNS, as a forwarding zone of this cluster. Cloud DNS cannot reach Kubernetes Service \
+             addresses: first put an internal load balancer (port 53, UDP and TCP) in front of the agents' \
+             port 5353, and allow traffic from 35.199.192.0/19. ADDRESS is the load balancer's address"
             .to_owned(),
         text: format!(
             "gcloud dns managed-zones create sealane-clusterset --dns-name={ZONE}. --visibility=private \\\n    \

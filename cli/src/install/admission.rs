@@ -51,7 +51,7 @@ pub(super) async fn write(servers: Servers<'_>, args: &AddArgs, issuer: &Issuer)
         match manifest(args, issuer, &servers.clusters().await?) {
             Ok(object) => told(put(hub.cluster(), &args.name, object).await, |said| unwritten(context, said)),
             Err(option) => {
-                say(&format!("  none is written, because an Admission cannot state what {option} does"));
+                say(&format!("  no Admission is written, because an Admission cannot express {option}"));
                 Ok(())
             }
         }
@@ -93,7 +93,8 @@ async fn put(hub: &Cluster, name: &ClusterName, mut object: Value) -> Result<()>
     match found(hub, &[KIND, name.as_str(), WRITERS]).await? {
         Some(known) if !is_own(&known) => {
             say(&format!(
-                "  the context {} has an Admission {name} that somebody else wrote. It stays as it is, and the servers follow it",
+                "  the context {} already has an Admission {name} from another source. It is left \
+                 unchanged, and the servers apply it",
                 hub.name()
             ));
             return Ok(());
@@ -133,7 +134,7 @@ fn unwritten(context: &str, said: &str) -> String {
     } else {
         said
     };
-    format!("  the cluster may join, but the context {context} has no Admission that says so: {why}")
+    format!("  the cluster may join, but its Admission could not be written in the context {context}: {why}")
 }
 
 /// Whether the servers have set the condition Accepted to False.
@@ -147,13 +148,13 @@ fn agree(context: &str, name: &ClusterName, object: &Value, unsaid: Option<&str>
     let delete = format!("`kubectl --context {context} --namespace {NAMESPACE} delete {KIND} {name}`");
     ensure!(
         object["spec"]["removed"] != true,
-        "the Admission {name} in the context {context} says `removed: true`, so the servers would remove the cluster again. \
-         Change that where the object comes from, or delete the object: {delete}"
+        "the Admission {name} in the context {context} has `removed: true`, so the servers would remove \
+         the cluster again. Change that at the object's source, or delete the object: {delete}"
     );
     if let Some(option) = unsaid {
         bail!(
-            "the servers follow the Admission {name} in the context {context}, which cannot state what {option} does. Leave the \
-             option out, or first delete the object, which removes no cluster: {delete}"
+            "the servers apply the Admission {name} in the context {context}, which cannot express \
+             {option}. Omit the option, or first delete the object, which removes no cluster: {delete}"
         );
     }
     Ok(())

@@ -145,8 +145,8 @@ pub(super) async fn label_namespace(cluster: &Cluster, labels: &Metadata) -> Res
         match cluster.kubectl(&["label", "namespace", NAMESPACE, &label], b"").await {
             Err(error) if error.downcast_ref::<Refused>().is_some_and(|e| e.said.contains("(Forbidden)")) => {
                 say(&format!(
-                    "  warning: you may not label the namespace {NAMESPACE} with {label}. Until an administrator does, \
-                     upgrades interrupt calls"
+                    "  warning: you lack permission to label the namespace {NAMESPACE} with {label}. Until \
+                     an administrator does, upgrades interrupt calls"
                 ));
             }
             labelled => drop(labelled?),

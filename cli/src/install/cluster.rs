@@ -48,24 +48,24 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     args.common.ensure_readable()?;
     let (cluster, charts) = (Cluster::new(context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
-    let known = step("look at the cluster", release.values()).await?;
+    let known = step("inspect the cluster", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let known = known.unwrap_or_else(|| json!({}));
     let standing = Standing::of(servers, &cluster);
-    let standing = step("find out whether the cluster is a member already", standing).await?;
+    let standing = step("check whether the cluster is already a member", standing).await?;
     // Check outside the step, whose name would mislead in the error.
     standing.ensure_free(&cluster, &args.name)?;
-    let issuer = step("read the keys of the cluster's tokens", issuer(&cluster, args, &platform)).await?;
+    let issuer = step("read the cluster's token signing keys", issuer(&cluster, args, &platform)).await?;
     admission::ensure_followed(servers, args, &issuer).await?;
     let mut values =
-        step("find out how other clusters reach the gateways", exposed(&cluster, known, args, &platform))
+        step("determine how other clusters reach the gateways", exposed(&cluster, known, args, &platform))
             .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
         cidr_overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
     }
     let what = if args.common.dry_run {
-        "ask the servers how the cluster would join"
+        "get the cluster's join settings from the servers"
     } else {
         "add the cluster to the federation"
     };
@@ -91,19 +91,17 @@ pub async fn run(servers: Servers<'_>, context: &str, args: &AddArgs, format: Fo
     step("start the agent", rollout::ready(&cluster, "agent", Duration::ZERO)).await?;
     if !orphans.is_empty() {
         step(
-            "replace the gateways that have the cluster's former root",
+            "replace the gateways that have the cluster's previous root",
             orphaned_gateways::replace(&cluster, &orphans),
         )
         .await?;
     }
     // Do this early: a DNS server may take two minutes to reload.
-    step("let the cluster's DNS server know clusterset.local", dns_setup::resolve(&cluster, context)).await?;
+    step("configure the cluster's DNS for clusterset.local", dns_setup::resolve(&cluster, context)).await?;
     let (reached, uncalled) =
         start_gateways(servers, &cluster, args, platform.registration_timeout()).await?;
     let same = cidr_overlap::find(servers, &added.cluster, args.network.as_ref());
-    if let Some(problem) =
-        step("look for other clusters of the same network with equal pod addresses", same).await?
-    {
+    if let Some(problem) = step("check for overlapping pod addresses in the same network", same).await? {
         bail!("cluster {} is a member now, but {problem}", added.cluster);
     }
     let Added { cluster, federation, trust_domain, .. } = added;
@@ -126,9 +124,9 @@ async fn start_gateways(
             .await?;
     }
     let uncalled = client_only::find(servers, cluster, args.name.as_str());
-    let uncalled = step("find out whether other clusters can call this one", uncalled).await?;
+    let uncalled = step("check whether other clusters can call this one", uncalled).await?;
     let test = lanes::open(servers, cluster, args.name.as_str(), uncalled, registration_timeout);
-    Ok((step("test the way to other clusters", test).await?, uncalled))
+    Ok((step("test the connection to other clusters", test).await?, uncalled))
 }
 
 /// Adds what the platform's load balancer needs to the values. Returns the labels that the namespace needs.
@@ -195,7 +193,7 @@ async fn issuer(cluster: &Cluster, args: &AddArgs, platform: &Platform) -> Resul
         return Ok(Issuer::Discovery(Discovery { url: url.clone(), authorities: Vec::new() }));
     }
     let jwks = cluster.kubectl(&["get", "--raw", "/openid/v1/jwks"], b"").await?.into_bytes();
-    oidc::keys(&jwks).context("what the API server answers")?;
+    oidc::keys(&jwks).context("the API server's JWKS response")?;
     Ok(Issuer::Keys(GivenKeys { name: String::new(), jwks }))
 }
 

@@ -237,14 +237,14 @@ fn read(path: &Path, most: usize) -> Result<Vec<u8>> {
 /// Converts the reply, and rejects a root or federation that the context does not trust.
 fn added(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<Added> {
     let root = RootHash(
-        reply.root_hash.as_slice().try_into().context("the server's answer has no root certificate")?,
+        reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?,
     );
     ensure!(
         context.roots().iter().any(|known| RootHash::of(known) == root),
         "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"
     );
     let federation = FederationId(
-        reply.federation.as_slice().try_into().context("the server's answer has no federation id")?,
+        reply.federation.as_slice().try_into().context("the server's response has no federation id")?,
     );
     ensure!(
         federation.to_string() == context.federation(),

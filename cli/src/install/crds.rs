@@ -52,9 +52,9 @@ fn denies(said: &str) -> bool {
 /// The warning for a user who may not install CRDs.
 fn missing(context: &str) -> String {
     format!(
-        "  you may not create CRDs in the context {context}. Without them, Terraform and GitOps cannot let clusters join by an \
-         Admission, and `sealane cluster add` still can. If you need Admissions, ask an administrator to install the chart \
-         {CHART} there"
+        "  you lack permission to create CRDs in the context {context}. Without them, Terraform and GitOps \
+         cannot admit clusters with Admission objects, but `sealane cluster add` still works. If you need \
+         Admissions, ask an administrator to install the chart {CHART} there"
     )
 }
 

@@ -55,8 +55,8 @@ fn is_its_owners(distribution: Distribution) -> bool {
 fn left(context: &str, why: Option<&anyhow::Error>) -> String {
     let why = why.map(|why| format!(" ({why:#})")).unwrap_or_default();
     format!(
-        "  pods of this cluster do not find names of clusterset.local yet{why}: `sealane dns plan --kube-context {context}` \
-         shows what is to be done"
+        "  pods of this cluster cannot resolve clusterset.local yet{why}: `sealane dns plan --kube-context \
+         {context}` shows what to configure"
     )
 }
 
@@ -92,7 +92,8 @@ mod tests {
         assert_eq!(told(&plan, "east"), ["  wait".to_owned(), left("east", None)]);
         let why = anyhow::anyhow!("no CoreDNS");
         assert!(left("east", Some(&why)).starts_with(
-            "  pods of this cluster do not find names of clusterset.local yet (no CoreDNS): `sealane dns plan --kube-context east`"
+            "  pods of this cluster cannot resolve clusterset.local yet (no CoreDNS): `sealane dns plan \
+             --kube-context east`"
         ));
     }
 }

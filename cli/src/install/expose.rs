@@ -179,7 +179,7 @@ pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Ve
     let mut found = Vec::new();
     for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
         let mut object: Value = serde_saphyr::from_str(document.trim_start_matches("---\n"))
-            .context("cannot read what helm rendered")?;
+            .context("cannot parse the manifests that helm rendered")?;
         if object["spec"]["type"] == "LoadBalancer" {
             let marks = &mut object["metadata"]["annotations"];
             marks["meta.helm.sh/release-name"] = json!(release);
@@ -201,8 +201,8 @@ async fn balancer(cluster: &Cluster, name: &str) -> Result<String> {
         }
         ensure!(
             Instant::now() < deadline,
-            "no load balancer gave the Service {name} an address within {} s. If the cluster has no load balancers, use \
-             --expose node-port",
+            "the Service {name} got no load balancer address within {} s. If the cluster has no load \
+             balancers, use --expose node-port",
             BALANCED.as_secs()
         );
         sleep(LOOK).await;

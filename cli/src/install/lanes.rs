@@ -146,8 +146,12 @@ async fn wait(
                     );
                 }
                 let unshared = match uncalled {
-                    Some(Uncalled::NoExports) => "this one may export none and imports none of theirs",
-                    Some(Uncalled::NoAddress) | None => "none may share one in the namespace default",
+                    Some(Uncalled::NoExports) => {
+                        "this cluster may not export services and imports none from the others"
+                    }
+                    Some(Uncalled::NoAddress) | None => {
+                        "no cluster is allowed to share one in the namespace default"
+                    }
                 };
                 super::say(&format!(
                     "  not tested: the clusters begin to probe each other when they share a service, and {unshared} ({why})"

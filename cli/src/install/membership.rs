@@ -108,8 +108,9 @@ fn ensure_ours(context: &str, own: &Identity, federation: &str) -> Result<()> {
     let Some(other) = own.federation.as_deref().filter(|other| *other != federation) else { return Ok(()) };
     ensure!(
         !own.is_claimed,
-        "the cluster of the context {context} belongs to the ClusterSet {other}, which is not one of Sealane's. Leave that \
-         ClusterSet, and delete what names it, if that stays: `kubectl --context {context} delete {KIND} {FEDERATION}`"
+        "the cluster of the context {context} belongs to the ClusterSet {other}, which is not a Sealane \
+         federation. Leave that ClusterSet, and delete its ClusterProperty if it remains: `kubectl \
+         --context {context} delete {KIND} {FEDERATION}`"
     );
     let name = own.name.as_deref().unwrap_or("NAME");
     bail!(
@@ -134,8 +135,9 @@ fn judge(name: &str, context: &str, own: &Identity, members: &[Member]) -> Resul
     let holder = members.iter().find(|member| member.name == name);
     ensure!(
         holder.and_then(|holder| holder.uid.as_ref()).is_none_or(|uid| *uid == own.uid),
-        "the member {name} is another cluster than that of the context {context}: choose another name or another context. If \
-         the other cluster is gone for good, run `sealane cluster remove {name}` first"
+        "the member {name} is a different cluster than that of the context {context}: choose another name \
+         or another context. If the other cluster is permanently gone, run `sealane cluster remove {name}` \
+         first"
     );
     // Otherwise its agent would wait until the names match or the property is deleted.
     let called = own.name.as_deref().unwrap_or(name);

@@ -124,9 +124,11 @@ impl Limitation {
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             Limitation::FargateOnly => {
-                "add EC2 nodes, and let no Fargate profile select the namespace sealane-system"
+                "add EC2 nodes, and make sure that no Fargate profile selects the namespace sealane-system"
             }
-            Limitation::FargateNodes => "let no Fargate profile select the namespace sealane-system",
+            Limitation::FargateNodes => {
+                "make sure that no Fargate profile selects the namespace sealane-system"
+            }
             Limitation::ClassicLoadBalancer => "install the AWS Load Balancer Controller first",
             Limitation::AksSafeguards => {
                 "use AKS Standard, or exclude the namespace: `az aks safeguards update --excluded-ns sealane-system`"
@@ -156,7 +158,9 @@ impl Platform {
                 say(&format!("  warning: cannot read {path}: {error:#}"));
                 Ok(None)
             }
-            result => result.context("cannot detect the platform (--skip-platform-check goes on without it)"),
+            result => {
+                result.context("cannot detect the platform (use --skip-platform-check to continue anyway)")
+            }
         })
         .await
     }

@@ -85,7 +85,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     args.common.ensure_readable()?;
     let (cluster, charts) = (Cluster::new(&args.kube_context), Charts::unpack()?);
     let release = Release { cluster: &cluster, charts: &charts, chart: CHART, files: &args.common.values };
-    let known = step("look for servers that are installed", release.values()).await?;
+    let known = step("check for installed servers", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, known.is_some())?;
     let values = match known {
@@ -93,10 +93,7 @@ async fn install(args: InstallArgs) -> Result<()> {
             agree(&known, &args)?;
             known
         }
-        None => {
-            step("find out where other clusters reach the servers", values(&release, &args, &platform))
-                .await?
-        }
+        None => step("determine the servers' external addresses", values(&release, &args, &platform)).await?,
     };
     let labels = match platform.aws {
         Some(aws) if exposure(&values) == Expose::LoadBalancer => aws.readiness_gate_labels(),
@@ -114,7 +111,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     step("install the servers", release.install(&values)).await?;
     let timeout = platform.registration_timeout();
     step("start the servers", rollout::ready(&cluster, "federation", timeout)).await?;
-    let mut installed = step("ask the servers", ask_with_retries(&args.kube_context, timeout)).await?;
+    let mut installed = step("query the servers", ask_with_retries(&args.kube_context, timeout)).await?;
     // Ignore errors: the user may not be allowed to read it, and it is only informational.
     let member_of = membership::federation(&cluster).await.ok().flatten();
     installed.member_of = member_of.filter(|other| *other != installed.federation);
@@ -128,8 +125,9 @@ fn explained(error: anyhow::Error) -> anyhow::Error {
         return error;
     }
     error.context(
-        "the number of servers and that of their addresses differ. For a first installation, give the number with --servers, \
-         also if a file of --values states servers.replicas. For servers that are installed, see docs/kubernetes/servers.md",
+        "the number of servers differs from the number of addresses. For a first installation, give the \
+         number with --servers, even if a --values file sets servers.replicas. For installed servers, see \
+         docs/kubernetes/servers.md",
     )
 }
 
@@ -198,8 +196,11 @@ async fn ask_with_retries(context: &str, timeout: Duration) -> Result<Installed>
 /// Queries the servers' status.
 async fn ask(context: &str) -> Result<Installed> {
     let said = Hub::new(context).sealane(&["--output=json".to_owned(), "status".to_owned()], b"").await?;
-    let said: Value = serde_json::from_str(&said).context("cannot read what they answer")?;
-    let federation = said["status"]["federation"].as_str().context("they name no federation")?.to_owned();
+    let said: Value = serde_json::from_str(&said).context("cannot parse the servers' response")?;
+    let federation = said["status"]["federation"]
+        .as_str()
+        .context("the servers' response has no federation id")?
+        .to_owned();
     let servers = said["servers"].as_array().into_iter().flatten();
     let servers = servers.map(|s| json!({"id": s["id"], "address": s["address"]})).collect();
     Ok(Installed { federation, servers, context: context.to_owned(), member_of: None })
@@ -214,9 +215,8 @@ fn text(installed: &Installed) -> String {
         )
     });
     format!(
-        "The federation {federation} runs. Its servers: {}{}\n\n\
-         Keep a copy of the Secret sealane-federation, which holds the federation's root key, in a safe place.\n\
-         Add a cluster:\n  \
+        "The federation {federation} is running. Its servers: {}{}\n\nKeep a copy of the Secret \
+         sealane-federation, which holds the federation's root key, in a safe place.\nAdd a cluster:\n  \
          sealane cluster add NAME --kube-context CONTEXT --federation-context {context}",
         addresses.join(", "),
         member.unwrap_or_default()

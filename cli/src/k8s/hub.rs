@@ -20,7 +20,7 @@ pub(crate) const PROGRAM: [&str; 2] = ["--", "/sealane"];
 const PAUSE: Duration = Duration::from_secs(2);
 /// The error for unparsable output of a server's pod.
 pub(crate) const OTHER_VERSION: &str =
-    "cannot read the answer of the server's pod, which may run another version than this command";
+    "cannot parse the output of the server's pod, which may run a different version than this command";
 
 /// How the servers of a federation are reached.
 #[derive(Debug, Clone, Copy)]
@@ -107,7 +107,7 @@ impl Hub {
             }
             if !is_told {
                 say(&format!(
-                    "  the federation servers in context {} still start: waiting for them",
+                    "  the federation servers in context {} are still starting: waiting for them",
                     self.0.name()
                 ));
                 is_told = true;
@@ -192,7 +192,7 @@ fn is_starting(said: &str) -> bool {
 fn unserved(said: &str, context: &str) -> Option<String> {
     if is_starting(said) {
         return Some(format!(
-            "the federation servers in context {context} still start: try again in a minute"
+            "the federation servers in context {context} are still starting: try again in a minute"
         ));
     }
     let absent =
@@ -201,7 +201,8 @@ fn unserved(said: &str, context: &str) -> Option<String> {
         said.starts_with("Error from server (NotFound)") && absent.iter().any(|a| said.contains(a.as_str()));
     is_so.then(|| {
         format!(
-            "no federation servers in context {context}; install them by `sealane federation install --kube-context {context}`"
+            "no federation servers in context {context}; install them with `sealane federation install \
+             --kube-context {context}`"
         )
     })
 }
@@ -212,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_context_without_servers_is_called_that() {
-        let absent = "no federation servers in context west; install them by `sealane federation install --kube-context west`";
+        let absent = "no federation servers in context west; install them with `sealane federation install --kube-context west`";
         for what in ["namespaces \"sealane-system\"", "statefulsets.apps \"sealane-federation\""] {
             let said = format!("Error from server (NotFound): {what} not found");
             assert_eq!(unserved(&said, "west").as_deref(), Some(absent));

@@ -46,7 +46,7 @@ impl Access {
                 Ok(home.join(".kube/config"))
             }
             [file] => Ok(file.clone()),
-            _ => bail!("KUBECONFIG names {} files: choose one of them with --kubeconfig", named.len()),
+            _ => bail!("KUBECONFIG names {} files: choose one with --kubeconfig", named.len()),
         }
     }
 }

@@ -128,8 +128,8 @@ impl Cluster {
                 _ => Ok(()),
             }
         });
-        let ended = child.wait().context("cannot see how kubectl ended")?;
-        passed.context("cannot pass on what kubectl prints")?;
+        let ended = child.wait().context("cannot get kubectl's exit status")?;
+        passed.context("cannot forward kubectl's output")?;
         Ok(ended)
     }
 
@@ -146,7 +146,7 @@ impl Cluster {
             [format!("context {context:?} does not exist"), format!("specified context: {context}")];
         unknown.iter().any(|words| said.contains(words.as_str())).then(|| {
             format!(
-                "the kubeconfig has no context {context}: `kubectl config get-contexts` lists those that it has"
+                "the kubeconfig has no context {context}: `kubectl config get-contexts` lists the available ones"
             )
         })
     }
@@ -163,7 +163,7 @@ impl Program {
         let Program { name, source } = self;
         match error.kind() {
             io::ErrorKind::NotFound => {
-                anyhow!("{name} is missing: install it ({source}), and let PATH name its directory")
+                anyhow!("{name} is missing: install it ({source}), and add its directory to PATH")
             }
             _ => anyhow::Error::new(error).context(format!("cannot run {name}")),
         }
@@ -182,13 +182,13 @@ async fn run(program: Program, command: Command, input: &[u8]) -> Result<String>
         drop(stdin);
     };
     let ended = timeout(LIMIT, async move { tokio::join!(write, child.wait_with_output()) }).await;
-    let ((), output) = ended.with_context(|| format!("{name} did not end within {} s", LIMIT.as_secs()))?;
-    let output = output.with_context(|| format!("cannot read what {name} says"))?;
+    let ((), output) = ended.with_context(|| format!("{name} did not exit within {} s", LIMIT.as_secs()))?;
+    let output = output.with_context(|| format!("cannot read the output of {name}"))?;
     if !output.status.success() {
         let said = last_words(&output.stderr);
         return Err(Refused { program: name, code: output.status.code(), said }.into());
     }
-    String::from_utf8(output.stdout).with_context(|| format!("{name} did not print text"))
+    String::from_utf8(output.stdout).with_context(|| format!("the output of {name} is not UTF-8"))
 }
 
 /// The tail of a program's standard error on one line, without kubectl's exit code line.

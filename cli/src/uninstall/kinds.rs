@@ -96,7 +96,7 @@ impl Kind {
                 Ok(_) => {}
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => {
-                    return Err(error).with_context(|| format!("cannot ask the API server for {group}"));
+                    return Err(error).with_context(|| format!("cannot query the API server for {group}"));
                 }
             }
         }

@@ -33,12 +33,11 @@ impl Proof {
     pub(super) fn missing(self) -> &'static str {
         match self {
             Proof::Written => {
-                "it has the name of an object of Sealane, but not its label, or Sealane's agents did not write it"
+                "it has the name of a Sealane object, but lacks Sealane's label or was not written by \
+                 Sealane's agents"
             }
-            Proof::Labelled => "it has the name of an object of Sealane, but not its label",
-            Proof::Chart => {
-                "it has the name of an object of Sealane, but not the labels that the chart gives it"
-            }
+            Proof::Labelled => "it has the name of a Sealane object, but lacks Sealane's label",
+            Proof::Chart => "it has the name of a Sealane object, but lacks the chart's labels",
         }
     }
 }

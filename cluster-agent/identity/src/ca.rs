@@ -64,9 +64,9 @@ pub enum CaError {
     },
     /// The CA's key is missing, but proxies hold certificates that it signed.
     #[error(
-        "{path} is missing, and proxies have certificates that it signed: restore it from a backup; or delete serving.json \
-         in the same --dir, and the agent makes a new root certificate, for which every proxy of this cluster needs a new \
-         token",
+        "{path} is missing, but proxies hold certificates that it signed: restore it from a backup, or \
+         delete serving.json in the same --dir. The agent then creates a new root certificate, and every \
+         proxy of this cluster needs a new token",
         path = .0.display()
     )]
     Lost(PathBuf),
@@ -77,7 +77,7 @@ pub enum CaError {
     #[error("--root-dir: {0}")]
     Given(Box<GivenError>),
     /// The stored root state is corrupt.
-    #[error("what is kept of this cluster's root certificates is damaged ({0}): restore it from a backup")]
+    #[error("the stored root certificates of this cluster are damaged ({0}): restore them from a backup")]
     Kept(String),
     /// The stored root belongs to another cluster.
     #[error("the stored root certificate belongs to {found}, but this cluster is {expected}")]
@@ -141,7 +141,7 @@ impl Ca {
             state.mirror_root(&found.chain_pem(), &found.key().to_pem())?;
             tracing::warn!(
                 path = %certificate.display(),
-                "the file of the root certificate was missing: wrote it again"
+                "the root certificate file was missing: rewrote it"
             );
             Roots::of(found)
         } else {
@@ -315,7 +315,7 @@ fn first(domain: &TrustDomain, given: Option<&Given>) -> Result<Roots, CaError> 
         Some(authority) => Roots::given(authority),
         None => Roots::make(domain)?,
     };
-    tracing::info!(trust_domain = %domain, is_given, "this cluster has its first root certificate");
+    tracing::info!(trust_domain = %domain, is_given, "initialized this cluster's root certificate");
     Ok(roots)
 }
 

@@ -41,16 +41,18 @@ pub enum EnrollError {
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The join token is for a federation server, not for a cluster.
-    #[error("the join token is for a federation server: make one with `sealane token create --cluster NAME`")]
+    #[error(
+        "the join token is for a federation server: create a cluster token with `sealane token create --cluster NAME`"
+    )]
     NotForACluster,
     /// No token was given and the cluster has not joined.
     #[error(
-        "this cluster has not joined: give --join-token-file (from `sealane token create --cluster NAME`), or \
-         --join-token-projected (see `sealane cluster add`)"
+        "this cluster has not joined: specify --join-token-file (from `sealane token create --cluster \
+         NAME`), or --join-token-projected (see `sealane cluster add`)"
     )]
     NoToken,
     /// A ServiceAccount token was given instead of a join token.
-    #[error("this is not a join token, but one of a ServiceAccount: give it as --join-token-projected")]
+    #[error("this is a ServiceAccount token, not a join token: pass it with --join-token-projected")]
     Projected,
     /// The token in a file is invalid.
     #[error("{path}: {error}", path = .path.display())]
@@ -62,8 +64,8 @@ pub enum EnrollError {
     },
     /// The token belongs to a different federation than this cluster.
     #[error(
-        "the join token is of federation {token}, but this cluster belongs to {own}: to come back, it needs a token of its own \
-         federation"
+        "the join token is for federation {token}, but this cluster belongs to {own}: to rejoin, it needs \
+         a token from its own federation"
     )]
     OtherFederation {
         /// The token's federation.
@@ -73,7 +75,8 @@ pub enum EnrollError {
     },
     /// The servers do not support readmission.
     #[error(
-        "the federation's servers are too old to admit a cluster again: upgrade them, and run `sealane server raise-version`"
+        "the federation's servers are too old to readmit a cluster: upgrade them, and run `sealane server \
+         raise-version`"
     )]
     OldServers,
     /// The server rejected the call.
@@ -83,7 +86,7 @@ pub enum EnrollError {
     #[error(transparent)]
     Channel(#[from] ChannelError),
     /// The server's reply is invalid.
-    #[error("the federation server sent a reply that cannot be right: {0}")]
+    #[error("the federation server sent an invalid reply: {0}")]
     Reply(String),
     /// A key could not be generated or stored.
     #[error(transparent)]
@@ -217,10 +220,10 @@ fn membership(
         servers: reply.servers.clone(),
     };
     if membership.federation_domain != *pinned.trust_domain() {
-        return Err(refuse("its trust domain is not the one of the pinned root"));
+        return Err(refuse("its trust domain differs from that of the pinned root"));
     }
     if membership.servers.is_empty() {
-        return Err(refuse("it names no servers"));
+        return Err(refuse("it lists no servers"));
     }
     Ok(membership)
 }
@@ -230,7 +233,7 @@ fn roots(given: Vec<Vec<u8>>, verified: &Bundle, membership: &Membership) -> Res
     let roots: Vec<CertificateDer<'static>> = given.into_iter().map(CertificateDer::from).collect();
     if !verified.roots().iter().any(|root| roots.contains(root)) {
         return Err(EnrollError::Reply(
-            "its root certificates lack the one that verified this server".to_owned(),
+            "its root certificates do not include the one that verified this server".to_owned(),
         ));
     }
     Ok(Bundle::new(membership.federation_domain.clone(), roots)?)
@@ -241,11 +244,7 @@ fn check_identity(identity: &Identity, membership: &Membership) -> Result<(), En
     let principal = svid.spiffe_id.principal(&membership.federation_domain);
     let ours = principal == Some(Principal::Agent(membership.cluster.clone()))
         && svid.cluster_id == Some(membership.cluster_id);
-    if ours {
-        Ok(())
-    } else {
-        Err(EnrollError::Reply(format!("its certificate speaks for {}", svid.spiffe_id)))
-    }
+    if ours { Ok(()) } else { Err(EnrollError::Reply(format!("its certificate is for {}", svid.spiffe_id))) }
 }
 
 /// Parses stored credentials into the identity and the federation's roots.
@@ -280,7 +279,7 @@ async fn bounded<T>(
     match tokio::time::timeout(CALL, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(Box::new(status).into()),
-        Err(_) => Err(Box::new(tonic::Status::deadline_exceeded("no server answered within 10 s")).into()),
+        Err(_) => Err(Box::new(tonic::Status::deadline_exceeded("no server responded within 10 s")).into()),
     }
 }
 

@@ -85,15 +85,15 @@ fn ending(
     is_given: bool,
     now: Millis,
 ) -> Vec<String> {
-    let late = "and was not renewed: the agent's log says why";
+    let late = "and was not renewed: see the agent's log for the cause";
     let way_out = match is_given {
         true => "renew the authority that the agent has from --root-dir",
-        false => "exchange it with `sealane agent rotate-root`",
+        false => "rotate it with `sealane agent rotate-root`",
     };
     let root = root.map(|root| ("this cluster's root certificate", root, format!(": {way_out}")));
     let renewed = [
-        ("the certificate by which this cluster's agent speaks to the federation", agent),
-        ("the certificate that this cluster's agent shows to proxies", serving),
+        ("the certificate that this cluster's agent presents to the federation", agent),
+        ("the certificate that this cluster's agent presents to its proxies", serving),
     ];
     let renewed = renewed.map(|(what, validity)| (what, validity, format!(" {late}")));
     let ending = renewed.into_iter().chain(root).filter(|(_, validity, _)| validity.is_ending(now));
@@ -116,15 +116,14 @@ mod tests {
         let at = |day: u64, is_given| ending(agent, serving, Some(root), is_given, Millis(day * DAY));
         assert_eq!(at(3_559, false), Vec::<String>::new());
         let [said] = &at(3_561, false)[..] else { panic!("not the root alone") };
-        let expected = "this cluster's root certificate expires on 1979-12-30T00:00:00Z: exchange it with `sealane agent rotate-root`";
+        let expected = "this cluster's root certificate expires on 1979-12-30T00:00:00Z: rotate it with `sealane agent rotate-root`";
         assert_eq!(said, expected);
         assert!(at(3_561, true)[0].ends_with("renew the authority that the agent has from --root-dir"));
         let late = at(3_652, false);
         assert_eq!(late.len(), 3, "{late:?}");
         assert!(
-            late[0].starts_with(
-                "the certificate by which this cluster's agent speaks to the federation expires"
-            )
+            late[0]
+                .starts_with("the certificate that this cluster's agent presents to the federation expires")
         );
     }
 }

@@ -65,14 +65,14 @@ pub fn heed(said: &[u8], store: &Store, view: &watch::Sender<Arc<Held>>) {
         Ok(revision) => {
             tracing::warn!(
                 cluster = %membership.cluster, %revision,
-                "the federation removed this cluster: the agent removes everything that was imported"
+                "the federation removed this cluster: deleting all imports"
             );
             view.send_replace(Arc::new(Held::over(revision)));
         }
         Err(error) => {
             tracing::error!(
                 error = %error,
-                "a notice that this cluster was removed has no valid proof: what was imported stays"
+                "a notice that this cluster was removed has no valid proof: keeping the imports"
             )
         }
     }

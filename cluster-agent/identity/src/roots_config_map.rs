@@ -62,7 +62,7 @@ pub async fn keep(
         let text = text(&roots.borrow_and_update().bundle.roots);
         let problems = update(&client, &wanted, &text, (&leadership, &stop)).await;
         for problem in problems.difference(&told) {
-            tracing::warn!(problem, "proxies in a namespace may not recognize their agent");
+            tracing::warn!(problem, "proxies in a namespace may be unable to verify their agent");
         }
         let pause = if problems.is_empty() { LOOK } else { AGAIN };
         told = problems;
@@ -117,7 +117,8 @@ async fn take(client: &Client, step: Step, text: &str) -> Result<(), String> {
             ask_in_term(&format!("delete the ConfigMap {namespace}/{NAME}"), deleted).await.map(drop)
         }
         Step::Leave { namespace } => Err(format!(
-            "the ConfigMap {namespace}/{NAME} was not made by Sealane: delete it, and Sealane makes its own"
+            "the ConfigMap {namespace}/{NAME} was not created by Sealane: delete it so that Sealane can \
+             create its own"
         )),
     }
 }

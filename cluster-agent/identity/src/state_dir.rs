@@ -349,9 +349,9 @@ fn read_private_if_any(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, FileEr
 /// The advice for recovering from a damaged state file.
 fn remedy(path: &Path) -> &'static str {
     match path.file_name().and_then(|name| name.to_str()) {
-        Some("serving.json") => "start the agent again, which writes it anew",
-        Some("request.json") => "delete it, and run the command again that left it",
-        Some("processes.json" | "answered.json") => "delete it, and the agent writes it anew",
+        Some("serving.json") => "start the agent again to recreate it",
+        Some("request.json") => "delete it, and run the command that created it again",
+        Some("processes.json" | "answered.json") => "delete it, and the agent recreates it",
         _ => "restore it from a backup, or let the cluster join again with an empty --dir",
     }
 }

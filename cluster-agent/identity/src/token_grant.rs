@@ -77,7 +77,7 @@ pub enum Redeemed {
 impl Redeemed {
     /// The refusal for an unknown workload token.
     pub(crate) const UNKNOWN: Redeemed = Redeemed::Refused(
-        "the token is unknown: make one with `sealane agent workload-token` on an agent of this cluster",
+        "the token is unknown: create one with `sealane agent workload-token` on an agent of this cluster",
     );
 }
 
@@ -116,12 +116,12 @@ impl Grant {
     /// Redeems the token for a key. Also returns the updated record, if any, which must be stored before replying.
     pub(crate) fn take(&self, key: [u8; 32], now: Millis) -> Result<(Redeemed, Option<Grant>), String> {
         if self.expired(now) {
-            return Ok((Redeemed::Refused("the token expired: make another one"), None));
+            return Ok((Redeemed::Refused("the token expired: create a new one"), None));
         }
         let (key, granted) = (HEXLOWER.encode(&key), Redeemed::Granted(self.claim.check()?));
         match &self.consumed_by {
             Some(other) if *other != key => {
-                Ok((Redeemed::Refused("the token was used already: make another one"), None))
+                Ok((Redeemed::Refused("the token was used already: create a new one"), None))
             }
             Some(_) => Ok((granted, None)),
             None => Ok((granted, Some(Grant { consumed_by: Some(key), ..self.clone() }))),

@@ -64,7 +64,9 @@ impl Identity for IdentityService {
             Redeemed::Refused(reason) => return Err(Status::permission_denied(reason)),
             Redeemed::Failed(error) => {
                 tracing::error!(error, "cannot redeem a workload token");
-                return Err(Status::internal("the agent cannot redeem tokens now; its log says why"));
+                return Err(Status::internal(
+                    "the agent cannot redeem tokens now; see its log for the cause",
+                ));
             }
         };
         self.reply(&csr, claim.spiffe_id(&self.trust_domain), None)
@@ -75,14 +77,14 @@ impl Identity for IdentityService {
         request: Request<wire::IssueToPodRequest>,
     ) -> Result<Response<wire::IssueReply>, Status> {
         let Some(RemoteAddr(remote)) = request.extensions().get::<RemoteAddr>().copied() else {
-            return Err(Status::internal("the agent does not know where this request came from"));
+            return Err(Status::internal("the agent cannot determine the source address of this request"));
         };
         // A dual-stack socket reports IPv4 peers as IPv4-mapped addresses.
         let from = remote.ip().to_canonical();
         let wire::IssueToPodRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let bound = self.pods.attest(&token, from).await.inspect_err(|denial| {
-            tracing::warn!(%from, reason = denial.why(), "a pod gets no certificate by its ServiceAccount token");
+            tracing::warn!(%from, reason = denial.why(), "no certificate issued for a pod's ServiceAccount token");
             self.pods.tell(denial);
         })?;
         self.reply(&csr, self.pods.identity(&bound), Some(&bound.uid))
@@ -100,21 +102,24 @@ impl Identity for IdentityService {
             }
             Some(Peer::Anonymous) | None => {
                 return Err(Status::unauthenticated(
-                    "to renew its certificate, a proxy must connect with the one that it has",
+                    "to renew its certificate, a proxy must present its current one",
                 ));
             }
         };
         if id == SpiffeId::cluster_agent(&self.trust_domain) {
-            return Err(Status::permission_denied("the agent renews its own certificate"));
+            return Err(Status::permission_denied(
+                "the agent's own certificate cannot be renewed through this API",
+            ));
         }
         if id.is_on_behalf() {
             return Err(Status::permission_denied(
-                "a certificate for calls on a workload's behalf is not renewed: the gateway asks for another one with its own",
+                "a delegated certificate cannot be renewed: the gateway must request a new one with its \
+                 own certificate",
             ));
         }
         if let Some(pod) = &pod {
             self.pods.renews(&id, pod).inspect_err(|denial| {
-                tracing::warn!(spiffe_id = %id, %pod, reason = denial.why(), "a pod's certificate is not renewed");
+                tracing::warn!(spiffe_id = %id, %pod, reason = denial.why(), "refused to renew a pod's certificate");
                 self.pods.tell(denial);
             })?;
         }
@@ -124,7 +129,7 @@ impl Identity for IdentityService {
             None => id,
             Some(_) if has_expired => {
                 return Err(Status::unauthenticated(
-                    "the gateway's certificate expired: it has to be renewed before others are issued",
+                    "the gateway's certificate expired: renew it before requesting delegated certificates",
                 ));
             }
             Some(behalf) => self.on_behalf(&id, &behalf)?,
@@ -138,7 +143,7 @@ impl IdentityService {
     fn on_behalf(&self, asks: &SpiffeId, behalf: &wire::Workload) -> Result<SpiffeId, Status> {
         if *asks != SpiffeId::gateway(&self.trust_domain) {
             return Err(Status::permission_denied(format!(
-                "only a gateway calls for others, and {asks} is none"
+                "only a gateway may request delegated certificates, and {asks} is not one"
             )));
         }
         let invalid = |e: NameError| Status::invalid_argument(e.to_string());
@@ -162,7 +167,7 @@ impl IdentityService {
         };
         let issued = issued.map_err(|error| {
             tracing::error!(error = %error, "cannot issue a certificate");
-            Status::internal("the agent cannot issue certificates now; its log says why")
+            Status::internal("the agent cannot issue certificates now; see its log for the cause")
         })?;
         self.issued.inc();
         tracing::info!(spiffe_id = %id, serial = %issued.serial, not_after = issued.not_after.0, "certificate issued");

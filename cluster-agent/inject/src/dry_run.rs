@@ -26,7 +26,7 @@ pub(super) enum ApiError {
     #[error("a request to the API server failed: {}", why(.0))]
     Call(#[from] kube::Error),
     /// The namespace does not exist.
-    #[error("there is no namespace {0}")]
+    #[error("namespace {0} does not exist")]
     NoNamespace(Namespace),
     /// The reviewed object is not a pod.
     #[error("cannot build the pod for a dry run: {0}")]
@@ -146,7 +146,8 @@ fn unsupported(sent: &Value, admitted: &Value) -> Option<String> {
         patch::init_container(admitted, PROXY).is_some_and(|proxy| proxy["restartPolicy"] == "Always");
     if patch::is_done(sent) && !is_sidecar {
         return Some(
-            "this cluster's Kubernetes has no sidecar containers (it is older than 1.29)".to_owned(),
+            "this cluster's Kubernetes does not support sidecar containers (it is older than 1.29)"
+                .to_owned(),
         );
     }
     (patch::init_container(sent, RULES).is_some() && is_fargate(admitted)).then(|| FARGATE.to_owned())

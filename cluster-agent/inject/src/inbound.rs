@@ -58,8 +58,8 @@ impl Inbound {
                     let sent = asked(&container["lifecycle"][hook], container, open);
                     if !matches!(sent, Ok(None)) {
                         return Err(format!(
-                            "the kubelet sends the hook {hook} of the container {name} over the network: name its port in \
-                             {OPEN_PORTS}, or make it a command"
+                            "the kubelet calls the hook {hook} of the container {name} over the network: \
+                             list its port in {OPEN_PORTS}, or make it an exec hook"
                         ));
                     }
                 }
@@ -159,9 +159,10 @@ pub(super) fn opened(args: &[String]) -> Vec<String> {
 fn has_room(container: &Value) -> Result<(), String> {
     let mut ports = container["ports"].as_array().into_iter().flatten();
     match ports.find(|port| [CAPTURE_INBOUND, PROBES].iter().any(|own| port["containerPort"] == *own)) {
-        Some(port) => {
-            Err(format!("port {}, which the sidecar needs for that, is taken", port["containerPort"]))
-        }
+        Some(port) => Err(format!(
+            "port {}, which the sidecar needs for that, is already in use",
+            port["containerPort"]
+        )),
         None => Ok(()),
     }
 }
@@ -175,7 +176,7 @@ fn asked(
     let Some(way) = WAYS.into_iter().find(|way| probe[*way].is_object()) else { return Ok(None) };
     let mut asked = probe[way].clone();
     let port = number(&asked["port"], container)
-        .ok_or_else(|| format!("asks at the port {}, which its container does not have", asked["port"]))?;
+        .ok_or_else(|| format!("uses the port {}, which its container does not declare", asked["port"]))?;
     if open.contains(&port) {
         return Ok(None);
     }
@@ -281,7 +282,7 @@ mod tests {
                 json!({"livenessProbe": {"httpGet": {"port": 80, "host": "a.test"}}}),
                 "a/liveness names a host: leave it out",
             ),
-            (json!({"startupProbe": {"tcpSocket": {"port": "web"}}}), "a/startup asks at the port \"web\""),
+            (json!({"startupProbe": {"tcpSocket": {"port": "web"}}}), "a/startup uses the port \"web\""),
             (json!({"readinessProbe": {"httpGet": {"port": 80, "path": "/a b"}}}), "a/readiness has a path"),
             (
                 json!({"lifecycle": {"preStop": {"httpGet": {"port": 80}}}}),

@@ -39,7 +39,7 @@ pub(super) enum ReviewError {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// The Service ranges, which traffic capture needs, are not known yet.
-    #[error("the addresses of the cluster's Services are not known yet")]
+    #[error("the cluster's Service address ranges are not known yet")]
     Ranges,
     /// The dry-run checks timed out, or too many are already queued.
     #[error("the API server did not answer a dry run in time")]
@@ -127,7 +127,7 @@ impl Injector {
             Err(error) => error,
         };
         if let Some(outcome) = self.cached_outcome(&review) {
-            tracing::warn!(namespace = %review.namespace, %error, "the webhook uses the result of an earlier dry run");
+            tracing::warn!(namespace = %review.namespace, %error, "the webhook is using the cached result of an earlier dry run");
             return Ok(outcome);
         }
         if !*self.fails_open.borrow() {

@@ -130,10 +130,10 @@ pub struct Webhook {
 #[derive(Debug, thiserror::Error)]
 pub enum InjectError {
     /// The webhook's certificate could not be issued.
-    #[error("cannot make a certificate for the webhook that adds sidecars")]
+    #[error("cannot issue a certificate for the sidecar injection webhook")]
     Certificate(#[from] CaError),
     /// The name of the webhook's Service is not a valid DNS name.
-    #[error("the webhook that adds sidecars has no name")]
+    #[error("the sidecar injection webhook has no valid DNS name")]
     Name(#[from] NameError),
 }
 

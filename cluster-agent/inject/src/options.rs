@@ -118,12 +118,16 @@ fn fits(pod: &Value) -> Result<(), String> {
         return Err(format!("the pod can have no identity: {error}"));
     }
     if !knows_services(spec) {
-        return Err("the sidecar could not find the agent, because the pod does not ask the cluster's DNS: set dnsPolicy to \
-                    ClusterFirst, or add the cluster's DNS servers and search domains to dnsConfig"
-            .to_owned());
+        return Err(
+            "the sidecar could not resolve the agent, because the pod does not use the cluster's DNS: set \
+             dnsPolicy to ClusterFirst, or add the cluster's DNS servers and search domains to dnsConfig"
+                .to_owned(),
+        );
     }
     if !pod["metadata"]["annotations"][INBOUND_PORT].is_null() {
-        return Err(format!("the pod has a sidecar of its own (its annotation {INBOUND_PORT} says so)"));
+        return Err(format!(
+            "the pod already has a sidecar of its own (it has the annotation {INBOUND_PORT})"
+        ));
     }
     Ok(())
 }
@@ -158,7 +162,7 @@ fn list<T, E: Display>(
 ) -> Result<Vec<T>, String> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     if parts.len() > LONGEST {
-        return Err(format!("{name} lists {} things: {LONGEST} are the most", parts.len()));
+        return Err(format!("{name} lists {} items: at most {LONGEST} are allowed", parts.len()));
     }
     parts.into_iter().map(|part| read(part).map_err(|error| format!("{name}: {error}"))).collect()
 }
@@ -236,7 +240,7 @@ mod tests {
             (json!({"spec": {"hostNetwork": true}}), "hostNetwork"),
             (json!({"spec": {"os": {"name": "windows"}}}), "Windows"),
             (json!({"spec": {"serviceAccountName": "a".repeat(64)}}), "can have no identity"),
-            (json!({"spec": {"dnsPolicy": "Default"}}), "does not ask the cluster's DNS"),
+            (json!({"spec": {"dnsPolicy": "Default"}}), "does not use the cluster's DNS"),
             (json!({"spec": {"dnsPolicy": "None", "dnsConfig": {"nameservers": ["10.0.0.1"]}}}), "dnsConfig"),
             (annotated(INBOUND_PORT, "15008"), "a sidecar of its own"),
             (annotated(MODE, "yes"), "neither redirect nor explicit"),

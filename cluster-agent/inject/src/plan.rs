@@ -173,7 +173,7 @@ impl PodReview {
             };
             let note = |reason: String| {
                 notes.push(format!(
-                    "callers that do not encrypt reach it whatever the AccessPolicy {policy} says: {reason}"
+                    "plaintext callers reach it whatever the AccessPolicy {policy} says: {reason}"
                 ));
             };
             inbound.map_err(note).ok()

@@ -58,8 +58,7 @@ pub(super) fn complete(pod: &Value) -> (Vec<Value>, Option<String>) {
             (changes, None)
         }
         Err(reason) => {
-            let note =
-                format!("callers that do not encrypt reach it whatever its AccessPolicy says: {reason}");
+            let note = format!("plaintext callers reach it whatever its AccessPolicy says: {reason}");
             let marks =
                 [(INBOUND_CAPTURE, "false".to_owned()), (STATUS, one_line(format!("injected: {note}")))];
             let mut changes = annotate(pod, &marks);

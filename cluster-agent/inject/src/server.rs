@@ -56,7 +56,10 @@ struct Asked {
 
 async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::POST {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only the API server asks here, by POST\n".to_owned());
+        return text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "this webhook accepts only POST requests from the API server\n".to_owned(),
+        );
     }
     let read = async {
         let body = Limited::new(request.into_body(), LARGEST).collect().await.map_err(|e| e.to_string())?;
@@ -65,7 +68,7 @@ async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Respons
     let asked = match timeout(ANSWER, read).await {
         Ok(Ok(review)) => review.request,
         Ok(Err(why)) => {
-            return text(StatusCode::BAD_REQUEST, format!("this is no AdmissionReview: {why}\n"));
+            return text(StatusCode::BAD_REQUEST, format!("invalid AdmissionReview: {why}\n"));
         }
         Err(_) => {
             return text(StatusCode::REQUEST_TIMEOUT, "the request did not end in time\n".to_owned());
@@ -79,7 +82,7 @@ async fn answer(injector: &Arc<Injector>, request: Request<Incoming>) -> Respons
             response
         }
         Err(error) => {
-            tracing::warn!(namespace = asked.namespace, %error, "cannot say whether a pod gets a sidecar");
+            tracing::warn!(namespace = asked.namespace, %error, "cannot decide whether a pod gets a sidecar");
             text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
         }
     }
@@ -156,7 +159,7 @@ pub(super) async fn renew(
         let renewed =
             renewed.and_then(|(issued, key)| identity.replace(issued.chain, &key).map_err(CaError::from));
         if let Err(error) = renewed {
-            tracing::error!(%error, "cannot renew the certificate of the webhook that adds sidecars");
+            tracing::error!(%error, "cannot renew the certificate of the sidecar injection webhook");
         }
     }
 }

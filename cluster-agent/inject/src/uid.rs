@@ -31,9 +31,9 @@ impl ProxyUid {
         if !annotation.is_empty() {
             return match annotation.trim().parse::<u32>().ok().filter(|uid| (1..=MAX_UID).contains(uid)) {
                 Some(uid) if is_free(&uid) => Ok(ProxyUid(Some(uid))),
-                Some(uid) => {
-                    Err(format!("{PROXY_UID}: a container of the pod runs as UID {uid} too: choose another"))
-                }
+                Some(uid) => Err(format!(
+                    "{PROXY_UID}: a container of the pod already runs as UID {uid}: choose another"
+                )),
                 None => Err(format!("{PROXY_UID}: {annotation:?} is not a UID from 1 to {MAX_UID}")),
             };
         }

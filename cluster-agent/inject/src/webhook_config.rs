@@ -36,7 +36,7 @@ const REACH: Duration = Duration::from_secs(600);
 
 /// The not-ready reason of an agent that has just started.
 pub(super) const UNTOLD: &str =
-    "the API server does not know the certificate of the webhook that adds sidecars yet";
+    "the API server does not trust the certificate of the sidecar injection webhook yet";
 
 /// The `caBundle` could not be confirmed or written.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ enum HookError {
     Call(kube::Error),
     /// The webhook configuration does not exist.
     #[error(
-        "there is no MutatingWebhookConfiguration {CONFIGURATION}: the chart makes it with injection.enabled=true"
+        "there is no MutatingWebhookConfiguration {CONFIGURATION}: the chart creates it with injection.enabled=true"
     )]
     Absent,
     /// The `caBundle` is stale, and only the leader may write it.
@@ -90,7 +90,7 @@ pub(super) async fn keep(
         }
         let problem = result.err().map(|error| error.to_string());
         if let Some(error) = problem.as_ref().filter(|_| problem != told) {
-            tracing::warn!(%error, "cannot tell the API server the certificate of the webhook that adds sidecars");
+            tracing::warn!(%error, "cannot write the caBundle of the sidecar injection webhook");
         }
         told = problem;
         if told.is_none() && due <= Instant::now() {
@@ -167,13 +167,13 @@ async fn unreached(client: &Client) -> Option<String> {
 fn judge(made: Result<DynamicObject, String>) -> Option<String> {
     let why = match made {
         Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS) => return None,
-        Ok(_) => "it made a pod without asking".to_owned(),
+        Ok(_) => "it admitted a pod without calling the webhook".to_owned(),
         Err(error) if error.contains("failed calling webhook") => error,
         Err(_) => return None,
     };
     Some(format!(
-        "the API server does not reach the webhook that adds sidecars ({why}), so pods start without one: let it connect to \
-         port 7452 of the agents' pods"
+        "the API server does not reach the webhook that adds sidecars ({why}), so pods start without one: \
+         allow it to connect to port 7452 of the agent pods"
     ))
 }
 
@@ -257,7 +257,7 @@ mod tests {
         };
         assert_eq!(judge(Ok(pod(json!({STATUS: "injected"})))), None);
         assert_eq!(judge(Err("exceeded quota".to_owned())), None);
-        assert!(judge(Ok(pod(json!({})))).unwrap().contains("it made a pod without asking"));
+        assert!(judge(Ok(pod(json!({})))).unwrap().contains("it admitted a pod without calling the webhook"));
         let refused = judge(Err("failed calling webhook \"x\": refused".to_owned()));
         assert!(refused.unwrap().contains("(failed calling webhook"));
     }

@@ -68,7 +68,7 @@ pub enum ClientError {
     #[error("{}", error_text::in_cluster(.0))]
     InCluster(#[from] InClusterError),
     /// The client could not be built from the configuration.
-    #[error("cannot make a client of the API server: {}", why(.0))]
+    #[error("cannot create the Kubernetes API client: {}", why(.0))]
     Client(#[from] kube::Error),
 }
 
@@ -150,10 +150,10 @@ pub enum UidError {
     #[error("cannot list the namespace kube-system (the agent's role needs list): {}", why(.0))]
     Call(#[from] kube::Error),
     /// The API server did not answer in time.
-    #[error("the API server did not answer within {REQUEST:?} when asked for the namespace kube-system")]
+    #[error("the API server did not respond within {REQUEST:?} to a request for the namespace kube-system")]
     Silent,
     /// kube-system does not exist yet. The API server creates it at startup.
-    #[error("there is no namespace kube-system yet")]
+    #[error("the namespace kube-system does not exist yet")]
     Absent,
     /// The UID is invalid.
     #[error(transparent)]

@@ -27,9 +27,11 @@ pub(super) fn unanswered(config: &Config) -> impl Fn(legacy::Error) -> BoxError 
 pub fn why(error: &Error) -> String {
     let Error::Api(status) = error else { return causes(error) };
     match status.code {
-        401 => "the API server does not accept these credentials: the token or certificate may have expired, or be of \
-                another cluster"
-            .to_owned(),
+        401 => {
+            "the API server does not accept these credentials: the token or certificate may have expired, \
+             or belong to another cluster"
+                .to_owned()
+        }
         code if status.message.is_empty() => format!("the API server answered {code} {}", status.reason),
         _ => status.message.clone(),
     }
@@ -55,7 +57,7 @@ pub(super) fn kubeconfig(error: &KubeconfigError) -> String {
         K::CurrentContextNotSet => "it has no current context: choose one with --kube-context".to_owned(),
         K::LoadContext(name) => format!("it has no context {name:?}: choose another one with --kube-context"),
         K::LoadClusterOfContext(name) => {
-            format!("its context belongs to the cluster {name:?}, which it does not describe")
+            format!("its context refers to the cluster {name:?}, which it does not define")
         }
         K::MissingClusterUrl => {
             "it does not say where the API server is (`server` of the cluster)".to_owned()
@@ -68,7 +70,7 @@ pub(super) fn kubeconfig(error: &KubeconfigError) -> String {
 pub(super) fn in_cluster(error: &InClusterError) -> String {
     match error {
         InClusterError::ReadEnvironmentVariable(_) => {
-            "this is not a pod, so say with --kubeconfig where the API server is".to_owned()
+            "this is not a pod, so use --kubeconfig to specify where the API server is".to_owned()
         }
         InClusterError::ReadCertificateBundle(error) | InClusterError::ReadDefaultNamespace(error) => {
             format!(

@@ -104,7 +104,9 @@ impl Bell {
             Ok(Err(error)) => {
                 tracing::warn!(error = %super::why(&error), "cannot write an event about the agent");
             }
-            Err(_) => tracing::warn!("cannot write an event about the agent: the API server does not answer"),
+            Err(_) => {
+                tracing::warn!("cannot write an event about the agent: the API server is not responding")
+            }
         }
     }
 }

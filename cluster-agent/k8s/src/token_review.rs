@@ -43,7 +43,7 @@ impl Reviews {
         match timeout(ANSWER, asked).await {
             Ok(Ok(review)) => Ok(review.status.unwrap_or_default()),
             Ok(Err(error)) => Err(why(&error)),
-            Err(_) => Err(format!("the API server has not answered for {ANSWER:?}")),
+            Err(_) => Err(format!("the API server did not respond within {ANSWER:?}")),
         }
     }
 }

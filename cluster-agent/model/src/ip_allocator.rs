@@ -99,7 +99,7 @@ pub enum AddressError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The file is corrupt. Guessing its content would change the addresses that running clients use.
-    #[error("{path} is damaged ({reason}): restore it from a backup, or delete it, and every import gets a new address", path = .path.display())]
+    #[error("{path} is corrupt ({reason}): restore it from a backup, or delete it to give every import a new address", path = .path.display())]
     Damaged {
         /// The path of the damaged address file.
         path: PathBuf,
@@ -199,7 +199,7 @@ impl Addresses {
             if self.unsaved.as_ref() != Some(&error) {
                 tracing::error!(
                     error,
-                    "cannot save the addresses of new imports: until that works, clients cannot connect to these"
+                    "cannot save the addresses of new imports: clients cannot connect to them until saving succeeds"
                 );
             }
             self.unsaved = Some(error);

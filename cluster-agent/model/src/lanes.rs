@@ -185,7 +185,7 @@ impl Lane {
     }
 
     fn forget(&mut self, cluster: &ClusterName, now: Moment) -> Transition {
-        let error = Some("no gateway of this cluster reports on it".to_owned());
+        let error = Some("no gateway of this cluster reports probe results for this lane".to_owned());
         *self = Lane { since: now.wall, heard: self.heard, error, ..Lane::default() };
         Transition { cluster: cluster.clone(), verdict: None, rtt_us: None }
     }

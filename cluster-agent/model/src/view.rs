@@ -335,7 +335,7 @@ impl Receiver {
             self.upserts.insert(field::inner(key, &format!("deletes[{at}]"))?, None);
         }
         if self.upserts.len() > MAX_ITEMS {
-            return Err(ViewError::Protocol("a view of more items than are taken"));
+            return Err(ViewError::Protocol("the view has too many items"));
         }
         if delta.more || self.resync {
             return Ok(Step::Wait);
@@ -345,7 +345,7 @@ impl Receiver {
 
     fn forward(&self, found: Revision) -> Result<(), ViewError> {
         if self.scope.is_none() {
-            return Err(ViewError::Protocol("the server did not say who it is"));
+            return Err(ViewError::Protocol("the server sent data before its hello"));
         }
         let held = self.held.revision;
         if found < held { Err(ViewError::Backwards { found, held }) } else { Ok(()) }

@@ -202,13 +202,13 @@ async fn stand(client: &Client, inputs: &Inputs) -> (Resources, Standing) {
                 if !fields.is_empty() {
                     tracing::warn!(
                         ?fields,
-                        "the installed CRD of ServiceImports lacks these fields: the agent leaves them out"
+                        "the installed ServiceImport CRD lacks these fields: the agent omits them"
                     );
                 }
                 return (Resources::new(client.clone(), standing.versions), standing);
             }
             Err(error) => {
-                tracing::warn!(error = %error, "cannot write into the cluster yet: trying again");
+                tracing::warn!(error = %error, "cannot write to the cluster yet: retrying");
                 let error = Some(error.to_string());
                 inputs.outcome.send_if_modified(|o| o.written(0, Vec::new(), error));
             }
@@ -351,7 +351,7 @@ impl Sink {
                     tracing::warn!(
                         ?before,
                         ?now,
-                        "the API server changed what it serves: the agent reads everything again"
+                        "the API server's served versions changed: relisting all objects"
                     );
                     break;
                 }
@@ -469,11 +469,11 @@ impl Sink {
         match self.footing.looked(found, Instant::now()) {
             Verdict::Cleared => {
                 self.conductor.doubt();
-                tracing::info!(objects = self.conductor.observed.len(), "writing into the cluster");
+                tracing::info!(objects = self.conductor.observed.len(), "started writing to the cluster");
             }
             Verdict::Same => {}
             Verdict::Refused(error) => {
-                tracing::error!(error = %error, "the agent writes nothing into the cluster");
+                tracing::error!(error = %error, "the agent is not writing to the cluster");
                 let (objects, error) = (self.conductor.observed.len(), Some(error.to_string()));
                 self.inputs.outcome.send_if_modified(|o| o.written(objects, Vec::new(), error));
             }

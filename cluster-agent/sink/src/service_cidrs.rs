@@ -62,7 +62,7 @@ pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: Canc
         let found = find(&client).await;
         let pause = if matches!(&found, Ok(found) if !found.is_empty()) { AGAIN } else { backoff.pause() };
         let trouble = match found {
-            Ok(found) if found.is_empty() => "the API server does not tell them".to_owned(),
+            Ok(found) if found.is_empty() => "the API server does not report them".to_owned(),
             Ok(found) => {
                 watch_ext::tell(&ranges, found);
                 String::new()
@@ -72,9 +72,9 @@ pub async fn follow(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: Canc
         if !trouble.is_empty() && trouble != said {
             tracing::warn!(
                 reason = trouble,
-                "cannot find out the addresses of the cluster's Services. While the agent does not know them, it adds no sidecar \
-                 that captures connections, and gives few endpoints of other networks an address. An agent that adds \
-                 sidecars can be told them by --service-range"
+                "cannot discover the cluster's Service CIDRs. Until then the agent injects no sidecar that \
+                 captures connections, and gives few endpoints of other networks an address. If the agent \
+                 injects sidecars, you can set them with --service-range"
             );
         }
         said = trouble;

@@ -88,7 +88,7 @@ impl Outcome {
     /// The consequence as text for messages.
     fn words(self) -> &'static str {
         match self {
-            Outcome::Refused => "what it said before counts",
+            Outcome::Refused => "last valid version applies",
             Outcome::Unused => "it is not used",
             Outcome::LeftOut => "this is left out",
         }
@@ -146,8 +146,8 @@ mod tests {
         ];
         let file = "teams/checkout/production/services.yaml";
         let expected = format!(
-            "Service shop/web: spec.ports[0].port: 0 is not a port; is cut off ({file}: what it said before counts); \
-             Service shop/web: spec.ports[1]: is no port ({file}: this is left out)"
+            "Service shop/web: spec.ports[0].port: 0 is not a port; is cut off ({file}: last valid version \
+             applies); Service shop/web: spec.ports[1]: is no port ({file}: this is left out)"
         );
         assert_eq!(by_service(&problems), [(ServiceKey::parse("shop/web").unwrap(), expected)].into());
     }

@@ -83,7 +83,7 @@ async fn keep_following(files: &mut Files, events: &mpsc::Sender<SourceEvent>, c
         if told.as_ref() != Some(&reason) {
             tracing::warn!(
                 directory = %directory.display(), reason,
-                "cannot read the manifest directory: the agent goes on with what it read last"
+                "cannot read the manifest directory: the agent keeps using its last known content"
             );
             told = Some(reason.clone());
         }

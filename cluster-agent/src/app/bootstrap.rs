@@ -36,7 +36,7 @@ impl Begun {
         let (credentials, given) = found.credentials(args, args.projected.projected(uid.clone())).await?;
         let domain = &credentials.membership.trust_domain;
         let given_root = args.given_root();
-        let what = "cannot read or make the root certificate of this cluster yet";
+        let what = "cannot read or create the root certificate of this cluster yet";
         let open = async || vault.ca(domain, given_root.as_ref(), args.svid_ttl).await;
         let ca = patiently(what, waiting, open).await?;
         Ok(Begun { uid, vault, credentials, ca, given })
@@ -114,7 +114,7 @@ impl Found<'_> {
                 bail!(reason)
             }
             Some(reason) => {
-                tracing::error!(reason, "this cluster is not a member of the federation any more")
+                tracing::error!(reason, "this cluster is not a member of the federation anymore")
             }
             None => {}
         }
@@ -139,7 +139,7 @@ impl Found<'_> {
             return None;
         }
         let given = self.given(args);
-        given.inspect_err(|error| tracing::debug!(%error, "there is no join token")).ok()
+        given.inspect_err(|error| tracing::debug!(%error, "no join token is available")).ok()
     }
 
     async fn kept(&self) -> Result<Option<Credentials>, VaultError> {

@@ -27,7 +27,7 @@ impl Agent {
         let addresses: Vec<SocketAddr> = sockets.iter().map(dns::Sockets::address).collect();
         let listen = addresses.iter().map(ToString::to_string).collect();
         self.channels.dns.send_replace(Some(dns::DnsReport { listen, known: false, imports: 0 }));
-        tracing::info!(?addresses, "answering DNS for clusterset.local");
+        tracing::info!(?addresses, "serving DNS for clusterset.local");
         let zone = watch::Sender::new(None);
         let server = dns::Server { zone: zone.subscribe(), metrics: self.metrics.dns.clone() };
         for sockets in sockets {

@@ -29,7 +29,7 @@ impl Agent {
         let Place::Kubernetes { client, args: kubernetes, .. } = place else {
             ensure!(
                 args.inject_listen.is_none(),
-                "--inject-listen is only for --source kubernetes: leave it out"
+                "--inject-listen requires --source kubernetes: remove the flag"
             );
             return Ok(watch::Sender::default().subscribe());
         };

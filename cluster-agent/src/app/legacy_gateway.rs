@@ -47,7 +47,7 @@ pub(super) async fn retire(
             Ok(false) => LOOK,
             Err(problem) => {
                 if problem != told {
-                    tracing::warn!(problem, "cannot tell whether the former gateway is still needed");
+                    tracing::warn!(problem, "cannot tell whether the legacy gateway is still needed");
                     told = problem;
                 }
                 LOOK
@@ -104,7 +104,7 @@ impl Workloads {
             ask_in_term("delete the StatefulSet sealane-gateway", self.sets.delete(NAME, &params)).await?;
         if deleted.is_some() {
             self.ready = None;
-            tracing::info!("deleted the former gateway: those of the Deployment sealane-gateway are ready");
+            tracing::info!("deleted the legacy gateway: the Deployment sealane-gateway is ready");
         }
         Ok(deleted.is_some())
     }

@@ -207,7 +207,7 @@ fn written(
             for path in &foreign {
                 tracing::warn!(
                     path,
-                    "cannot write this file: one of this name exists that the agent did not make"
+                    "cannot write this file: it already exists and the agent did not create it"
                 );
             }
             tell(foreign, None);
@@ -263,7 +263,7 @@ pub(super) async fn keep_removed(
             match state.set_removed(now.as_deref()) {
                 Ok(()) => kept.clone_from(&now),
                 Err(error) => {
-                    tracing::warn!(error = %error, "cannot write to disk that the cluster was removed");
+                    tracing::warn!(error = %error, "cannot record on disk that the cluster was removed");
                 }
             }
         }
@@ -314,7 +314,7 @@ pub(super) async fn keep_lanes(
         for t in &transitions {
             tracing::info!(
                 cluster = %t.cluster, verdict = ?t.verdict, rtt_us = t.rtt_us,
-                "the verdict on a lane changed"
+                "lane verdict changed"
             );
             metrics.lane_transitions.inc();
         }
@@ -372,7 +372,7 @@ pub(super) async fn upkeep(
         if serving.current().half_life() <= clock::now() {
             let renewed = ca.own(ttl).and_then(|(issued, key)| Ok(serving.replace(issued.chain, &key)?));
             if let Err(error) = renewed {
-                tracing::error!(error = %error, "cannot renew the certificate that the agent shows to proxies");
+                tracing::error!(error = %error, "cannot renew the agent's serving certificate for proxies");
             }
         }
         if number.is_multiple_of(SWEEP)

@@ -60,18 +60,18 @@ impl Place {
                 let advice = "give the agent another directory to write to";
                 ensure!(
                     !holds(&out, &manifests),
-                    "--out {} contains the directory of --manifests: {advice}",
+                    "--out {} contains the --manifests directory: {advice}",
                     out.display()
                 );
                 ensure!(
                     !(recursive && holds(&manifests, &out)),
-                    "--out {} is in the directory of --manifests, and --recursive reads all of that: {advice}",
+                    "--out {} is inside the --manifests directory, which --recursive reads entirely: {advice}",
                     out.display()
                 );
                 ensure!(
                     !(recursive && holds(&manifests, state)),
-                    "--dir {} is in the directory of --manifests, and --recursive reads all of that: give the agent \
-                     another directory for its state",
+                    "--dir {} is inside the --manifests directory, which --recursive reads entirely: give \
+                     the agent another directory for its state",
                     state.display()
                 );
                 let writer = Writer::open(&out).context("--out")?;
@@ -107,7 +107,7 @@ impl Place {
                     waiting.tell(format!("this cluster cannot join: {error}"));
                 }
                 Err(error) => waiting.tell(format!(
-                    "cannot find out yet whether this cluster belongs to another ClusterSet: {error}"
+                    "cannot yet determine whether this cluster belongs to another ClusterSet: {error}"
                 )),
             }
             tokio::time::sleep(backoff.pause()).await;
@@ -140,7 +140,7 @@ impl Place {
             match sealane_agent_k8s::cluster_uid(client).await {
                 Ok(uid) => return Some(uid),
                 Err(error) => {
-                    waiting.tell(format!("cannot find out yet which Kubernetes cluster this is: {error}"));
+                    waiting.tell(format!("cannot yet determine the UID of this Kubernetes cluster: {error}"));
                     tokio::time::sleep(backoff.pause()).await;
                 }
             }

@@ -33,7 +33,7 @@ impl Ending {
         if patient && !linger.is_zero() {
             tracing::info!(
                 seconds = linger.as_secs(),
-                "asked to stop: the agent serves on for so many seconds, so that others notice first"
+                "shutdown requested: lingering so that clients notice first"
             );
             tokio::select! {
                 () = tokio::time::sleep(linger) => {}

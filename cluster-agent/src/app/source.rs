@@ -80,7 +80,7 @@ fn told(kept: Touched) -> Touched {
         let services = kept.services.len();
         tracing::warn!(
             services,
-            "some nodes did not come back after an outage: their endpoints count as not ready"
+            "some nodes did not recover after an outage: treating their endpoints as not ready"
         );
     }
     kept

@@ -57,9 +57,7 @@ impl Tasks {
     /// Returns an error if a task panicked.
     pub(super) fn outcome(&self) -> anyhow::Result<()> {
         if let Some(begun) = self.watch.panicked.get() {
-            bail!(
-                "a part of the agent panicked (it was begun at {begun}), so the agent stops: start it again"
-            );
+            bail!("an agent task panicked (spawned at {begun}), so the agent stops: start it again");
         }
         Ok(())
     }

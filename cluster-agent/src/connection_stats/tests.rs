@@ -223,7 +223,7 @@ fn a_proxy_that_fell_silent_is_missed_with_an_error_and_one_that_left_without() 
     window.gone(2, 0);
     assert_eq!(window.proxies(9 * SECOND), [], "on a busy machine it may only be late");
     let errors: Vec<String> = window.proxies(10 * SECOND).into_iter().map(|proxy| proxy.error).collect();
-    assert_eq!(errors, ["it stopped answering, so it hangs or its network is cut", ""]);
+    assert_eq!(errors, ["it stopped responding: it is hung or its network is down", ""]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ const MISSED: u64 = 600_000;
 pub(super) const GRACE: u64 = 10_000;
 const MOST_MISSED: usize = 1_000;
 /// The error text for a proxy that stopped responding without closing its connection.
-const SILENT: &str = "it stopped answering, so it hangs or its network is cut";
+const SILENT: &str = "it stopped responding: it is hung or its network is down";
 
 /// The proxies' recent stats and health. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]

@@ -310,7 +310,7 @@ fn name_of_instance(key: &ServiceKey, instance: &Instance) -> Option<Name> {
 
 /// Builds a name in the zone from its relative labels, in reverse order.
 fn within(labels: &[&str]) -> Name {
-    labelled(labels).expect("two names of Kubernetes, which are labels, make no name that is too long")
+    labelled(labels).expect("two Kubernetes names always fit into a DNS name")
 }
 
 fn labelled(labels: &[&str]) -> Option<Name> {

@@ -7,13 +7,13 @@ use hickory_proto::op::{Message, ResponseCode};
 pub(crate) fn check(zone: Option<&Zone>, packet: &[u8]) {
     for (transport, limit) in [(Transport::Udp, 1_232), (Transport::Tcp, 65_535)] {
         let Some(reply) = respond(packet, zone, transport, 7) else {
-            assert!(packet.len() < 12 || packet[2] & 0x80 != 0, "a request is not answered");
+            assert!(packet.len() < 12 || packet[2] & 0x80 != 0, "a DNS request got no response");
             continue;
         };
         assert!(reply.bytes.len() <= limit, "{} bytes of {limit}", reply.bytes.len());
-        assert_eq!(reply.bytes[..2], packet[..2], "the number");
-        assert!(reply.bytes[2] & 0x80 != 0, "it is no answer");
-        let asked = Message::from_vec(&reply.bytes).expect("an answer can be read").queries;
+        assert_eq!(reply.bytes[..2], packet[..2], "the message ID");
+        assert!(reply.bytes[2] & 0x80 != 0, "the response flag is not set");
+        let asked = Message::from_vec(&reply.bytes).expect("the response parses").queries;
         if reply.code == ResponseCode::NoError || reply.code == ResponseCode::NXDomain {
             assert!(zone.is_some() && asked.len() == 1, "{} questions", asked.len());
             let length: usize = asked[0].name.iter().map(|label| label.len() + 1).sum();

@@ -194,7 +194,7 @@ fn attempt(message: &Message, limit: u16) -> Option<(Vec<u8>, bool)> {
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(limit);
     if let Err(error) = message.emit(&mut encoder) {
-        tracing::debug!(%error, "an answer cannot be written");
+        tracing::debug!(%error, "cannot encode a DNS answer");
         return None;
     }
     let whole = bytes.get(2)? & 0x02 == 0;

@@ -33,8 +33,12 @@ impl DnsMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let dns = registry.sub_registry_with_prefix("dns");
         dns.register("queries", "DNS queries answered", self.queries.clone());
-        dns.register("dropped", "DNS packets that were not answered", self.dropped.clone());
-        dns.register("connections_refused", "DNS connections closed at once", self.refused.clone());
+        dns.register("dropped", "DNS packets dropped without a response", self.dropped.clone());
+        dns.register(
+            "connections_refused",
+            "DNS connections closed because of the connection limit",
+            self.refused.clone(),
+        );
     }
 
     /// Counts a DNS response by transport, record type and response code.

@@ -120,7 +120,7 @@ async fn datagrams(socket: Arc<UdpSocket>, server: Server, stop: CancellationTok
                     && let Err(error) = socket.try_send_to(&reply, from)
                 {
                     // The client will retry.
-                    tracing::debug!(%error, %from, "a DNS answer could not be sent");
+                    tracing::debug!(%error, %from, "cannot send a DNS response");
                 }
             }
             Err(error) => {

@@ -127,7 +127,7 @@ pub async fn follow(witness: Witness, living: watch::Sender<Living>, stop: Cance
         }
         let now = seen.see(Instant::now(), witness.say());
         if watch_ext::tell(&living, now.clone()) {
-            tracing::debug!(living = ?now, "other gateways of this cluster live now");
+            tracing::debug!(living = ?now, "gateway liveness changed");
         }
     }
 }

@@ -124,7 +124,7 @@ pub async fn keep_asking(
     stop: CancellationToken,
 ) {
     let kept = persist::answered(&state).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read which other clusters answered before: the agent finds out again");
+        tracing::warn!(%error, "cannot read the probe history of other clusters: the agent rebuilds it");
         None
     });
     let mut kept = kept.unwrap_or_default();
@@ -184,5 +184,5 @@ async fn keep(state: &StateDir, memories: &Memories) {
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    tracing::warn!(error, "cannot save which other clusters answer");
+    tracing::warn!(error, "cannot save the probe history of other clusters");
 }

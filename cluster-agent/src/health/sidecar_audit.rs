@@ -98,7 +98,7 @@ impl SidecarAudit {
                 let is_requested = requested.or_else(label)?;
                 let is_excluded = key.namespace == self.namespace || key.namespace.as_str() == "kube-system";
                 let unseen = match self.injects {
-                    true => "it was created before the label was set, or while no agent answered",
+                    true => "it was created before the label was set, or while no agent was responding",
                     false => "injection is off: install the chart with injection.enabled=true",
                 };
                 (is_requested && !is_excluded)
@@ -180,7 +180,7 @@ mod tests {
             (
                 "other/labelled",
                 Missing,
-                "it was created before the label was set, or while no agent answered",
+                "it was created before the label was set, or while no agent was responding",
             ),
             ("shop/image-uid", Bypassed, uid),
             ("shop/refused", Missing, "quota"),

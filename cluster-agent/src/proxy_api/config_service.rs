@@ -106,12 +106,12 @@ impl Config for ConfigService {
         let svid = match request.extensions().get::<Peer>() {
             Some(Peer::Verified(verified)) => Svid::clone(verified),
             Some(Peer::Expired(_)) => {
-                return Err(Refusal::unauthenticated(
-                    "the proxy's certificate expired: it has to be renewed first",
-                ));
+                return Err(Refusal::unauthenticated("the proxy's certificate expired: renew it first"));
             }
             Some(Peer::Anonymous) | None => {
-                return Err(Refusal::unauthenticated("a proxy needs a certificate that this agent issued"));
+                return Err(Refusal::unauthenticated(
+                    "the proxy must present a certificate issued by this agent",
+                ));
             }
         };
         let heard = request.extensions().get::<Heard>().cloned();
@@ -120,7 +120,7 @@ impl Config for ConfigService {
             Ok(Ok(Some(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }))) => hello,
             Ok(Err(error)) => return Err(error),
             Ok(_) => return Err(Refusal::invalid_argument("the first message must be a hello")),
-            Err(_) => return Err(Refusal::deadline_exceeded("the proxy did not say within 5 s who it is")),
+            Err(_) => return Err(Refusal::deadline_exceeded("the proxy did not send its hello within 5 s")),
         };
         let proxy = self.admit(&svid, hello)?;
         self.proxies.connected(
@@ -173,7 +173,7 @@ impl ConfigService {
             }
             _ => {
                 return Err(Refusal::invalid_argument(
-                    "the agent serves sidecars and gateways, and no other role",
+                    "unsupported proxy role: the agent serves only sidecars and gateways",
                 ));
             }
         };
@@ -211,7 +211,7 @@ impl ConfigService {
                 return Ok(());
             }
             Role::Sidecar(None) => {
-                return Err(Refusal::permission_denied("a sidecar needs a workload's certificate"));
+                return Err(Refusal::permission_denied("a sidecar must present a workload certificate"));
             }
             Role::Sidecar(Some(pod)) => {
                 let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
@@ -220,7 +220,7 @@ impl ConfigService {
                     found.ok_or_else(|| Refusal::not_found(format!("this cluster has no Pod {pod}")))?;
                 let account = found.account.as_ref().ok_or_else(|| {
                     Refusal::permission_denied(format!(
-                        "the Pod {pod} can have no identity: the name of its ServiceAccount is too long"
+                        "cannot issue an identity to Pod {pod}: the name of its ServiceAccount is too long"
                     ))
                 })?;
                 SpiffeId::workload(domain, &pod.namespace, account)
@@ -230,8 +230,8 @@ impl ConfigService {
             return Ok(());
         }
         let reason = format!(
-            "this needs the certificate of {expected}, not of {id}: make a token for that one (`sealane agent \
-             workload-token`), and start the proxy with it"
+            "the proxy needs the certificate of {expected}, not of {id}: create a token for that identity \
+             (`sealane agent workload-token`), and start the proxy with it"
         );
         Err(Refusal::permission_denied(reason))
     }
@@ -259,7 +259,7 @@ impl ConfigService {
             tracing::info!(
                 proxy = proxy.id,
                 reason = refusal.message(),
-                "the agent ended the stream of a proxy"
+                "closed a proxy's configuration stream"
             );
             // The proxy may have disconnected already.
             let _ = sender.try_send(Err(refusal));
@@ -308,7 +308,7 @@ impl ConfigService {
             let Some(now) = now else { return Ok(()) };
             self.entitled(&proxy.spiffe_id, &proxy.role).or_else(pod_may_be_gone)?;
             if self.locality(&proxy.role).is_some_and(|now| now != place) {
-                return Err(Refusal::aborted("the proxy's node is in another zone now: connect again"));
+                return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
             }
             self.tell_unreached(proxy, &mut unreached);
             let (upserts, deletes) = told.tell(&proxy.role, &now);
@@ -362,7 +362,7 @@ impl ConfigService {
             return;
         }
         if let Some(reason) = &found {
-            tracing::warn!(proxy = proxy.id, reason, "no connection reaches this sidecar");
+            tracing::warn!(proxy = proxy.id, reason, "this sidecar is unreachable");
         }
         self.proxies.unreached(proxy.id, found.clone());
         *before = found;
@@ -437,8 +437,8 @@ impl ConfigService {
                 Some(Request::Experience(said)) => self.experiences.hear(proxy.id, said, &self.index),
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.answered(proxy.id, answer),
-                Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("a second hello")),
-                None => tracing::debug!(proxy = proxy.id, "a message of a newer proxy was passed over"),
+                Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("duplicate hello")),
+                None => tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy"),
             }
         }
         Ok(())
@@ -470,7 +470,7 @@ impl ConfigService {
             return Ok(());
         }
         if report.results.len() > MAX_RESULTS {
-            return Err(Refusal::invalid_argument("a report of too many probes"));
+            return Err(Refusal::invalid_argument("too many probe results in one report"));
         }
         let known = self.common.borrow().clone();
         let known = |cluster: &ClusterName| known.as_ref().is_some_and(|c| c.peers.contains_key(cluster));
@@ -496,7 +496,7 @@ fn unreached(pod: &PodKey, said: Option<u16>, inbound_address: &str) -> Option<S
     let listens = inbound_address.parse::<SocketAddr>().ok()?.port();
     let said = said.filter(|said| *said != listens)?;
     Some(format!(
-        "the annotation {INBOUND_PORT} of Pod {pod} says port {said}, but the sidecar listens on port {listens}"
+        "the annotation {INBOUND_PORT} of Pod {pod} specifies port {said}, but the sidecar listens on port {listens}"
     ))
 }
 

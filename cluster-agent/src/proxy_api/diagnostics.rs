@@ -76,7 +76,7 @@ impl Questions {
         let mut inner = self.lock();
         inner.open.retain(|_, open| !open.reply.is_closed());
         if inner.open.len() >= OPEN {
-            return Err(format!("{OPEN} questions to proxies of this cluster are open: try again"));
+            return Err(format!("{OPEN} queries to proxies of this cluster are pending: try again"));
         }
         let stream = inner.streams.get(&proxy).and_then(WeakSender::upgrade);
         let stream = stream.ok_or("the proxy has disconnected: try again")?;

@@ -37,7 +37,8 @@ impl Proxies {
             let namespace = service.map_or("", |service| service.namespace.as_str());
             let best =
                 all.iter().filter(|(id, _)| takes(**id)).min_by_key(|(_, proxy)| proxy.distance(namespace));
-            let (id, _) = best.ok_or("no proxy that answers questions is connected to this agent")?;
+            let (id, _) =
+                best.ok_or("no proxy that supports diagnostic queries is connected to this agent")?;
             return self.1.ask(*id, ask);
         };
         let named = |id: u64, proxy: &ProxyStatus| {
@@ -49,7 +50,9 @@ impl Proxies {
         // For a proxy that reconnected, use the newest connection.
         match (found.iter().rev().find(|id| takes(**id)), found.is_empty()) {
             (Some(id), _) => self.1.ask(*id, ask),
-            (None, false) => Err(format!("the version of the proxy {pod} answers no questions: upgrade it")),
+            (None, false) => {
+                Err(format!("the version of the proxy {pod} does not support queries: upgrade it"))
+            }
             (None, true) => Err(format!("no proxy {pod} is connected to this agent")),
         }
     }

@@ -110,7 +110,7 @@ impl Admin {
 
     fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
         if !matches!(*method, Method::GET | Method::HEAD) {
-            return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET\n".to_owned());
+            return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is allowed\n".to_owned());
         }
         match (path, self.running.get()) {
             ("/livez", _) => text(StatusCode::OK, "text/plain", "ok\n".to_owned()),

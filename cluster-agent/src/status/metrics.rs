@@ -108,44 +108,52 @@ impl Default for Metrics {
         };
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
-        r.register("lane_transitions", "Changes of a lane's verdict", metrics.lane_transitions.clone());
-        r.register("lanes_down", "Lanes that this cluster's probes see down", metrics.lanes_down.clone());
+        r.register("lane_transitions", "Lane verdict changes", metrics.lane_transitions.clone());
+        r.register(
+            "lanes_down",
+            "Lanes that this cluster's probes report as down",
+            metrics.lanes_down.clone(),
+        );
         r.register("proxies", "Connected proxies", metrics.proxies.clone());
         r.register(
             "session_open",
-            "Whether a catalog session with the store is open",
+            "Whether a catalog session with the federation servers is open",
             metrics.session.clone(),
         );
         r.register("view_connected", "Whether the view stream is up", metrics.watching.clone());
         r.register("exports", "Exported services", metrics.exports.clone());
         r.register("imports", "Imported services", metrics.imports.clone());
-        r.register("manifest_problems", "Manifests that are refused now", metrics.problems.clone());
+        r.register("manifest_problems", "Manifests that are currently rejected", metrics.problems.clone());
         r.register(
             "certificate_not_after_seconds",
-            "When the certificate towards the store ends, in seconds since 1970",
+            "Expiry time of the agent's federation certificate, in Unix seconds",
             metrics.certificate_end.clone(),
         );
         r.register(
             "serving_certificate_not_after_seconds",
-            "When the certificate that the agent shows to proxies ends, in seconds since 1970",
+            "Expiry time of the certificate that the agent presents to proxies, in Unix seconds",
             metrics.serving_end.clone(),
         );
         r.register(
             "root_not_after_seconds",
-            "When the cluster's root certificate ends, in seconds since 1970",
+            "Expiry time of the cluster's root certificate, in Unix seconds",
             metrics.root_end.clone(),
         );
         r.register("lease_held", "Whether this replica holds the Lease", metrics.lease_held.clone());
-        let transitions = "How often the Lease went from one holder to the next, as it was last read";
+        let transitions = "Number of leader changes of the Lease, as last read";
         r.register("lease_transitions", transitions, metrics.lease_transitions.clone());
-        let unreadable = "Kinds of objects that cannot be read now, by the part that reads them";
+        let unreadable = "Object kinds that cannot be read now, by the component that reads them";
         r.register("unreadable_kinds", unreadable, metrics.unreadable.clone());
-        r.register("cluster", "1, with the name of the agent's own cluster", metrics.own.clone());
-        let up = "1 for each other cluster that this one reaches, and 0 for each that it does not reach";
+        r.register(
+            "cluster",
+            "Always 1; the label holds the name of the agent's own cluster",
+            metrics.own.clone(),
+        );
+        let up = "Whether another cluster is reachable from this one (1) or not (0)";
         r.register("lane_up", up, metrics.lane_up.clone());
-        let rtt = "Time of a round trip to another cluster";
+        let rtt = "Round-trip time to another cluster";
         r.register("lane_rtt_seconds", rtt, metrics.lane_rtt.clone());
-        let behind = "Connected proxies that do not run the configuration that was sent to them last";
+        let behind = "Connected proxies that have not applied the latest configuration";
         r.register("proxies_behind", behind, metrics.behind.clone());
         metrics.sink.register(r);
         metrics.dns.register(r);

@@ -219,19 +219,19 @@ fn caller((caller, policies): (&Caller, &BTreeSet<String>)) -> String {
     let policies: Few = policies.iter().collect();
     match (name.starts_with("spiffe://"), *passed) {
         (true, false) => format!("refused {name}: no rule of {policies} named it"),
-        (true, true) => format!("let {name} in, though no rule of {policies} named it (mode: Audit)"),
-        (false, false) => format!("refused {name}: it did not encrypt (mtls: Strict in {policies})"),
-        (false, true) => format!("let {name} in, though it did not encrypt (mtls: Audit in {policies})"),
+        (true, true) => format!("allowed {name}, although no rule of {policies} named it (mode: Audit)"),
+        (false, false) => format!("refused {name}: it sent plaintext (mtls: Strict in {policies})"),
+        (false, true) => format!("allowed {name}, although it sent plaintext (mtls: Audit in {policies})"),
     }
 }
 
 /// A remark to show after a policy's name.
 fn mark(policy: &Policy) -> &'static str {
     match (policy.flaws.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
-        (false, ..) => " (not understood, so it admits nobody)",
-        (true, true, None) => " (without rules, so it keeps nobody out)",
-        (true, true, Some(_)) => " (only for callers that do not encrypt)",
-        (true, false, _) if policy.access.mode == Mode::Audit => " (only tried)",
+        (false, ..) => " (invalid, so it admits nobody)",
+        (true, true, None) => " (no rules, so it denies no caller)",
+        (true, true, Some(_)) => " (only for plaintext callers)",
+        (true, false, _) if policy.access.mode == Mode::Audit => " (audit mode)",
         (true, false, _) => "",
     }
 }

@@ -167,7 +167,7 @@ impl Session {
     /// Processes the acknowledgement of a write.
     pub(super) fn on_written(&mut self, written: wire::Written) -> Result<Answer, Invalid> {
         let Some(flight) = self.in_flight.take_if(|f| f.sequence == written.sequence) else {
-            return Err(Invalid::new("written.sequence", "is of no write that is under way"));
+            return Err(Invalid::new("written.sequence", "does not match the write in flight"));
         };
         let mut out =
             Answer { revision: field::present(written.revision, "written.revision")?, ..Answer::default() };

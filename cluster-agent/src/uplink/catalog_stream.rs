@@ -104,7 +104,7 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
         let ended = tokio::select! {
             () = stop.cancelled() => return,
             () = leadership.over(term) => {
-                tracing::info!(term, "another replica exports from now on");
+                tracing::info!(term, "another replica is now the leader and publishes the catalog");
                 inner.answers.lost("another replica exports".to_owned());
                 continue;
             }
@@ -143,7 +143,7 @@ pub async fn keep_exporting(mut inner: ExportLoop, stop: CancellationToken) {
             _ => {
                 tracing::info!(
                     error = %error, retry_in = ?pause,
-                    "the export stream to the federation ended: trying again"
+                    "the export stream to the federation ended: retrying"
                 )
             }
         }
@@ -213,7 +213,7 @@ impl ExportLoop {
             send(&sender, Request::Digests(digested.digests())).await?;
             match next(&mut replies).await? {
                 Reply::Want(want) => Ok((replies, Session::begin(digested, want)?, server)),
-                _ => Err(StreamError::Protocol("something else than what it wants".to_owned())),
+                _ => Err(StreamError::Protocol("something else than the list of wanted parts".to_owned())),
             }
         };
         let (replies, session, server) =
@@ -289,10 +289,10 @@ impl ExportLoop {
             Reply::Written(written) => {
                 let done = session.on_written(written)?;
                 for (service, refusal) in done.services.iter().filter_map(|(s, r)| Some((s, r.as_ref()?))) {
-                    tracing::warn!(%service, reason = refusal.message, "the federation refuses an export");
+                    tracing::warn!(%service, reason = refusal.message, "the federation rejected an export");
                 }
                 for refusal in done.parts.values().flatten() {
-                    tracing::warn!(reason = refusal.message, "the federation refuses a change");
+                    tracing::warn!(reason = refusal.message, "the federation rejected a change");
                 }
                 self.answers.written(done);
                 Ok(())
@@ -304,7 +304,9 @@ impl ExportLoop {
                 }
                 Ok(())
             }
-            Reply::Opened(_) | Reply::Want(_) => Err(StreamError::Protocol("a second opening".to_owned())),
+            Reply::Opened(_) | Reply::Want(_) => {
+                Err(StreamError::Protocol("duplicate opening message".to_owned()))
+            }
         }
     }
 }
@@ -331,7 +333,7 @@ impl Stored {
 /// Validates the server's hello.
 fn opened(reply: Reply, federation: FederationId) -> Result<wire::Hello, StreamError> {
     let Reply::Opened(opened) = reply else {
-        return Err(StreamError::Protocol("something else than an opening".to_owned()));
+        return Err(StreamError::Protocol("something else than an opening message".to_owned()));
     };
     let theirs = opened.hello.unwrap_or_default();
     hello::negotiate(&hello::hello(None), &theirs).map_err(sealane_agent_model::view::ViewError::from)?;

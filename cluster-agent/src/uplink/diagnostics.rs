@@ -33,7 +33,7 @@ const BESIDE: usize = 8;
 const SHARE: usize = 64 * 1024;
 
 /// The error for an incomplete answer.
-const BROKE_OFF: &str = "the proxy disconnected before it had answered, or answered too much";
+const BROKE_OFF: &str = "the proxy disconnected before it finished, or its response was too large";
 
 /// Answers diagnostic queries. Clones share the concurrency limit.
 #[derive(Debug, Clone)]
@@ -52,7 +52,7 @@ impl Answers {
     /// Handles a query. The answer has one or more parts, and is dropped silently if the receiver is closed.
     pub fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
-            let busy = format!("the agent answers {AT_ONCE} questions at a time: try again");
+            let busy = format!("the agent handles at most {AT_ONCE} queries at a time: try again");
             // Drop the rejection if the client's queue is full.
             let _ = reply.try_send(refused(ask.number, busy));
             return;
@@ -73,7 +73,7 @@ impl Answers {
                 tracing::info!(
                     by,
                     program = one_line(program.clone()),
-                    "somebody reads logs of this cluster"
+                    "logs of this cluster were requested"
                 );
                 match program.as_str() {
                     "" | AGENT => give(AGENT, own_log(*lines), number, false, reply).await,
@@ -89,12 +89,12 @@ impl Answers {
                 }
             }
             Some(Asked::Call(call)) => {
-                tracing::info!(by, "was asked to let a proxy of this cluster make a test call");
+                tracing::info!(by, "a test call from a proxy of this cluster was requested");
                 let proxy = Some(call.proxy.clone()).filter(|proxy| !proxy.is_empty());
                 self.pass(proxy.as_deref(), ask, reply).await
             }
             None => {
-                let why = "this version of the agent does not know the question: upgrade the chart sealane-cluster, or the agent";
+                let why = "this agent version does not support the query: upgrade the chart sealane-cluster, or the agent";
                 send(reply, refused(number, why)).await
             }
         }
@@ -127,9 +127,11 @@ impl Answers {
         }
         let last = match unasked {
             0 => unlogged(ask.number, String::new(), String::new()),
-            n => {
-                unlogged(ask.number, format!("{n} more proxies"), format!("only {MOST} are asked at a time"))
-            }
+            n => unlogged(
+                ask.number,
+                format!("{n} more proxies"),
+                format!("at most {MOST} proxies are queried at a time"),
+            ),
         };
         send(reply, last).await
     }
@@ -212,7 +214,7 @@ async fn next(answers: &mut mpsc::Receiver<Answer>, end: Instant) -> Result<Answ
         Ok(Some(Answer { kind: Some(Said::Refused(why)), .. })) => Err(why),
         Ok(Some(part)) => Ok(part),
         Ok(None) => Err(BROKE_OFF.to_owned()),
-        Err(_) => Err("the proxy did not answer in time".to_owned()),
+        Err(_) => Err("the query to the proxy timed out".to_owned()),
     }
 }
 
@@ -277,7 +279,7 @@ mod tests {
         }
         let proxy = Some(Asked::Logs(Logs { program: "shop/cart-0".to_owned(), lines: 5 }));
         assert_eq!(asked(proxy).await, [refused(7, "no proxy shop/cart-0 is connected to this agent")]);
-        let why = "no proxy that answers questions is connected to this agent";
+        let why = "no proxy that supports diagnostic queries is connected to this agent";
         assert_eq!(asked(Some(Asked::Call(Default::default()))).await, [refused(7, why)]);
         assert!(matches!(&asked(None).await[0].kind, Some(Said::Refused(why)) if why.contains("upgrade")));
     }

@@ -119,7 +119,8 @@ pub async fn persist(
             if let Err(error) = &saved {
                 tracing::error!(
                     error,
-                    "cannot save the view to disk: a restart while the federation is away would use an older one"
+                    "cannot save the view to disk: a restart while the federation is unreachable would use \
+                     an older one"
                 );
                 // The files' state is now unknown.
                 kept.changes = None;

@@ -156,7 +156,7 @@ pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
             StreamError::View(_) => {
                 tracing::warn!(
                     error = %error,
-                    "a federation server sent an invalid view: the agent goes on with the last one"
+                    "a federation server sent an invalid view: keeping the last valid one"
                 )
             }
             StreamError::Removed { said, goodbye: signed } => {
@@ -166,7 +166,7 @@ pub async fn keep_watching(inner: WatchLoop, stop: CancellationToken) {
             _ => {
                 tracing::info!(
                     error = %error, retry_in = ?pause,
-                    "the import stream from the federation ended: trying again"
+                    "the import stream from the federation ended: retrying"
                 )
             }
         }
@@ -241,7 +241,7 @@ impl WatchLoop {
                 Ok(Step::Resubscribe(reason)) => {
                     tracing::info!(
                         reason,
-                        "the federation server cannot resume the view: comparing what both have"
+                        "the federation server cannot resume the view: resyncing by digests"
                     );
                     send(&sender, Request::Subscribe(receiver.resubscribe())).await?;
                 }
@@ -260,7 +260,7 @@ impl WatchLoop {
         let held = self.held.borrow().clone();
         let summary = self.summaries.summary(&held, leads);
         if sender.try_send(wire::WatchRequest { kind: Some(Request::Summary(summary.to_wire())) }).is_err() {
-            tracing::debug!("the federation server does not read: it misses a summary");
+            tracing::debug!("the federation server is not reading: a summary was dropped");
         }
     }
 }

@@ -24,8 +24,9 @@ pub(super) fn once(draft: &mut Draft, by: &ServiceAccount, key: [u8; 16], action
         return kept.reply.clone();
     }
     if issued(&key) < draft.state.meta.admin_floor {
-        let rule = "this command was sent so long ago that the federation no longer knows whether it was done. Nothing \
-                    was changed now: check the result, and run the command again if it is still needed";
+        let rule = "this command was sent so long ago that the federation no longer knows whether it was applied. \
+             This attempt changed nothing: check the result, and run the command again if it is still \
+             needed";
         return Reply::Refused(Refusal::new(RefusalCode::Forgotten, rule));
     }
     let reply = match draft.attempt(|draft| run(draft, action)) {
@@ -81,8 +82,7 @@ fn create_token(
         ));
     }
     if draft.state.tokens.len() >= MAX_TOKENS {
-        let rule =
-            format!("there are {MAX_TOKENS} unexpired tokens, which is the limit: wait until some expire");
+        let rule = format!("the limit of {MAX_TOKENS} unexpired tokens is reached: wait until some expire");
         return Err(Refusal::new(RefusalCode::Invalid, rule));
     }
     let scope = match scope {

@@ -32,16 +32,16 @@ pub(super) fn server_or_admin(by: Option<&Principal>) -> Result<(), Refusal> {
 pub(super) fn admin(by: Option<&Principal>) -> Result<&ServiceAccount, Refusal> {
     match by {
         Some(Principal::Admin(name)) => Ok(name),
-        Some(other) => Err(forbidden(other, "an administrator's certificate is needed")),
-        None => Err(Refusal::new(RefusalCode::Forbidden, "an administrator's certificate is needed")),
+        Some(other) => Err(forbidden(other, "an administrator certificate is required")),
+        None => Err(Refusal::new(RefusalCode::Forbidden, "an administrator certificate is required")),
     }
 }
 
 pub(super) fn agent(by: Option<&Principal>) -> Result<(), Refusal> {
     match by {
         Some(Principal::Agent(_)) => Ok(()),
-        Some(other) => Err(forbidden(other, "only the agent of the cluster may do this")),
-        None => Err(Refusal::new(RefusalCode::Forbidden, "only the agent of the cluster may do this")),
+        Some(other) => Err(forbidden(other, "only the cluster's agent may do this")),
+        None => Err(Refusal::new(RefusalCode::Forbidden, "only the cluster's agent may do this")),
     }
 }
 

@@ -27,8 +27,8 @@ pub(super) fn room(state: &State, more: u64) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(invalid(format!(
-        "the state of the federation would be larger than the {} MiB that server {server} can hold: remove exports \
-         that nobody needs, or give this server more memory",
+        "the federation's state would exceed the {} MiB that server {server} can hold: remove unused \
+         exports, or give this server more memory",
         capacity >> 20
     )))
 }

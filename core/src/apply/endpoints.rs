@@ -100,7 +100,7 @@ fn sound_chunk(
     let mut ids = BTreeSet::new();
     for endpoint in chunk {
         if !ids.insert(&endpoint.id) {
-            return Err(invalid(format!("one change has the endpoint {} of {service} twice", endpoint.id)));
+            return Err(invalid(format!("one change lists the endpoint {} of {service} twice", endpoint.id)));
         }
         if let Some(flaw) = flaw(cluster, endpoint, limits) {
             return Err(invalid(format!("endpoint {} of {service}: {flaw}", endpoint.id)));
@@ -111,13 +111,13 @@ fn sound_chunk(
 
 fn flaw(cluster: &Cluster, endpoint: &Endpoint, limits: &Limits) -> Option<String> {
     if !routable(endpoint.address) {
-        return Some(format!("{} is not an address that others can connect to", endpoint.address));
+        return Some(format!("{} is not a routable address", endpoint.address));
     }
     if endpoint.ports.len() > limits.ports as usize {
         return Some(format!("it has more than {} ports", limits.ports));
     }
     if endpoint.ports.values().any(|port| *port == 0) || endpoint.inbound_port == Some(0) {
-        return Some("nobody can connect to port 0".to_owned());
+        return Some("port 0 is not a valid port".to_owned());
     }
     match &endpoint.spiffe_id {
         Some(id) if *id.trust_domain() != cluster.trust_domain => Some(format!(

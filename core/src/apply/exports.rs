@@ -65,8 +65,8 @@ pub(super) fn bearable(
         return capacity::room(&draft.state, more);
     }
     Err(invalid(format!(
-        "all exports of cluster {} together would be larger than the limit of {} MiB: export fewer services, or \
-         services with fewer endpoints, ports, labels or named importers",
+        "the total size of the exports of cluster {} would exceed the limit of {} MiB: export fewer \
+         services, or services with fewer endpoints, ports, labels or named importers",
         cluster.name,
         MAX_BYTES >> 20
     )))
@@ -130,7 +130,7 @@ fn sound_spec(service: &ServiceKey, spec: &ExportSpec, limits: &Limits) -> Resul
     }
     let families: BTreeSet<_> = spec.ip_families.iter().collect();
     if families.len() != spec.ip_families.len() {
-        return Err(invalid(format!("the ipFamilies of {service} have one family twice")));
+        return Err(invalid(format!("the ipFamilies of {service} list one family twice")));
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ fn sound_ports(service: &ServiceKey, ports: &[Port], limits: &Limits) -> Result<
             return Err(invalid(format!("{service} has several ports: each needs a different name")));
         }
         if !numbers.insert((port.protocol, port.port)) {
-            return Err(invalid(format!("{service} has the port {}/{} twice", port.port, port.protocol)));
+            return Err(invalid(format!("{service} lists the port {}/{} twice", port.port, port.protocol)));
         }
     }
     Ok(())

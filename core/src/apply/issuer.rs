@@ -32,7 +32,7 @@ pub(super) fn add(draft: &mut Draft, add: &AddCluster) -> Result<Reply, Refusal>
     let known = draft.state.admissions.get(&add.name).cloned();
     if known.is_none() && draft.state.admissions.len() >= MAX_ADMISSIONS {
         let rule = format!(
-            "{MAX_ADMISSIONS} clusters were added, which is the limit: remove some with `sealane cluster remove`"
+            "the limit of {MAX_ADMISSIONS} added clusters is reached: remove some with `sealane cluster remove`"
         );
         return Err(Refusal::new(RefusalCode::Invalid, rule));
     }
@@ -117,7 +117,7 @@ pub(super) fn end(draft: &mut Draft, name: &ClusterName) -> Result<Reply, Refusa
         forget(draft, name);
         return Ok(Reply::Done);
     }
-    Err(Refusal::new(RefusalCode::NotFound, format!("no object has let cluster {name} join")))
+    Err(Refusal::new(RefusalCode::NotFound, format!("no Admission object allows cluster {name} to join")))
 }
 
 /// Refuses a cluster that has an admission: a cluster joins by issuer or by join token, never both.
@@ -184,8 +184,8 @@ fn admitted(draft: &Draft, proof: &Proof, key: &Hash) -> Result<Arc<Admission>, 
     let known = draft.state.admissions.get(name).filter(|admission| admission.put == proof.admission);
     let Some(admission) = known else {
         let rule = format!(
-            "cluster {name} may not join with a token of its issuer, or no longer: allow it with `sealane cluster add \
-             {name}`. If that was done a moment ago, try again"
+            "cluster {name} may not join with a token of its issuer: allow it with `sealane cluster add \
+             {name}`. If you just did that, try again"
         );
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };

@@ -68,7 +68,7 @@ fn sound_addresses<'a>(
     let mut seen = BTreeSet::new();
     for address in addresses {
         if address.port == 0 {
-            return Err(invalid(format!("{what} {address}: nobody can connect to port 0")));
+            return Err(invalid(format!("{what} {address}: port 0 is not a valid port")));
         }
         if !seen.insert(address) {
             return Err(invalid(format!("{what} {address} is there twice")));
@@ -117,7 +117,7 @@ fn sound_bundle(cluster: &Cluster, bundle: &Bundle) -> Result<(), Refusal> {
         )));
     }
     if bundle.roots.iter().any(|root| root.is_empty() || root.len() > MAX_ROOT_BYTES) {
-        return Err(invalid(format!("a root must have 1 to {MAX_ROOT_BYTES} bytes")));
+        return Err(invalid(format!("a root certificate must have 1 to {MAX_ROOT_BYTES} bytes")));
     }
     Ok(())
 }
@@ -177,8 +177,7 @@ pub(super) fn put_lanes(
         return Ok(());
     }
     let names: Vec<&str> = strangers.into_iter().collect();
-    let rule =
-        format!("a lane leads to {}, which is not another member of this federation", names.join(", "));
+    let rule = format!("a lane targets {}, which is not another member of this federation", names.join(", "));
     Err(Refusal::new(RefusalCode::NotFound, rule))
 }
 

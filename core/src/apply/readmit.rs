@@ -91,9 +91,9 @@ fn holds(member: &Cluster, generation: u32) -> Result<(), Refusal> {
     }
     let name = &member.name;
     let rule = format!(
-        "this agent has an old copy of the identity of cluster {name}, which ended when {name} was admitted again. Start the \
-         agent where its newer identity is; if that is lost, run `sealane cluster remove {name}` and let it join with an empty \
-         --dir and a new join token"
+        "this agent has an old copy of the identity of cluster {name}, which became invalid when {name} \
+         was readmitted. Start the agent with its newer identity; if that is lost, run `sealane cluster \
+         remove {name}` and let it join with an empty --dir and a new join token"
     );
     Err(Refusal::new(RefusalCode::Forbidden, rule))
 }

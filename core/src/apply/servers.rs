@@ -12,7 +12,7 @@ const MAX_ADDRESS: usize = 300;
 
 pub(super) fn put(draft: &mut Draft, id: ServerId, address: &str, status: &str) -> Result<Reply, Refusal> {
     if id.0 == 0 {
-        return Err(Refusal::new(RefusalCode::Invalid, "a server's id is never 0"));
+        return Err(Refusal::new(RefusalCode::Invalid, "a server id must not be 0"));
     }
     for text in [address, status] {
         if text.is_empty() || text.len() > MAX_ADDRESS {

@@ -112,7 +112,7 @@ pub enum Subject {
 #[derive(Debug, Clone, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "most endpoints are chosen, and a box would cost each an allocation"
+    reason = "most endpoints are selected, and boxing would cost an allocation for each"
 )]
 pub enum Outcome {
     /// The target is a candidate in the view.
@@ -175,8 +175,8 @@ impl Rejection {
             Rejection::NotReady => "the endpoint is not ready",
             Rejection::Draining => "its pod is terminating, and ready endpoints are left",
             Rejection::ClusterWithdrawn => {
-                "its cluster is withdrawn: the lease expired, and more witnesses say that the cluster is down than say \
-                 that it is up"
+                "its cluster is withdrawn: the lease expired, and more witnesses report the cluster as \
+                 down than as up"
             }
             Rejection::NoPort => "it has none of the import's ports",
             Rejection::NoGateway => "it is in another network, and its cluster has no ready gateway",
@@ -191,7 +191,7 @@ impl Rejection {
             Rejection::SameNetwork => "it is not needed: the importer reaches the endpoints there directly",
             Rejection::NotCarried => "it is in another network, and gateways carry only TCP ports",
             Rejection::OwnMachine => {
-                "its address means the machine that uses it, so connections would go to the importer's own nodes"
+                "its address is loopback or link-local, so connections would go to the importer's own nodes"
             }
             Rejection::Stray => {
                 "it is in another network, and its cluster's gateways do not connect to it: no pod there has its address, and \

@@ -56,7 +56,7 @@ pub fn check_view(state: &State, cluster: ClusterId, view: &View, report: &Repor
         return if view.items.is_empty() {
             Vec::new()
         } else {
-            vec![error(format!("cluster {cluster}"), "a stranger has a view")]
+            vec![error(format!("cluster {cluster}"), "a non-member has a view")]
         };
     };
     let seen = view::Seen { state, own, view, report };

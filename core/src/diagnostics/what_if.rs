@@ -32,7 +32,7 @@ pub enum Unfit {
     #[error("the agent of cluster {0} has never connected, so nothing depends on that cluster yet")]
     NeverConnected(ClusterName),
     /// A cluster does not export a service.
-    #[error("cluster {cluster} does not export {service}; `sealane services` shows who does")]
+    #[error("cluster {cluster} does not export {service}; `sealane services` lists the exporters")]
     NotExported {
         /// The cluster that the assumption names.
         cluster: ClusterName,
@@ -40,7 +40,7 @@ pub enum Unfit {
         service: ServiceKey,
     },
     /// A cluster has no such gateway or endpoint.
-    #[error("cluster {cluster} has no {what} at {address}; those that it has are at: {known}")]
+    #[error("cluster {cluster} has no {what} at {address}; known addresses: {known}")]
     NoPlace {
         /// The cluster that the assumption names.
         cluster: ClusterName,
@@ -52,7 +52,7 @@ pub enum Unfit {
         known: String,
     },
     /// The servers would refuse the change.
-    #[error("the servers would refuse this of cluster {cluster}: {why}")]
+    #[error("the servers would refuse this change for cluster {cluster}: {why}")]
     Refused {
         /// The cluster whose change would be refused.
         cluster: ClusterName,

@@ -187,7 +187,7 @@ fn refuse(s: &str, rule: &'static str) -> NameError {
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check(text: &str) {
     let read = ServerName::parse(text).ok();
-    assert_eq!(read, ServerName::parse(&text.to_ascii_uppercase()).ok(), "{text:?} in capitals");
+    assert_eq!(read, ServerName::parse(&text.to_ascii_uppercase()).ok(), "{text:?} in upper case");
     if let Some(name) = read {
         assert_eq!(name.to_string(), text.to_ascii_lowercase());
         assert!(text.len() <= MAX_LENGTH, "{text:?} is too long");

@@ -126,7 +126,7 @@ fn keys_flaw(keys: &[IssuerKey]) -> Option<String> {
     };
     keys.iter().find(bad).map(|_| {
         format!(
-            "a key of an issuer must have 1 to {MAX_KEY_BYTES} bytes; its name (`kid`), if any, 1 to {MAX_KID} bytes"
+            "an issuer key must have 1 to {MAX_KEY_BYTES} bytes, and its ID (`kid`), if any, 1 to {MAX_KID} bytes"
         )
     })
 }

@@ -46,8 +46,8 @@ impl Grant {
         let bad = self.namespaces.iter().find(|p| !good(p.strip_prefix('!').unwrap_or(p)))?;
         let shown: String = bad.chars().take(80).collect();
         Some(format!(
-            "the namespace pattern {shown:?} must have 1 to 63 characters, only a-z, 0-9, '-' and '*'; a '!' may stand \
-             in front"
+            "the namespace pattern {shown:?} must have 1 to 63 characters, only a-z, 0-9, '-' and '*'; it \
+             may be prefixed with '!'"
         ))
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The federation's metadata record is missing.
-    #[error("the record of the federation itself is missing")]
+    #[error("the federation's metadata record is missing")]
     NoMeta,
     /// Two records have the same key.
     #[error("the record {0:?} is there twice")]

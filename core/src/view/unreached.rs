@@ -71,16 +71,16 @@ impl Unreached {
         match self {
             Unreached::NoGateway => "in another network, and without a ready gateway",
             Unreached::NoPort => "its endpoints serve none of the import's ports",
-            Unreached::ClusterWithdrawn => "withdrawn, because nothing is heard of it",
-            Unreached::NotTcp => "its endpoints serve no port of TCP, and proxies carry nothing else",
-            Unreached::NoBundle => {
-                "it has published no trust bundle yet, by which its endpoints could be verified"
+            Unreached::ClusterWithdrawn => {
+                "withdrawn, because its agent is silent and other clusters cannot reach it"
             }
+            Unreached::NotTcp => "its endpoints serve no TCP port, and proxies carry only TCP",
+            Unreached::NoBundle => "it has not yet published the trust bundle needed to verify its endpoints",
             Unreached::NoAddress => {
                 "in another network, where a headless name has no address for its endpoints"
             }
             Unreached::NoProxy => {
-                "its endpoints have no inbound proxy, and it has no gateway that could stand in for one"
+                "its endpoints have no inbound proxy, and it has no gateway that could terminate TLS for them"
             }
             Unreached::NotAllowed => {
                 "proxies do not connect to the addresses of its endpoints: no pod there has them and the agent's option \
@@ -88,7 +88,7 @@ impl Unreached {
             }
             Unreached::NoSidecar => "in another network, reached through proxies only",
             Unreached::KeptLocal => "internalTrafficPolicy Local keeps clients in their own cluster",
-            Unreached::LaneDown => "the probes of this cluster do not get there",
+            Unreached::LaneDown => "probes from this cluster fail",
         }
     }
 
@@ -96,30 +96,31 @@ impl Unreached {
     fn way_out(self) -> &'static str {
         match self {
             Unreached::NoGateway => {
-                "give it a gateway with an address that this cluster reaches, or both clusters one network"
+                "give it a gateway with an address that this cluster can reach, or put both clusters in one network"
             }
             Unreached::NoPort => {
-                "let its Service have one of them, by protocol and number, and its pods the target port, which its \
-                 EndpointSlices must call as the Service does"
+                "add one of them (same protocol and number) to its Service, expose the target port on its \
+                 pods, and use the same port name in the Service and its EndpointSlices"
             }
             Unreached::ClusterWithdrawn => "its endpoints are back when it is",
             Unreached::NotTcp => {
-                "give the Service a port of TCP, or, where both are Kubernetes clusters, give them one network"
+                "give the Service a TCP port, or, where both are Kubernetes clusters, give them one network"
             }
-            Unreached::NoBundle => "its agent brings one when it connects",
+            Unreached::NoBundle => "its agent publishes one when it connects",
             Unreached::NoAddress => {
-                "run a gateway in this cluster (on Kubernetes by the value gateway.enabled), give both clusters one \
-                 network, or the Service a cluster IP"
+                "run a gateway in this cluster (on Kubernetes with the value gateway.enabled), put both \
+                 clusters in one network, or give the Service a cluster IP"
             }
-            Unreached::NoProxy => "give its pods a sidecar, or the cluster a gateway",
+            Unreached::NoProxy => "add a sidecar to its pods, or a gateway to the cluster",
             Unreached::NotAllowed => {
                 "add them to this option of its agent, unless they are loopback or link-local addresses"
             }
             Unreached::NoSidecar => {
-                "run a gateway in this cluster (gateway.enabled), give the client a sidecar, or both clusters one network"
+                "run a gateway in this cluster (gateway.enabled), give the client a sidecar, or put both \
+                 clusters in one network"
             }
-            Unreached::KeptLocal => "let the Service have the policy Cluster",
-            Unreached::LaneDown => "look at its gateway's address, and at firewalls between the clusters",
+            Unreached::KeptLocal => "set the Service's internalTrafficPolicy to Cluster",
+            Unreached::LaneDown => "check its gateway's address, and the firewalls between the clusters",
         }
     }
 

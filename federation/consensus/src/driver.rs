@@ -66,9 +66,9 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
             Ok(Ok(())) => "it was shut down".to_owned(),
             Ok(Err(fatal)) => fatal.to_string(),
             Err(panic) => format!(
-                "the replica found a contradiction in its data: {}. This happens when a server's directory was restored \
-                 from an older copy: remove the server with `sealane server remove {}`, and let it join again with an \
-                 empty directory",
+                "the replica's data is inconsistent: {}. This happens when a server's directory was \
+                 restored from an older copy: remove the server with `sealane server remove {}`, and join \
+                 it again with an empty directory",
                 panic_text(panic.as_ref()),
                 self.status.id
             ),
@@ -166,9 +166,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
         if since > STALL {
             self.status.stalls += 1;
             self.status.stalled_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-            tracing::warn!(server = %self.status.id, stalled_ms = self.status.stalled_ms, "the raft loop stopped for a \
-                                                                                           while: the disk or the \
-                                                                                           machine may be overloaded");
+            tracing::warn!(server = %self.status.id, stalled_ms = self.status.stalled_ms, "the raft loop stalled: the disk or the machine may be overloaded");
         }
         let ticks = due.min(self.catch_up);
         self.last_tick = if due > ticks { now } else { self.last_tick + self.tick * ticks };

@@ -58,19 +58,19 @@ pub enum ChangeError {
     #[error("this server is no longer the leader, and does not know whether the change will be made")]
     Unknown,
     /// Another membership change is in progress.
-    #[error("another change of membership is still in progress")]
+    #[error("another membership change is still in progress")]
     Busy,
     /// The change is invalid for the current membership.
     #[error("{0}")]
     Refused(String),
     /// The server to be added has not caught up in time; it stays a learner.
-    #[error("server {server} did not receive the whole state in time, so it does not vote yet")]
+    #[error("server {server} did not catch up in time, so it is not a voter yet")]
     NotCaughtUp {
         /// The learner's id.
         server: ServerId,
     },
     /// The deadline passed.
-    #[error("the change was not made in time")]
+    #[error("the membership change timed out")]
     Expired,
     /// The replica stopped.
     #[error("the replica stopped: {0}")]

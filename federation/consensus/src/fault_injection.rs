@@ -28,24 +28,24 @@ impl Fault {
         (
             "vote-not-persisted",
             Fault::VoteNotPersisted,
-            "The replica answers with a vote or a new term before it has written it",
+            "The replica replies with a vote or a new term before persisting it",
         ),
         (
             "promised-before-persisted",
             Fault::PromisedBeforePersisted,
-            "Votes and answers to appends are sent before what they promise is written",
+            "Votes and append responses are sent before their state is persisted",
         ),
         (
             "answered-before-applied",
             Fault::AnsweredBeforeApplied,
-            "A command is answered before it is committed and applied",
+            "A command is acknowledged before it is committed and applied",
         ),
         (
             "light-ready-dropped",
             Fault::LightReadyDropped,
-            "What raft has ready after a batch was written is lost",
+            "Raft's LightReady is dropped after a batch is written",
         ),
-        ("read-unconfirmed", Fault::ReadUnconfirmed, "A read is answered without asking a quorum"),
+        ("read-unconfirmed", Fault::ReadUnconfirmed, "A read is served without quorum confirmation"),
         (
             "snapshot-without-confstate",
             Fault::SnapshotWithoutConfState,

@@ -257,7 +257,7 @@ pub(crate) fn make_room<L: RaftLog>(node: &mut Node<L>) -> Result<(), Fatal> {
 fn shorten<L: RaftLog>(node: &mut Node<L>, index: u64) -> Result<(), Fatal> {
     match node.log_mut().compact(index) {
         Err(error) if error.lacks_space() => {
-            tracing::warn!(%error, "cannot shorten the log, because the disk is full");
+            tracing::warn!(%error, "cannot compact the log, because the disk is full");
             Ok(())
         }
         done => done.map_err(Fatal::new),
@@ -374,7 +374,7 @@ impl<L: RaftLog> Node<L> {
             Input::Message(message) => {
                 // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
                 if let Err(error) = self.raw.step(*message) {
-                    tracing::debug!(%error, "raft refused a message");
+                    tracing::debug!(%error, "raft rejected a message");
                 }
             }
             Input::Propose(proposals) => self.propose(proposals),
@@ -487,7 +487,9 @@ impl<L: RaftLog> Node<L> {
         } else if joint || raft.has_pending_conf() {
             Outcome::Busy
         } else if kind == ConfChangeType::RemoveNode && server == raft.id {
-            Outcome::Refused("the leader cannot remove itself: another server must lead first".to_owned())
+            Outcome::Refused(
+                "the leader cannot remove itself: transfer leadership to another server first".to_owned(),
+            )
         } else {
             match self.append(vec![change_entry(wire::conf_change_bytes(kind, server))]) {
                 Some(index) => {

@@ -109,8 +109,8 @@ pub enum OpenError {
     },
     /// There is a log without a marker.
     #[error(
-        "{path} contains a log but no marker file, so the server cannot know whose log it is. Restore the marker file, \
-         or let the server join again with an empty directory. If this is the last disk of the federation, run \
+        "{path} contains a log but no marker file, so the log's owner is unknown. Restore the marker file, \
+         or join the server again with an empty directory. If this is the last disk of the federation, run \
          `sealane-federation recover --force-new-cluster`",
         path = .0.display()
     )]
@@ -337,7 +337,7 @@ pub fn open<M: StateMachine>(
         machine,
         applied,
         image: Box::new(
-            Deferred::start(image).map_err(io_error("start the image's writer of", &config.dir))?,
+            Deferred::start(image).map_err(io_error("start the restart image writer of", &config.dir))?,
         ),
         snapshot,
         snapshots: Arc::new(Files::new(&layout.snapshots())),

@@ -189,7 +189,7 @@ fn apply_all<M: StateMachine>(
                 continue;
             }
             Ok(Err(fatal)) => fatal.what,
-            Err(_) => "a defect in Sealane: please report it".to_owned(),
+            Err(_) => "a bug in Sealane: please report it".to_owned(),
         };
         skipped.push(Skipped { index: entry.index, what: M::describe(&entry.data), why });
     }

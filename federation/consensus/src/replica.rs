@@ -210,7 +210,9 @@ impl<M: StateMachine> Replica<M> {
         }
         // Refuse, because raft would add the removed server again.
         if now.is_leader() && !now.learners.contains(&server) {
-            return Err(ChangeError::Refused(format!("server {server} was removed before it could vote")));
+            return Err(ChangeError::Refused(format!(
+                "server {server} was removed before it became a voter"
+            )));
         }
         self.change(ConfChangeType::AddNode, server, deadline).await.map(drop)
     }

@@ -74,7 +74,7 @@ impl Directory {
             read => read?,
         };
         let text: Text =
-            serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", file.display()))?;
+            serde_json::from_slice(&bytes).with_context(|| format!("{} is corrupt", file.display()))?;
         let identity = Identity {
             federation: text.federation.parse()?,
             trust_domain: text.trust_domain.parse()?,

@@ -83,7 +83,7 @@ pub(super) async fn open_alone(
 
 async fn found(replica: &Replica<Machine>, me: &Identity) -> anyhow::Result<()> {
     let mut status = replica.status();
-    status.wait_for(|s| s.is_leader()).await.context("the replica ended")?;
+    status.wait_for(|s| s.is_leader()).await.context("the replica stopped")?;
     let by = || Some(Principal::Server(me.server));
     let (federation, trust_domain) = (me.federation, me.trust_domain.clone());
     let limits = Limits::default();
@@ -95,7 +95,7 @@ async fn found(replica: &Replica<Machine>, me: &Identity) -> anyhow::Result<()> 
     ] {
         match replica.propose(command(clock::now(), by(), action)?).await?.1 {
             Reply::Done => {}
-            other => bail!("the first command got an unexpected answer: {other:?}"),
+            other => bail!("unexpected reply to the first command: {other:?}"),
         }
     }
     Ok(())

@@ -61,7 +61,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     let reply = ask_each(&token, &csr).await?;
     let Some(Joined::Server(joined)) = reply.joined else {
         bail!(
-            "the federation did not admit this process as a server: this is a defect in Sealane, please report it"
+            "the federation did not admit this process as a server: this is a bug in Sealane, please report it"
         );
     };
     let id = ServerId(joined.id);
@@ -69,7 +69,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     let pki = Pki::join(&args.dir, key, chain, id)?;
     if pki.root_hash() != token.root_hash {
         bail!(
-            "the federation's answer has another root certificate than the join token names: do not use this token"
+            "the federation's root certificate does not match the one pinned in the join token: do not use this token"
         );
     }
     let peers = known(&joined);
@@ -77,8 +77,8 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     if let Some((other, address)) = peers.iter().find(|(_, address)| **address == args.addresses.address) {
         tracing::warn!(
             %address, server = %other,
-            "the federation knows another server with this address: if that one still runs, give each server an \
-             --address of its own"
+            "another server of the federation has the same address: if it is still running, give each \
+             server its own --address"
         );
     }
     let identity = Identity {
@@ -136,7 +136,7 @@ async fn ask_each(token: &JoinToken, csr: &Csr) -> anyhow::Result<JoinReply> {
             // A transport error already names the server.
             Ok(Err(status)) if status.source().is_some() => refusals.push(causes(&status)),
             Ok(Err(status)) => refusals.push(format!("{endpoint}: {}", causes(&status))),
-            Err(_) => refusals.push(format!("{endpoint}: no answer within {} s", PATIENCE.as_secs())),
+            Err(_) => refusals.push(format!("{endpoint}: no response within {} s", PATIENCE.as_secs())),
         }
     }
     bail!("no server of the federation admitted this one:\n  {}", refusals.join("\n  "))

@@ -51,10 +51,7 @@ pub(super) async fn settle(serving: Serving, me: Identity, refused: watch::Sende
             }
             Asked::NotYet(why) => {
                 if said.as_ref() != Some(&why) {
-                    tracing::warn!(
-                        reason = why,
-                        "the federation has not made this server a voter yet; asking again"
-                    );
+                    tracing::warn!(reason = why, "this server has not been promoted to voter yet; retrying");
                     said = Some(why);
                 }
             }
@@ -82,7 +79,7 @@ async fn keep_records(
     if leader == serving.id {
         for id in serving.departed().await {
             write(serving, Action::RemoveServer { id }).await?;
-            tracing::info!(server = %id, "forgot a server that is not a member any more");
+            tracing::info!(server = %id, "deleted the record of a server that is no longer a member");
         }
     }
     Ok(())
@@ -154,6 +151,6 @@ async fn answer<T>(
         Ok(Err(status)) => {
             Asked::NotYet(format!("server {id}: {}", sealane_runtime::error_text::causes(&status)))
         }
-        Err(_) => Asked::NotYet(format!("server {id}: no answer within {} s", patience.as_secs())),
+        Err(_) => Asked::NotYet(format!("server {id}: no response within {} s", patience.as_secs())),
     }
 }

@@ -57,7 +57,7 @@ fn answer(serving: &Serving, request: &Request<Incoming>) -> Response<axum::body
         (&Method::GET, "/metrics") => (StatusCode::OK, scrape(serving)),
         (&Method::GET, "/livez") => (StatusCode::OK, "ok\n".to_owned()),
         (_, "/metrics" | "/livez") => (StatusCode::METHOD_NOT_ALLOWED, String::new()),
-        _ => (StatusCode::NOT_FOUND, "there is only /metrics and /livez here\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, "not found: this port serves only /metrics and /livez\n".to_owned()),
     };
     let mut response = Response::new(axum::body::Body::from(Bytes::from(body)));
     *response.status_mut() = status;

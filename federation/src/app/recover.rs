@@ -13,21 +13,21 @@ use sealane_federation_consensus::recover::{Skipped, force_new_cluster};
 /// Fails if no usable data is left, or the server is still running.
 pub async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
     if !args.force_new_cluster {
-        bail!("give --force-new-cluster to confirm that this federation forgets all its other servers");
+        bail!("pass --force-new-cluster to confirm that all other servers are removed from this federation");
     }
     let directory = Directory::load(&args.dir)?;
     let me = &directory.identity;
     let config = Config::new(directory.storage(), me.server, me.federation);
     let report = tokio::task::spawn_blocking(move || force_new_cluster::<Machine>(&config)).await??;
     for damage in &report.damage {
-        tracing::warn!(damage, "skipped something that is damaged");
+        tracing::warn!(damage, "skipped damaged data");
     }
     for Skipped { index, what, why } in &report.skipped {
         tracing::warn!(
             entry = index,
             lost = what,
             why,
-            "left out a change that no server can apply: make it again"
+            "skipped a change that no server can apply: repeat it"
         );
     }
     tracing::info!(

@@ -63,7 +63,7 @@ pub async fn restore(args: RestoreArgs, backup: Backup) -> Result<()> {
         %revision,
         dir = %directory.path.display(),
         admin = %args.admin_out.display(),
-        "restored the federation: start this server with `run`, and let further ones join"
+        "restored the federation: start this server with `run`, then add more servers with `join`"
     );
     if !args.new_identity {
         tracing::warn!(taken = clock::rfc3339(taken), members, "{UNKNOWN_REVOCATIONS}");

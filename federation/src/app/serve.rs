@@ -96,7 +96,7 @@ impl Running {
         };
         tokio::select! {
             reason = self.serving.replica.stopped() => format!("the replica stopped: {reason}"),
-            why = refused => format!("the federation refuses this server: {why}"),
+            why = refused => format!("the federation rejects this server: {why}"),
         }
     }
 

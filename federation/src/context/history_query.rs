@@ -74,7 +74,7 @@ impl Serving {
         let history = self.history.clone();
         let read = spawn_blocking(move || history.read(&query)).await;
         read.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the history of changes: this is a defect in Sealane, please report it");
+            tracing::error!(%error, "cannot read the change history: this is a bug in Sealane, please report it");
             Memory::default()
         })
     }

@@ -127,7 +127,7 @@ impl Ledger {
             self.note(note);
         }
         if let Some(Missed { commands, to, at }) = taken.missed {
-            let why = format!("{commands} commands came faster than they could be written down");
+            let why = format!("{commands} commands arrived faster than they could be recorded");
             self.gap(to, at, &why);
             self.doubts = Doubts { latest: to, lost: true, ..Doubts::default() };
         }
@@ -144,9 +144,9 @@ impl Ledger {
         let generation = self.reached.map(|reached| reached.revision.generation);
         let why = match self.follows {
             _ if generation.is_some_and(|known| known != revision.generation) => {
-                "the federation was recovered or restored, and went on from another revision"
+                "the federation was recovered or restored, and continued from another revision"
             }
-            false => "this server ended before it had written that down",
+            false => "this server stopped before it had recorded them",
             true => "this server was so far behind that it was sent the whole state",
         };
         match self.reached {

@@ -48,14 +48,14 @@ impl Keeper {
         }
         match self.write(machine, is_last) {
             Ok(()) if self.refused.take().is_some() => {
-                tracing::info!("the history of changes is written again");
+                tracing::info!("resumed writing the change history");
             }
             Ok(()) => {}
             Err(error) => {
                 if self.refused.replace(Instant::now()).is_none() {
                     let directory = self.history.0.directory.display();
-                    tracing::warn!(%directory, %error, "cannot write the history of changes: the server goes on, and `sealane \
-                                                        history` may miss what changes now");
+                    tracing::warn!(%directory, %error, "cannot write the change history: the server goes on, but `sealane history` may \
+                         miss current changes");
                 }
             }
         }

@@ -107,7 +107,7 @@ impl Segments {
             let bytes = fs::read(&path)?;
             let Some((begun, mut at)) = header(&bytes) else {
                 let file = path.display();
-                tracing::warn!(%file, "this file of the history is damaged or of a newer version, and is passed over");
+                tracing::warn!(%file, "skipped a history file that is damaged or of a newer version");
                 sound = place + 1;
                 continue;
             };
@@ -128,14 +128,14 @@ impl Segments {
                 let whole = at as u64;
                 if whole < segment.bytes {
                     let (file, cut) = (path.display(), segment.bytes - whole);
-                    tracing::warn!(%file, cut, "the end of the history is damaged, and was cut off");
+                    tracing::warn!(%file, cut, "truncated the corrupt end of the change history");
                 }
                 file.set_len(whole)?;
                 segment.bytes = whole;
                 self.last = Some(file);
             } else if at < bytes.len() {
                 let file = path.display();
-                tracing::warn!(%file, "this file of the history is damaged, and only its beginning is read");
+                tracing::warn!(%file, "this history file is corrupt; only its beginning is read");
                 sound = place + 1;
             }
         }
@@ -201,7 +201,7 @@ impl Segments {
                 && error.kind() != io::ErrorKind::NotFound
             {
                 let file = path.display();
-                tracing::warn!(%file, %error, "cannot delete an old file of the history");
+                tracing::warn!(%file, %error, "cannot delete an old history file");
                 return;
             }
             self.all.pop_front();

@@ -87,11 +87,13 @@ pub(crate) fn of_server(pki: &Pki, now: Millis) -> Vec<String> {
         own.map(|ends| format!("this server's certificate {ends} and was not renewed: its log says why"));
     let root = pki.bundle.roots().first().and_then(Validity::of);
     let root = root.and_then(|root| ends(root.not_after, now, 365 * DAY)).map(|ends| {
-        format!("the federation's root certificate {ends}, and all that it signed with it: make a new federation before that")
+        format!(
+            "the federation's root certificate {ends}, along with every certificate that it signed: create \
+             a new federation before then"
+        )
     });
-    let issuer = ends(issuer, now, ISSUER).map(|ends| {
-        format!("the issuer's certificate of this server {ends}: remove the server, and let it join again")
-    });
+    let issuer = ends(issuer, now, ISSUER)
+        .map(|ends| format!("this server's issuer certificate {ends}: remove the server and join it again"));
     own.into_iter().chain(root).chain(issuer).collect()
 }
 
@@ -100,8 +102,8 @@ fn of_root(name: &ClusterName, roots: impl Iterator<Item = Validity>, now: Milli
     let last = roots.max_by_key(|root| root.not_after).filter(|root| root.is_ending(now))?;
     let ends = ends(last.not_after, now, Duration::MAX)?;
     Some(format!(
-        "the root certificate of cluster {name} {ends}: run `sealane agent rotate-root` where its agent runs, or renew the \
-         authority that the agent has from --root-dir"
+        "the root certificate of cluster {name} {ends}: run `sealane agent rotate-root` on its agent's \
+         host, or renew the CA in the agent's --root-dir"
     ))
 }
 
@@ -119,7 +121,7 @@ fn of_agent(name: &ClusterName, (end, now, late): (Millis, Millis, Duration), ad
     let ends = ends(end, now, late)?;
     let last = last_renewal(end);
     let way_out = if end > now {
-        "its agent has not renewed it, and says why in its log".to_owned()
+        "its agent has not renewed it; see the agent's log for the reason".to_owned()
     } else if added {
         "its agent gets a new one by a token of the cluster's issuer, once it runs and reaches a server"
             .to_owned()

@@ -310,7 +310,9 @@ impl Leasing {
             book.clocks.retain(|id, _| state.servers.contains_key(id));
             let alone = status.voters.len() == 1;
             if alone && !self.0.parts.writer.clock().is_agreed() {
-                tracing::info!("the only server has no other clock to compare its own with: keep it right");
+                tracing::info!(
+                    "the only server has no other clock to compare its own with: keep it synchronized"
+                );
             }
             if !book.servers.is_empty() || alone {
                 self.compare(&book);
@@ -356,7 +358,7 @@ impl Leasing {
                 book.learn(reply);
             }
             failed => {
-                tracing::debug!(%leader, ?failed, "the leader did not accept the report on which clusters were heard");
+                tracing::debug!(%leader, ?failed, "the leader did not accept the heartbeat report");
                 book.applied.extend(applied);
             }
         }
@@ -371,7 +373,7 @@ impl Leasing {
                     Command::Lapse { cluster, session }
                 }
                 Action::Close(cluster, session) => {
-                    tracing::info!(%cluster, "closed a cluster's session, because the agent was silent for a whole lease");
+                    tracing::info!(%cluster, "closed a cluster's session: the agent sent no heartbeat for a full lease TTL");
                     Command::Close { cluster, session }
                 }
                 Action::Revive(cluster, session) => {
@@ -383,7 +385,7 @@ impl Leasing {
             // Try only once: the lease table repeats a proposal that has no effect.
             tokio::spawn(async move {
                 if let Err(error) = writer.attempt(command).await {
-                    tracing::debug!(%error, "cannot write the change of a lease");
+                    tracing::debug!(%error, "cannot commit a lease change");
                 }
             });
         }
@@ -396,7 +398,7 @@ fn say_suspicion(before: bool, after: bool) {
             "most clusters fell silent at once, so the cause may be this side: no lease expires until the clusters are \
              heard again, or an administrator runs `sealane cluster expire-leases`"
         ),
-        (true, false) => tracing::info!("enough clusters are heard again: leases expire as usual"),
+        (true, false) => tracing::info!("enough clusters send heartbeats again: leases expire as usual"),
         _ => {}
     }
 }

@@ -95,22 +95,22 @@ pub(super) struct Gauges {
 
 impl Gauges {
     pub(super) fn register(&self, r: &mut Registry) {
-        let help = "What is wrong in the federation, by the code and the severity of the problem";
+        let help = "Current problems in the federation, by code and severity";
         r.register("problems", help, self.problems.family.clone());
-        let help = "Whether a federation server answers this one";
+        let help = "Whether a federation server is reachable from this server";
         r.register("server_reachable", help, self.reachable.family.clone());
-        let help = "In how many properties the exports of a service disagree";
+        let help = "Number of conflicting properties between the exports of a service";
         r.register("service_conflicts", help, self.conflicts.family.clone());
-        let help = "Services that are exported and have no endpoint that takes connections";
+        let help = "Exported services with no endpoint that accepts connections";
         r.register("service_without_endpoints", help, self.empty.family.clone());
-        let help = "Free space on the disk of this server's log";
+        let help = "Free space on the disk that holds this server's raft log";
         r.register_with_unit("disk_free", help, Unit::Bytes, self.disk_free.clone());
-        let help = "Size of the disk of this server's log";
+        let help = "Size of the disk that holds this server's raft log";
         r.register_with_unit("disk_size", help, Unit::Bytes, self.disk_size.clone());
         let help = "How far this server's clock is ahead of the clocks of most servers";
         r.register_with_unit("clock_offset", help, Unit::Seconds, self.clock_offset.clone());
-        let help = "When the first certificate expires of the administrators who asked this server something in the last \
-                    seven days, in seconds since 1970; 0 if nobody did";
+        let help = "Earliest certificate expiry among administrators who called this server in the last seven \
+             days, in seconds since 1970; 0 if there were none";
         r.register(
             "administrator_certificate_not_after_timestamp",
             help,

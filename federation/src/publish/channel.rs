@@ -130,7 +130,7 @@ pub enum ResumeError {
         oldest: Revision,
     },
     /// This server skipped that revision, or no longer remembers it.
-    #[error("this server no longer knows the view of revision {asked}")]
+    #[error("this server no longer has the view at revision {asked}")]
     Between {
         /// The revision that the client asked to resume from.
         asked: Revision,

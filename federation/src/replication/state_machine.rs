@@ -18,9 +18,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The advice for an entry at which every server stops.
 const WAY_OUT: &str =
-    ". `sealane-federation recover --force-new-cluster` leaves it out and says what is lost";
+    ". `sealane-federation recover --force-new-cluster` skips the entry and reports what is lost";
 /// The advice for an entry that this version cannot decode.
-const UNREAD: &str = ". If no version can: `sealane-federation recover --force-new-cluster` leaves it out and says what is lost";
+const UNREAD: &str = ". If no version can: `sealane-federation recover --force-new-cluster` skips the entry and reports what is lost";
 
 /// Maximum number of journal entries. Beyond that the oldest are merged, so a lagging publisher loses no change.
 const JOURNAL: usize = 4_096;
@@ -56,9 +56,9 @@ struct Changes {
 /// A short description of an action, for recovery reports.
 fn describe(action: &Action) -> String {
     match action {
-        Action::Found { .. } => "the founding of the federation".to_owned(),
+        Action::Found { .. } => "the creation of the federation".to_owned(),
         Action::PutServer { id, .. } => format!("the addresses of server {id}"),
-        Action::PutCapacity { id, .. } => format!("how much state server {id} can hold"),
+        Action::PutCapacity { id, .. } => format!("the state capacity of server {id}"),
         Action::RaiseVersion { version } => format!("the change to command version {version}"),
         Action::RemoveServer { id } => format!("the removal of server {id}"),
         Action::Admin { action: AdminAction::CreateToken { .. }, .. } => "a join token".to_owned(),
@@ -66,22 +66,19 @@ fn describe(action: &Action) -> String {
             format!("the removal of cluster {name}")
         }
         Action::Admin { action: AdminAction::AddCluster(add), .. } => {
-            format!("the permission of cluster {} to join", add.name)
+            format!("the admission of cluster {}", add.name)
         }
         Action::Admin { action: AdminAction::EndAdmission { name }, .. } => {
-            format!("the end of the permission of cluster {name} to join")
+            format!("the revocation of the admission of cluster {name}")
         }
-        Action::Join { .. } | Action::Readmit { .. } => "the joining of a cluster or server".to_owned(),
-        Action::JoinByIssuer { proof, .. } => format!("the joining of cluster {}", proof.cluster),
+        Action::Join { .. } | Action::Readmit { .. } => "a join by a cluster or server".to_owned(),
+        Action::JoinByIssuer { proof, .. } => format!("a join by cluster {}", proof.cluster),
         Action::Renew { cluster, .. } => format!("the renewal of a certificate of cluster {cluster}"),
         Action::OpenSession { cluster, .. } | Action::Close { cluster, .. } => {
             format!("a session of cluster {cluster}")
         }
         Action::Catalog { cluster, changes, .. } => {
-            format!(
-                "{} changes of what cluster {cluster} exports, which its agent sends again",
-                changes.len()
-            )
+            format!("{} catalog changes of cluster {cluster}, which its agent resends", changes.len())
         }
         Action::Lapse { cluster, .. } | Action::Revive { cluster, .. } => {
             format!("a lease of cluster {cluster}")
@@ -166,7 +163,7 @@ impl StateMachine for Machine {
         // A panic here is deterministic on every server, so report it as an apply failure, not a raft failure.
         let applied = catch_unwind(AssertUnwindSafe(|| self.state.apply(index, &command)));
         let applied = applied.map_err(|_| {
-            let what = "cannot be applied, because of a defect in Sealane: please report it";
+            let what = "cannot be applied because of a bug in Sealane: please report it";
             Fatal::mended_by(format_args!("entry {index} of the log {what}"), WAY_OUT)
         })?;
         let applied = applied.map_err(Fatal::new)?;

@@ -42,14 +42,14 @@ pub enum WriteError {
     #[error("the federation has no leader at the moment. Nothing was written: try again")]
     NoLeader,
     /// The leader changed while the write was in flight, so its outcome is unknown.
-    #[error("it is not known whether the write was done, or still will be: repeat it with the same key")]
+    #[error("the outcome of the write is not known, and it may still be applied: retry it with the same key")]
     Unknown,
     /// Too many writes are in flight.
-    #[error("the federation has too many unfinished writes. Nothing was written: try again later")]
+    #[error("the federation has too many pending writes. Nothing was written: try again later")]
     Busy,
     /// The leader's disk is full. Another server may become leader soon.
     #[error(
-        "the disk of the federation server is full. Nothing was written: make room on it, then try again"
+        "the disk of the federation server is full. Nothing was written: free up disk space, then try again"
     )]
     Full,
     /// The command was rejected before it reached the log, for example because it is too large.

@@ -50,7 +50,7 @@ const SEE: &str = "see /api/v1/openapi.json";
 #[utoipa::path(post, path = "/api/v1/ask/{cluster}", request_body = Question,
     params(("cluster" = String, Path, description = "The cluster's name")),
     responses((status = 200, body = AnswerPart, content_type = "application/x-ndjson",
-               description = "The parts of the answer, one on each line"),
+               description = "The parts of the response, one per line"),
               (status = "4XX", body = api::ApiError), (status = 503, body = api::ApiError)))]
 pub(super) async fn ask(
     Administrator(by): Administrator,
@@ -61,12 +61,12 @@ pub(super) async fn ask(
 ) -> Result<Response, Refused> {
     // Refuse browsers: they present the client certificate for cross-site requests too.
     if headers.contains_key("sec-fetch-site") {
-        let message = "browsers may not ask clusters: use `sealane check` or `sealane diagnose`".to_owned();
+        let message = "browsers may not query clusters: use `sealane check` or `sealane diagnose`".to_owned();
         return Err(Refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message));
     }
     let body = body.map_err(|error| Refused::invalid(error.to_string()))?;
     let question = serde_json::from_slice(&body)
-        .map_err(|error| Refused::invalid(format!("this is no question to a cluster: {error}; {SEE}")))?;
+        .map_err(|error| Refused::invalid(format!("invalid diagnostic query: {error}; {SEE}")))?;
     let kind = to_wire(question).map_err(|error| Refused::invalid(error.to_string()))?;
     let name: ClusterName =
         cluster.parse().map_err(|error: NameError| Refused::invalid(error.to_string()))?;
@@ -76,7 +76,7 @@ pub(super) async fn ask(
             "there is no cluster {name}; `sealane clusters` lists all clusters"
         )));
     };
-    tracing::info!(admin = by, cluster = %name, question = about(&kind), "an administrator asks a cluster");
+    tracing::info!(admin = by, cluster = %name, question = about(&kind), "an administrator is querying a cluster");
     let ask = pb::Ask { number: 0, by, kind: Some(kind) };
     let answers = serving.summaries.ask(id, ask.clone()).await.map_err(|error| {
         let why = unasked(&name, (lease, serving.replica.leader().is_some()), &error);
@@ -86,7 +86,7 @@ pub(super) async fn ask(
     tokio::spawn(async move {
         // Ignore the error if the client has disconnected.
         if timeout(LONGEST, pass_on(&serving, id, &ask, answers, &to)).await.is_err() {
-            let why = format!("the answer was not whole after {} s", LONGEST.as_secs());
+            let why = format!("the response was not complete after {} s", LONGEST.as_secs());
             let _ = to.try_send(Ok(line(&AnswerPart::Refused(why))));
         }
     });
@@ -98,8 +98,8 @@ pub(super) async fn ask(
 fn unasked(cluster: &ClusterName, (lease, has_leader): (Lease, bool), error: &AskError) -> String {
     match (error, lease) {
         (AskError::NoAgent, _) if !has_leader => format!(
-            "the servers have no leader, so they cannot ask the agent of {cluster}. Calls between clusters go on. `sealane \
-             status` names the servers that are missing"
+            "the servers have no leader, so they cannot query the agent of {cluster}. Calls between \
+             clusters are not affected. `sealane status` lists the missing servers"
         ),
         (AskError::NoAgent, Lease::Lapsed { since }) => format!(
             "cluster {cluster} is gone: the servers have not heard its agent since {}; `sealane status` says what to do",
@@ -179,7 +179,9 @@ async fn relay(
 
 /// The placeholder for a response kind unknown to this version.
 fn unknown() -> AnswerPart {
-    AnswerPart::Refused("the answer is of a newer version than this server: upgrade the server".to_owned())
+    AnswerPart::Refused(
+        "the response comes from a newer version than this server: upgrade the server".to_owned(),
+    )
 }
 
 /// Encodes one response part as a line of JSON.
@@ -187,7 +189,7 @@ fn line(part: &AnswerPart) -> Bytes {
     match serde_json::to_string(part) {
         Ok(text) => Bytes::from(visible(text) + "\n"),
         Err(error) => {
-            tracing::error!(%error, "cannot encode an answer");
+            tracing::error!(%error, "cannot encode a response");
             Bytes::new()
         }
     }

@@ -58,7 +58,7 @@ impl FromRequestParts<Serving> for Who {
     type Rejection = Refused;
 
     async fn from_request_parts(parts: &mut Parts, serving: &Serving) -> Result<Self, Refused> {
-        let message = "this needs the client certificate of an administrator or a reader";
+        let message = "this request requires the client certificate of an administrator or a reader";
         Who::of(serving, &parts.extensions).ok_or_else(|| forbidden(message))
     }
 }
@@ -85,7 +85,7 @@ impl FromRequestParts<Serving> for Administrator {
     async fn from_request_parts(parts: &mut Parts, serving: &Serving) -> Result<Self, Refused> {
         match Who::from_request_parts(parts, serving).await? {
             Who::Administrator(name, _) => Ok(Administrator(name)),
-            Who::Reader => Err(forbidden("only administrators may do this, and you may only read")),
+            Who::Reader => Err(forbidden("only administrators may do this, and you have read-only access")),
         }
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
     let serving = reading.serving.clone();
     drop(reading);
     let Ok(turn) = Arc::clone(&serving.backups).try_acquire_owned() else {
-        let message = format!("it makes {BACKUPS} backups at a time: try again when one of them has ended");
+        let message = format!("it serves {BACKUPS} backups at a time: retry when one has finished");
         return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
     };
     let (to, body) = mpsc::channel(WAITING);
@@ -52,7 +52,7 @@ pub(super) async fn backup(reading: Reading) -> Result<Response, Refused> {
         let _turn = turn;
         let state = serving.replica.state();
         if let Err(error) = backup::write(&state.1, &serving.pki, clock::now(), &mut pieces) {
-            tracing::warn!(%error, "a backup ended before it was whole");
+            tracing::warn!(%error, "a backup ended before it was complete");
             // If the buffer is full, the missing checksum signals the failure.
             let _ = pieces.to.try_send(Err(error));
         }
@@ -87,7 +87,7 @@ impl Write for Pieces {
         let end = self.until.min(Instant::now() + STALLED);
         match self.runtime.block_on(async { timeout_at(end, self.to.send(Ok(piece))).await }) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client is gone")),
+            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads too slowly")),
         }
     }

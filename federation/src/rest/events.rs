@@ -97,8 +97,9 @@ impl Feed {
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= TRAFFIC) {
             let collected = serving.summaries.collect().await;
             let outline = spawn_blocking(move || traffic::Outline::of(&collected)).await;
-            let outline =
-                outline.inspect_err(|error| tracing::error!(%error, "cannot look at the traffic")).ok()?;
+            let outline = outline
+                .inspect_err(|error| tracing::error!(%error, "cannot compute the traffic outline"))
+                .ok()?;
             *last = Some((Instant::now(), outline));
         }
         last.as_ref().map(|(_, outline)| outline.clone())
@@ -139,7 +140,7 @@ impl After {
 /// covers all changes since the last. The stream ends after an hour, and when the server stops; then reconnect to any
 /// server.
 #[utoipa::path(get, path = "/api/v1/events", params(After,
-        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event that the client got")),
+        ("Last-Event-ID" = Option<String>, Header, description = "The id of the last event that the client received")),
     responses((status = 200, body = String, content_type = "text/event-stream",
                description = "The events. The data of `revision` is a `NewRevision`, that of `problems` a `FoundProblems`, \
                               that of `traffic` a `NewTraffic`"),
@@ -152,7 +153,7 @@ pub(super) async fn events(
 ) -> Result<Response, Refused> {
     let after = after.revision(&headers)?;
     let Ok(place) = Arc::clone(&feed.places).try_acquire_owned() else {
-        let message = format!("{LISTENERS} others listen to this server already: try another server");
+        let message = format!("this server already has {LISTENERS} event stream clients: try another server");
         return Err(Refused(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message));
     };
     let (to, events) = mpsc::channel(WAITING);

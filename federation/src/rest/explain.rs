@@ -198,15 +198,15 @@ fn sentence(liveness: &Liveness, now: Millis) -> String {
     let Liveness { up, down, .. } = liveness;
     match liveness.standing {
         Standing::Withdrawn => {
-            format!("withdrawn: {lease}, and {down} witnesses say that it is down and {up} that it is up")
+            format!("withdrawn: {lease}, and {down} witnesses report it down and {up} report it up")
         }
         Standing::Suspect if up + down == 0 => {
-            format!("suspect: {lease}, but there is no witness whose word counts, so nothing is withdrawn")
+            format!("suspect: {lease}, but there is no witness whose report counts, so nothing is withdrawn")
         }
         Standing::Suspect => {
             format!(
-                "suspect: {lease}, but {down} witnesses say that it is down and {up} that it is up, so nothing is \
-                 withdrawn"
+                "suspect: {lease}, but {down} witnesses report it down and {up} report it up, so nothing \
+                 is withdrawn"
             )
         }
         Standing::Live => format!("live: {lease}"),
@@ -390,16 +390,18 @@ fn why_chosen(candidate: &Candidate, report: &ServiceReport) -> String {
     let tier = match (candidate.tier, report.traffic) {
         (Tier::Local, _) if report.headless => "in the importer's own cluster",
         (Tier::Remote, _) if report.headless => "in another cluster",
-        (Tier::Avoided, _) => "in a cluster that the importer's own probes do not reach: a last resort",
+        (Tier::Avoided, _) => {
+            "in a cluster that the importer's own probes do not reach: used only as a last resort"
+        }
         (Tier::Local, None) => "in the importer's own cluster, so by default it is tried first",
         (Tier::Remote, None) => "in another cluster, so by default it is for when no local endpoint works",
         (Tier::Local, Some(Traffic::Local)) => "in the importer's own cluster, so it is tried first",
         (Tier::Remote, Some(Traffic::Local)) => "in another cluster, for when no local endpoint works",
         (Tier::Local, Some(Traffic::Spread)) => {
-            "in the importer's own cluster, one of all that callers are spread over"
+            "in the importer's own cluster, load-balanced with all other candidates"
         }
         (Tier::Remote, Some(Traffic::Spread)) => {
-            "in another cluster, one of all that callers are spread over"
+            "in another cluster, load-balanced with all other candidates"
         }
         (Tier::Local, Some(Traffic::Zone)) => {
             "in the importer's own cluster, tried first by callers in its zone"

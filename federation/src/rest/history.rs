@@ -76,7 +76,7 @@ fn since(text: &str, now: Millis) -> Result<Millis, Refused> {
     clock::parse(text).or_else(ago).ok_or_else(|| {
         let given: String = text.chars().take(80).collect();
         Refused::invalid(format!(
-            "since: {given:?} is neither a time such as 2026-11-21T02:50:00Z nor a span such as 30m, 2h or 3d"
+            "since: {given:?} is neither a time such as 2026-11-21T02:50:00Z nor a duration such as 30m, 2h or 3d"
         ))
     })
 }

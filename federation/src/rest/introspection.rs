@@ -26,7 +26,7 @@ pub(super) async fn log(
     asked: Result<Query<Lines>, QueryRejection>,
 ) -> Result<String, Refused> {
     let Query(Lines { lines }) = asked.map_err(|_| Refused::invalid("lines: must be a whole number"))?;
-    tracing::info!(admin = by, "an administrator reads the log of this server");
+    tracing::info!(admin = by, "an administrator is reading this server's log");
     let last = sealane_log::last(lines.unwrap_or(sealane_log::KEPT));
     Ok(visible(last.into_iter().map(|line| line + "\n").collect()))
 }

@@ -69,8 +69,8 @@ pub fn document() -> Document {
 
 /// Adds the authentication schemes.
 fn secure(document: &mut Document) {
-    let certificate = "The client certificate of an administrator or a reader, as their context has it";
-    let token = "A token of the OIDC issuer that the servers are configured with; only on the listener that is for browsers";
+    let certificate = "The client certificate of an administrator or a reader, from their context";
+    let token = "A token from the OIDC issuer that the servers are configured with; accepted only on the web listener";
     let components = document.components.get_or_insert_default();
     components.add_security_scheme(
         "mutualTLS",

@@ -21,7 +21,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Asked<T> {
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Refused> {
         // A duplicate is the only way that parsing optional strings can fail.
-        let twice = "a parameter is given twice: give it once, with commas between its values";
+        let twice = "a parameter is repeated: pass it once, with comma-separated values";
         let Query(asked) = Query::try_from_uri(&parts.uri).map_err(|_| Refused::invalid(twice))?;
         Ok(Asked(asked))
     }
@@ -48,7 +48,7 @@ impl Paging {
         });
         let after = self.after.as_deref().map(|after| {
             let unknown =
-                "continue: no answer of this list gave this value; leave it out to begin at the start";
+                "continue: this value was not returned by this list; omit it to start from the first page";
             after.parse::<K>().map_err(|_| Refused::invalid(unknown))
         });
         Ok(Page { limit: limit.transpose()?, after: after.transpose()? })

@@ -26,7 +26,7 @@ pub(super) struct From {
 
 impl From {
     pub(super) fn cluster(&self) -> Result<&str, Refused> {
-        let missing = || Refused::invalid("from: give the name of the importing cluster, as in ?from=east");
+        let missing = || Refused::invalid("from: specify the importing cluster, as in ?from=east");
         self.from.as_deref().filter(|f| !f.is_empty()).ok_or_else(missing)
     }
 }
@@ -134,7 +134,7 @@ pub(super) async fn endpoints(
     let Some(report) = report else {
         let from = &importer.name;
         return Err(Refused::not_found(format!(
-            "cluster {from} does not import {key}; `sealane explain {key} --from {from}` says why"
+            "cluster {from} does not import {key}; `sealane explain {key} --from {from}` shows why"
         )));
     };
     Ok(Json(api::Endpoints {

@@ -139,10 +139,10 @@ fn warnings(
     let mut all = Vec::new();
     let raft = &reading.raft;
     if raft.is_stalled() {
-        all.push("the raft loop of this server makes no progress: its disk may be slow".to_owned());
+        all.push("the raft loop of this server is stalled: its disk may be slow".to_owned());
     }
     if let Some(why) = &raft.full {
-        all.push(format!("{why}. Until then this server takes no part, and its answers may be old"));
+        all.push(format!("{why}. Until then this server does not replicate, and its responses may be stale"));
     } else if raft.leader.is_none() {
         all.push(no_leader(clock_off(&reading.serving, collected)));
     }
@@ -159,8 +159,9 @@ fn warnings(
     let (holds, understood) = (reading.facts.meta.cluster_version, VERSION);
     if reading.facts.is_founded() && holds < understood {
         all.push(format!(
-            "the federation is at command version {holds}, and this server understands {understood}: when every server \
-             is upgraded, run `sealane server raise-version`. Afterwards no server can go back to an older version"
+            "the federation is at command version {holds}, and this server supports {understood}: when \
+             every server is upgraded, run `sealane server raise-version`. Afterwards no server can be \
+             downgraded"
         ));
     }
     all.extend(size(&reading.facts));
@@ -189,8 +190,9 @@ fn cause(standing: &str) -> &'static str {
              itself when its machines, its network and its agent work again"
         }
         _ => {
-            "the servers no longer hear the cluster's agent; other clusters still use the cluster. If the agent has \
-             stopped, start it; if it runs, `session` in its /status says why it does not reach the servers"
+            "the servers receive no heartbeats from the cluster's agent; other clusters still use the \
+             cluster. If the agent has stopped, start it; if it is running, `session` in its /status shows \
+             why it cannot reach the servers"
         }
     }
 }
@@ -201,8 +203,8 @@ fn size(state: &State) -> Option<String> {
     let weight = state.weight();
     (weight / 4 >= capacity / 5).then(|| {
         format!(
-            "the state takes {} MiB, and server {server} can hold {} MiB. Above that, new exports and clusters are \
-             refused: give this server more memory, or remove exports that nobody needs",
+            "the state takes {} MiB, and server {server} can hold {} MiB. Above that, new exports and \
+             clusters are rejected: give this server more memory, or remove unused exports",
             weight >> 20,
             capacity >> 20
         )
@@ -213,12 +215,13 @@ fn size(state: &State) -> Option<String> {
 fn no_leader(clock_ms: Option<i64>) -> String {
     match clock_ms.and_then(off) {
         Some(off) => format!(
-            "this server knows no leader, because its clock is {off} the clocks of the other servers: with such a difference, \
-             servers refuse each other's certificates. Set the clock right, and the server goes on by itself. Until then, its \
-             answers may be old"
+            "this server has no leader, because its clock is {off} the clocks of the other servers: with \
+             this much clock skew, servers reject each other's certificates. Correct the clock, and the \
+             server goes on automatically. Until then, its responses may be stale"
         ),
-        None => "there is no leader: nothing can be written, and this answer may be old. Start servers until a majority \
-                 runs. Only if a majority is lost for good, see `sealane federation recover --help`"
+        None => "there is no leader: writes fail, and this response may be stale. Start servers until a \
+             majority is running. Only if a majority is permanently lost, see `sealane federation recover \
+             --help`"
             .to_owned(),
     }
 }
@@ -237,7 +240,7 @@ fn clocks(me: ServerId, servers: &BTreeMap<ServerId, problem::Server>) -> Vec<St
         let whose =
             if *id == me { "this server's clock".to_owned() } else { format!("the clock of server {id}") };
         Some(format!(
-            "{whose} is {off} the clocks of most servers: set it right, or valid certificates may be refused"
+            "{whose} is {off} the clocks of most servers: correct it, or valid certificates may be rejected"
         ))
     };
     servers.iter().filter_map(clock).collect()
@@ -248,8 +251,8 @@ fn last_change(reading: &Reading) -> Option<String> {
     let ahead = reading.facts.meta.now.since(clock::now());
     (reading.raft.voters.len() == 1 && ahead > CLOCK_OFF_MS).then(|| {
         format!(
-            "the last change is dated {} s ahead of this server's clock, and a single server cannot tell which of them is \
-             wrong: set the clock right",
+            "the last change is dated {} s ahead of this server's clock, and a single server cannot tell \
+             which time is wrong: check and correct the clock",
             ahead / 1000
         )
     })
@@ -298,7 +301,9 @@ mod tests {
             not_live(&BTreeMap::from([("live", names.clone()), (standing, names), ("other", Vec::new())]))
         };
         let [suspect] = &said("suspect")[..] else { panic!() };
-        assert!(suspect.starts_with("suspect: north, south (the servers no longer hear the cluster's agent"));
+        assert!(suspect.starts_with(
+            "suspect: north, south (the servers receive no heartbeats from the cluster's agent"
+        ));
         assert!(suspect.contains("If the agent has stopped, start it"), "{suspect}");
         assert!(said("withdrawn")[0].contains("comes back by itself"));
         assert!(said("joining")[0].ends_with("start the agent)"));
@@ -323,7 +328,7 @@ mod tests {
     fn a_server_whose_clock_is_a_day_ahead_says_so_and_does_not_mention_recover() {
         let said = no_leader(Some(86_400_000));
         assert!(said.contains("its clock is 24 hours ahead of the clocks of the other servers"), "{said}");
-        assert!(said.contains("Set the clock right") && !said.contains("recover"), "{said}");
+        assert!(said.contains("Correct the clock") && !said.contains("recover"), "{said}");
         for kept in [None, Some(-3_000)] {
             assert!(no_leader(kept).starts_with("there is no leader"), "{kept:?}");
         }

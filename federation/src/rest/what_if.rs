@@ -47,8 +47,7 @@ pub(super) struct Where {
 pub(super) async fn down(reading: Reading, Query(asked): Query<Asked>) -> Result<Json<api::WhatIf>, Refused> {
     let down = down_of(&asked)?;
     if down.is_empty() {
-        let message =
-            "cluster_down: name the clusters that are supposed to be gone, as in ?cluster_down=west,north";
+        let message = "cluster_down: name the clusters to assume down, as in ?cluster_down=west,north";
         return Err(Refused::invalid(message));
     }
     answer(reading, Wanted { down, ..Wanted::default() }).await
@@ -57,7 +56,7 @@ pub(super) async fn down(reading: Reading, Query(asked): Query<Asked>) -> Result
 /// What would happen under the assumptions in the body, given as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(Asked, Where, super::openapi::Consistent),
     request_body(content = api::Supposition, content_type = "application/yaml",
-                 description = "What is supposed, or Services and ServiceExports of the cluster that the parameter names"),
+                 description = "The assumptions, or Services and ServiceExports of the cluster that the parameter names"),
     responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn suppose(
@@ -75,7 +74,7 @@ pub(super) async fn suppose(
     wanted.down.extend(down_of(&asked)?);
     if wanted.is_empty() {
         return Err(Refused::invalid(
-            "nothing is supposed: the body names no cluster, Service or ServiceExport",
+            "nothing to simulate: the body names no cluster, Service or ServiceExport",
         ));
     }
     answer(Reading::begin(&serving, &uri).await?, wanted).await

@@ -59,8 +59,8 @@ impl AdminService {
         let ahead = command::issued(&key).since(self.serving.writer.clock().now());
         if ahead > command::ADMIN_SKEW_MS {
             return Err(Status::invalid_argument(format!(
-                "key: the command comes from {} in the future: the clock of this server or of the machine that sent \
-                 the command is wrong",
+                "key: the command is dated {} in the future: the clock of this server or of the client is \
+                 wrong",
                 spoken(ahead / 1000)
             )));
         }
@@ -161,8 +161,9 @@ impl Serving {
         }
         let next = self.majority_without(id).await?;
         if id == self.id {
-            let next =
-                next.ok_or_else(|| Status::failed_precondition("there is no other server that could lead"))?;
+            let next = next.ok_or_else(|| {
+                Status::failed_precondition("there is no other server that could become the leader")
+            })?;
             self.replica.transfer_leader(next, deadline).await.map_err(|e| change(&e))?;
             let channel = self.peers.channel(next).map_err(|e| Status::unavailable(e.to_string()))?;
             let request = peers::RemoveServerRequest { key: Vec::new(), id: id.0, admin: admin.to_string() };
@@ -267,7 +268,7 @@ impl Admin for AdminService {
         request: Request<pb::ConfirmLapsesRequest>,
     ) -> Result<Response<pb::ConfirmLapsesReply>, Status> {
         let admin = self.serving.admin(&request)?;
-        tracing::info!(%admin, "an administrator confirmed that the silent clusters are gone");
+        tracing::info!(%admin, "an administrator confirmed that the silent clusters are down");
         let lapsed = match self.serving.leader()? {
             None => self.serving.confirm_lapses()?,
             Some(mut leader) => {

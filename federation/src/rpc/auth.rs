@@ -55,7 +55,9 @@ fn verified<T>(request: &Request<T>) -> Result<Verified, Status> {
         Some(Peer::Expired(_)) => Err(Status::unauthenticated(
             "the client certificate expired: it can only be renewed (Enroll.Renew)",
         )),
-        Some(Peer::Anonymous) | None => Err(Status::unauthenticated("this needs a client certificate")),
+        Some(Peer::Anonymous) | None => {
+            Err(Status::unauthenticated("this request requires a client certificate"))
+        }
     }
 }
 
@@ -101,15 +103,16 @@ impl Serving {
         match state.clusters.get(&id) {
             Some(cluster) if cluster.name == *name && cluster.has_ended(generation) => {
                 Err(Status::permission_denied(format!(
-                    "this agent has an old copy of the identity of cluster {name}, which ended when {name} was admitted again \
-                     by a join token. Stop this agent, or start it where the newer identity is"
+                    "this agent has an old copy of the identity of cluster {name}, which was revoked when \
+                     {name} was readmitted with a join token. Stop this agent, or start it with the newer \
+                     identity"
                 )))
             }
             Some(cluster) if cluster.name == *name => {
                 Ok(AgentIdentity { id, name: name.clone(), generation })
             }
             None if !state.is_founded() || id.0 >= state.meta.next_cluster => Err(Status::unavailable(
-                "this server does not know the cluster yet: try again, or ask another server",
+                "this server does not know the cluster yet: retry, or try another server",
             )),
             _ => {
                 let message = format!(
@@ -143,7 +146,7 @@ impl Serving {
                 Status::with_details(Code::PermissionDenied, message, details)
             }
             Err(error) => {
-                tracing::error!(%error, "cannot sign the message that tells an agent of its removal");
+                tracing::error!(%error, "cannot sign the removal notice for an agent");
                 Status::permission_denied(message)
             }
         }
@@ -156,7 +159,7 @@ impl Serving {
                 self.metrics.asked_by(name.as_ref(), verified.not_after);
                 Ok(name)
             }
-            _ => Err(Status::permission_denied("this needs an administrator's certificate")),
+            _ => Err(Status::permission_denied("this request requires an administrator's certificate")),
         }
     }
 

@@ -79,6 +79,6 @@ async fn close(serving: &Serving, cluster: ClusterId, session: SessionId) {
     }
     drop(machine);
     if let Err(error) = serving.writer.write(None, Action::Close { cluster, session }).await {
-        tracing::debug!(%cluster, %session, %error, "cannot write the end of a session");
+        tracing::debug!(%cluster, %session, %error, "cannot commit the end of a session");
     }
 }

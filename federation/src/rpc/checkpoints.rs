@@ -157,7 +157,7 @@ impl Serving {
         let verified = signed.verify_expired(&self.pki.bundle, CHECKPOINT, self.writer.clock().now())?;
         let signer = &verified.spiffe_id;
         let is_server = matches!(signer.principal(&self.trust_domain), Some(Principal::Server(_)));
-        ensure!(is_server, "{signer} signed it, which is not a federation server");
+        ensure!(is_server, "the checkpoint's signer {signer} is not a federation server");
         Ok(pb::Checkpoint::decode(&signed.statement[..])?)
     }
 
@@ -208,7 +208,8 @@ impl Serving {
 /// Reads until the checkpoint report. Other messages are skipped, because the agent repeats them once it has a view.
 async fn read_report(requests: &mut Streaming<pb::WatchRequest>) -> Result<pb::CheckpointReport, Status> {
     loop {
-        let request = requests.message().await?.ok_or_else(|| Status::cancelled("the client is gone"))?;
+        let request =
+            requests.message().await?.ok_or_else(|| Status::cancelled("the client disconnected"))?;
         if let Some(pb::watch_request::Kind::CheckpointReport(report)) = request.kind {
             return Ok(report);
         }

@@ -189,7 +189,7 @@ impl Watch {
                     more = true;
                 }
                 permit = self.answers.reserve(), if more || asked.is_some() => {
-                    let permit = permit.map_err(|_| Status::cancelled("the client is gone"))?;
+                    let permit = permit.map_err(|_| Status::cancelled("the client disconnected"))?;
                     if let Some(ask) = asked.take() {
                         permit.send(self.reply(ask));
                         continue;
@@ -294,7 +294,7 @@ impl Watch {
     }
 
     async fn answer(&self, kind: Kind) -> Result<(), Status> {
-        self.answers.send(self.reply(kind)).await.map_err(|_| Status::cancelled("the client is gone"))
+        self.answers.send(self.reply(kind)).await.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
     async fn subscribe(&self, watcher: &mut Watcher, subscribe: pb::Subscribe) -> Result<(), Status> {

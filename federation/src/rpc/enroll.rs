@@ -54,7 +54,7 @@ impl EnrollService {
         match rates.admit(source, Instant::now()) {
             true => Ok(()),
             false => Err(Status::resource_exhausted(
-                "too many attempts to join at once from this address: try again in a second",
+                "join rate limit exceeded for this address: try again in a second",
             )),
         }
     }
@@ -123,7 +123,7 @@ impl EnrollService {
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }
             Reply::Refused(refusal) => {
-                tracing::warn!(cluster = shown.cluster, %source, token, reason = %refusal, "refused an attempt to join");
+                tracing::warn!(cluster = shown.cluster, %source, token, reason = %refusal, "rejected a join attempt");
                 Err(refused(&refusal))
             }
             _ => Err(unexpected()),

@@ -134,7 +134,7 @@ impl Export {
 
     async fn answer(&self, kind: Answer) -> Result<(), Status> {
         let sent = self.answers.send(Ok(pb::ExportReply { kind: Some(kind) })).await;
-        sent.map_err(|_| Status::cancelled("the client is gone"))
+        sent.map_err(|_| Status::cancelled("the client disconnected"))
     }
 
     async fn open(&mut self) -> Result<SessionId, Status> {
@@ -174,7 +174,7 @@ impl Export {
         // Wait for the local apply: digests are compared with this server's state, which must have the new session.
         let seen = self.serving.replica.wait_applied(written.index, Instant::now() + SEEN).await;
         seen.map_err(|_| {
-            Status::unavailable("this server has not caught up with the others: try another one")
+            Status::unavailable("this server has not caught up with the others: try another server")
         })?;
         self.serving.leasing.heard(self.agent.id, session);
         tracing::info!(cluster = %self.agent.name, %session, %instance, "opened a session");
@@ -233,7 +233,7 @@ impl Export {
     fn current(&self, session: SessionId) -> Result<(), Status> {
         if self.named_short && self.serving.takes_long_names() {
             return Err(Status::aborted(
-                "longer names of clusters are taken now: open a new session, and say again who may import",
+                "the federation now supports long cluster names: open a new session and send the importers again",
             ));
         }
         let machine = self.serving.replica.state();
@@ -248,7 +248,7 @@ impl Export {
     fn command(&self, session: SessionId, write: pb::Write) -> Result<(u64, Bytes), Status> {
         if write.changes.len() > CATALOG_CHANGES {
             let rule = format!(
-                "changes: there are {}, but one write can have at most {CATALOG_CHANGES}",
+                "changes: {} were sent, but the limit per write is {CATALOG_CHANGES}",
                 write.changes.len()
             );
             return Err(Status::invalid_argument(rule));

@@ -20,7 +20,7 @@ impl LeaderlessTimer {
     pub(super) fn check(&mut self, serving: &Serving) -> Result<(), Status> {
         let has_leader = serving.replica.status().borrow().leader.is_some();
         if self.has_expired(has_leader, Instant::now()) {
-            return Err(Status::unavailable("this server has no leader: try another one"));
+            return Err(Status::unavailable("this server has no leader: try another server"));
         }
         Ok(())
     }

@@ -107,7 +107,8 @@ impl PeerService {
         if ahead > FAR_MS {
             let seconds = ahead / 1000;
             return Err(refused(format!(
-                "server {by} dated it {seconds} s ahead of the clocks of most servers: set the clock of that server right"
+                "server {by} dated the command {seconds} s ahead of the clocks of most servers: correct \
+                 that server's clock"
             )));
         }
         Ok(())

@@ -40,7 +40,7 @@ impl ServersService {
     /// Adds a new server as a learner and then as a voter. A server removed while catching up gets an error and no vote.
     async fn take_in(&self, id: ServerId, request: pb::AddServerRequest) -> Result<(), Status> {
         if !self.serving.replica.status().borrow().is_leader() {
-            return Err(Status::unavailable("this server is not the leader: ask another one"));
+            return Err(Status::unavailable("this server is not the leader: try another server"));
         }
         let end = Instant::now() + CATCH_UP;
         drop(self.learner(id, &request).await?);

@@ -25,12 +25,12 @@ pub(super) type Part = Result<Answer, Status>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AskError {
     /// Too many queries are open.
-    #[error("too many questions are being answered just now: ask again in a moment")]
+    #[error("too many queries are in progress: try again in a moment")]
     Busy,
     /// No responsive server is connected to an agent that supports queries.
     #[error(
-        "no agent of this cluster is connected that answers questions: either the agent is not connected to a server, or \
-         it, or the server that it is connected to, is of an older version. `sealane status` shows whether its server is away"
+        "the agent of this cluster is not connected to a server, or the agent or its server is too old to \
+         answer diagnostic queries. `sealane status` shows whether its server is down"
     )]
     NoAgent,
 }
@@ -50,7 +50,7 @@ impl Bounds {
         if self.parts > PARTS || self.bytes > BYTES {
             let most = BYTES >> 20;
             return Err(Status::resource_exhausted(format!(
-                "the answer is longer than {most} MiB, or in too many parts"
+                "the response is larger than {most} MiB, or has too many parts"
             )));
         }
         Ok(part)
@@ -87,7 +87,7 @@ impl Asking {
         self.agents.remove(&key);
         self.open.retain(|_, open| {
             if open.to == key {
-                let why = Status::unavailable("the agent's connection ended before the whole answer came");
+                let why = Status::unavailable("the agent disconnected before its response was complete");
                 // The caller may have disconnected too.
                 let _ = open.parts.try_send(Err(why));
             }

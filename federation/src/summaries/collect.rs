@@ -114,7 +114,7 @@ impl Told {
         let summary = match held.summary.map(Summary::from_wire) {
             Some(Ok(summary)) => Arc::new(summary),
             Some(Err(error)) => {
-                tracing::debug!(%error, "another server has a summary that this one cannot read");
+                tracing::debug!(%error, "cannot decode a summary from another server");
                 return;
             }
             None => match self.before.get(key, number) {
@@ -158,7 +158,7 @@ impl Summaries {
             Ok(gathered) => gathered,
             // The process is exiting, or hit a bug that is logged. Report all servers as unresponsive.
             Err(error) => {
-                tracing::error!(%error, "cannot collect what the servers know");
+                tracing::error!(%error, "cannot collect summaries from the servers");
                 let silent = self.members().into_iter().collect();
                 let collected = Arc::new(Collected { silent, ..Collected::default() });
                 Arc::new(Gathered { collected, ..Gathered::default() })
@@ -228,7 +228,7 @@ impl Summaries {
             && told.ended == Ended::Silent
         {
             let reason = sealane_runtime::error_text::causes(&status);
-            tracing::debug!(%server, reason, "a server did not say what it knows");
+            tracing::debug!(%server, reason, "a server did not return its summaries");
             // Large clock skew makes certificates fail, which hides the skew itself. So read the clock separately.
             if self.0.parts.writer.clock().common().is_none() {
                 let asked = timeout_at(end, self.0.parts.peers.time_of(server)).await;

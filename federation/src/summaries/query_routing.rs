@@ -159,9 +159,9 @@ fn pass_on(
         };
         let why = match ended {
             Ok(true) => return,
-            Ok(false) => Status::unavailable("the answer broke off"),
+            Ok(false) => Status::unavailable("the answer ended early"),
             Err(_) => Status::deadline_exceeded(format!(
-                "the whole answer did not come within {} s",
+                "the answer was not complete within {} s",
                 patience.as_secs()
             )),
         };

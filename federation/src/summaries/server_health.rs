@@ -120,7 +120,7 @@ impl Looked {
                 *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space;
             }
             Err(error) => {
-                tracing::warn!(path = %self.path.display(), %error, "cannot find out how full the disk is");
+                tracing::warn!(path = %self.path.display(), %error, "cannot read the disk usage");
             }
         }
         self.looking.store(false, Ordering::Release);

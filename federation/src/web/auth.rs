@@ -73,7 +73,7 @@ impl IntoResponse for Closed {
 /// Middleware that passes on authorized read requests and rejects all others.
 pub(super) async fn admit(State(door): State<Arc<Door>>, mut request: Request, next: Next) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let message = "only reads are served here".to_owned();
+        let message = "this listener is read-only".to_owned();
         return Closed(StatusCode::METHOD_NOT_ALLOWED, message).into_response();
     }
     // Health checks need no token, because load balancers have none.
@@ -88,7 +88,7 @@ pub(super) async fn admit(State(door): State<Arc<Door>>, mut request: Request, n
     if let Err(closed) = may(&who, request.uri().path()) {
         return closed.into_response();
     }
-    tracing::debug!(person = who.name, path = request.uri().path(), "a person who signed in reads");
+    tracing::debug!(person = who.name, path = request.uri().path(), "request from a signed-in user");
     request.headers_mut().remove(AUTHORIZATION);
     request.extensions_mut().insert(who);
     ending(next.run(request).await, expires)
@@ -97,7 +97,7 @@ pub(super) async fn admit(State(door): State<Arc<Door>>, mut request: Request, n
 /// Checks that the user's role allows the path.
 fn may(who: &SignedIn, path: &str) -> Result<(), Closed> {
     if path == "/api/v1/backup" && who.role != Role::Administrator {
-        let message = "only members of a group of administrators may download a backup here";
+        let message = "only members of an administrator group may download a backup";
         return Err(Closed(StatusCode::FORBIDDEN, message.to_owned()));
     }
     Ok(())
@@ -123,12 +123,12 @@ impl Door {
     /// Verifies a token. Returns the user and the token's expiry time.
     pub(super) async fn recognize(&self, token: Option<&str>) -> Result<(SignedIn, Millis), Closed> {
         let text = token.ok_or_else(|| {
-            Closed::unauthorized("sign in first: this needs the header `Authorization: Bearer TOKEN`")
+            Closed::unauthorized("sign in first: this request needs the header `Authorization: Bearer TOKEN`")
         })?;
         let token = Person::read(text).map_err(Closed::unauthorized)?;
         let keys = self.issuers.keys(&self.source, |keys| token.is_of(keys)).await.map_err(|_| {
             let message =
-                "this server cannot fetch the keys of the configured issuer at the moment (its log says why)";
+                "this server cannot fetch the keys of the configured issuer at the moment (see the server log)";
             Closed(StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
         })?;
         let expected = ExpectedPerson {
@@ -143,7 +143,7 @@ impl Door {
             _ => Closed::unauthorized(refusal),
         })?;
         let role = self.config.role(&person.groups).ok_or_else(|| {
-            let message = format!("{} is in no group that may read here", person.name);
+            let message = format!("{} is in no group with read access", person.name);
             Closed(StatusCode::FORBIDDEN, message)
         })?;
         Ok((SignedIn { name: person.name, role }, person.expires))

@@ -110,8 +110,11 @@ impl Asking {
 }
 
 fn defect(error: &dyn std::error::Error) -> Refusal {
-    tracing::error!(%error, "cannot read an answer for a page");
-    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the server could not build this page: its log says why")
+    tracing::error!(%error, "cannot parse an API response for a page");
+    Refusal::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "the server could not render this page: see the server log",
+    )
 }
 
 /// Caches an API response that is the same for all authorized readers.
@@ -170,7 +173,7 @@ pub(super) fn read<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Resu
     let text = shown(&visible(String::from_utf8_lossy(body).into_owned()));
     if !status.is_success() {
         let said = serde_json::from_str::<ApiError>(&text).map(|error| error.message);
-        return Err(Refusal::new(status, said.unwrap_or_else(|_| format!("the answer was {status}"))));
+        return Err(Refusal::new(status, said.unwrap_or_else(|_| format!("the API returned {status}"))));
     }
     serde_json::from_str(&text).map_err(|error| defect(&error))
 }

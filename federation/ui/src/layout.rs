@@ -63,7 +63,7 @@ impl Page {
                     script src=(assets::SCRIPT.url()) defer {}
                 }
                 body {
-                    a.skip href="#main" { "Skip to the content" }
+                    a.skip href="#main" { "Skip to content" }
                     header {
                         a.brand href="/ui/" { "Sealane" }
                         nav aria-label="Pages" {
@@ -106,11 +106,11 @@ fn current(freshness: &Freshness) -> Markup {
             "Revision " (freshness.revision) ". "
             @match (freshness.leader, freshness.age_ms) {
                 (None, _) => {
-                    strong { "The server that answered knows no leader, so this may be old." }
+                    strong { "The responding server has no leader, so this data may be stale." }
                 }
                 (_, Some(ms)) if ms < 2_000 => { "Up to date." }
                 (_, Some(ms)) => { "At most " (ms / 1000) " s old." }
-                (_, None) => { "The server that answered has just started, so this may be old." }
+                (_, None) => { "The responding server has just started, so this data may be stale." }
             }
         }
     }

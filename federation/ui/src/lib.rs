@@ -35,7 +35,7 @@ pub fn router(authenticator: Authenticator, api: Router) -> Router {
         .route("/ui/trust", get(pages::trust::page))
         .route("/ui/history", get(pages::history::page))
         .route("/ui/what-if", get(pages::what_if::page))
-        .route("/ui/{*rest}", get(|| async { Refusal::new(StatusCode::NOT_FOUND, "There is no such page.") }))
+        .route("/ui/{*rest}", get(|| async { Refusal::new(StatusCode::NOT_FOUND, "Page not found.") }))
         .route_layer(middleware::from_fn_with_state(authenticator, authorize));
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
@@ -51,8 +51,8 @@ async fn authorize(State(authenticator): State<Authenticator>, mut request: Requ
         request.extensions_mut().insert(CallerIdentity(identity));
         return next.run(request).await;
     }
-    let message = "This needs the certificate of an administrator or a reader, which browsers rarely have: run `sealane ui`, which \
-                   opens these pages with yours.";
+    let message = "This page requires an administrator or reader client certificate, which browsers rarely have. Run \
+         `sealane ui` to open the web UI with your certificate.";
     Refusal::new(StatusCode::FORBIDDEN, message).into_response()
 }
 

@@ -148,13 +148,13 @@ impl Wire for Bundle {
 
     fn from_wire(m: wire::Bundle) -> Result<Self, Invalid> {
         if m.roots.is_empty() {
-            return Err(Invalid::new("roots", "must hold at least one certificate"));
+            return Err(Invalid::new("roots", "must contain at least one certificate"));
         }
         at_most(&m.roots, MAX_ROOTS, "roots")?;
         for (i, root) in m.roots.iter().enumerate() {
             if root.is_empty() || root.len() > MAX_ROOT {
                 let rule =
-                    format!("must be a DER certificate of at most {MAX_ROOT} bytes, not of {}", root.len());
+                    format!("must be a DER certificate of at most {MAX_ROOT} bytes, not {}", root.len());
                 return Err(Invalid::new(&format!("roots[{i}]"), rule));
             }
         }

@@ -160,7 +160,7 @@ pub(crate) fn texts<'a, T: ToString + 'a>(names: impl IntoIterator<Item = &'a T>
 fn unique<T: Ord>(values: Vec<T>, field: &str) -> Result<BTreeSet<T>, Invalid> {
     let count = values.len();
     let set: BTreeSet<T> = values.into_iter().collect();
-    if set.len() == count { Ok(set) } else { Err(Invalid::new(field, "names one thing twice")) }
+    if set.len() == count { Ok(set) } else { Err(Invalid::new(field, "has a duplicate entry")) }
 }
 
 /// Collects converted pairs into a map, rejecting duplicate keys.
@@ -172,7 +172,7 @@ pub(crate) fn map<K: Ord, V>(
     for (i, pair) in pairs.enumerate() {
         let (key, value) = pair.map_err(|e| e.within(&format!("{field}[{i}]")))?;
         if map.insert(key, value).is_some() {
-            return Err(Invalid::new(&format!("{field}[{i}]"), "names one thing twice"));
+            return Err(Invalid::new(&format!("{field}[{i}]"), "has a duplicate entry"));
         }
     }
     Ok(map)
@@ -183,5 +183,5 @@ pub(crate) fn at_most<T>(values: &[T], max: usize, field: &str) -> Result<(), In
     if values.len() <= max {
         return Ok(());
     }
-    Err(Invalid::new(field, format!("holds {}, more than {max}", values.len())))
+    Err(Invalid::new(field, format!("has {} entries, more than {max}", values.len())))
 }

@@ -191,7 +191,7 @@ impl Wire for Traffic {
 
     fn from_wire(m: wire::Traffic) -> Result<Self, Invalid> {
         let counts = m.waited.len();
-        let rule = || format!("must be {} counts, not {counts}", WAITED_US.len() + 1);
+        let rule = || format!("must have {} counts, not {counts}", WAITED_US.len() + 1);
         Ok(Traffic {
             service: optional(m.service, "service")?,
             side: Side::from_number(m.side, "side")?,

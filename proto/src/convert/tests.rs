@@ -147,7 +147,7 @@ fn sizes_and_numbers_are_checked() {
     let (field, rule) = refused::<CatalogChange>(put(vec![twice]));
     assert_eq!(
         (field.as_str(), rule.as_str()),
-        ("put_endpoints.endpoints[0].ports[1]", "names one thing twice")
+        ("put_endpoints.endpoints[0].ports[1]", "has a duplicate entry")
     );
 
     let large = types::v1::Endpoint { ports: vec![target(65_536)], ..endpoint() };

@@ -93,7 +93,7 @@ fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
 
 fn range() -> impl Strategy<Value = Cidr> {
     (any::<IpAddr>(), 0u8..=32).prop_map(|(ip, bits)| {
-        format!("{ip}/{bits}").parse::<Cidr>().expect("both families have so many bits")
+        format!("{ip}/{bits}").parse::<Cidr>().expect("the prefix length is valid for both IP families")
     })
 }
 

@@ -28,7 +28,7 @@ const IPV6: &str = "/proc/net/if_inet6";
 
 /// The advice for when the kernel rejects the rules.
 const WAY_OUT: &str =
-    "the annotation sealane.dev/capture: explicit of the pod, or of its namespace, does without these rules";
+    "the annotation sealane.dev/capture: explicit on the pod or its namespace makes these rules unnecessary";
 
 /// Arguments of `sealane capture`.
 #[derive(Debug, Args)]
@@ -100,16 +100,18 @@ fn tell(batch: &nfnetlink::Batch) -> Result<()> {
     let socket = socket.map_err(io::Error::from).context("the kernel has no nftables")?;
     // A netlink socket without an address sends to the kernel.
     let sent = send(&socket, &batch.bytes, SendFlags::empty()).map_err(io::Error::from);
-    let sent = sent.context("the kernel does not take the rules")?;
-    ensure!(sent == batch.bytes.len(), "the kernel took only a part of the rules");
+    let sent = sent.context("the kernel does not accept the rules")?;
+    ensure!(sent == batch.bytes.len(), "the kernel accepted only a part of the rules");
     let mut buffer = vec![0_u8; ANSWER];
     loop {
         // The kernel processes and answers the batch before `send` returns, so a blocking read could hang forever.
         let (_, length) = match recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT) {
             Ok(received) => received,
             Err(Errno::INTR) => continue,
-            Err(Errno::AGAIN) => bail!("the kernel did not say whether it has the rules"),
-            Err(error) => return Err(io::Error::from(error)).context("cannot read the kernel's answer"),
+            Err(Errno::AGAIN) => bail!("the kernel did not acknowledge the rules"),
+            Err(error) => {
+                return Err(io::Error::from(error)).context("cannot read the kernel's netlink response");
+            }
         };
         for answer in nfnetlink::answers(&buffer[..length.min(ANSWER)]) {
             match answer {
@@ -118,7 +120,7 @@ fn tell(batch: &nfnetlink::Batch) -> Result<()> {
                 Answer { error, sequence } => {
                     let what = batch.names.get(&sequence).copied().unwrap_or("the rules");
                     return Err(io::Error::from_raw_os_error(error))
-                        .with_context(|| format!("the kernel refuses {what}"));
+                        .with_context(|| format!("the kernel rejected {what}"));
                 }
             }
         }

@@ -22,7 +22,7 @@ pub(super) struct Attributes(pub(super) Vec<u8>);
 impl Attributes {
     /// Appends an attribute with raw bytes.
     pub(super) fn bytes(mut self, kind: u16, value: &[u8]) -> Self {
-        let length = u16::try_from(4 + value.len()).expect("rules of ours are much shorter than 64 KiB");
+        let length = u16::try_from(4 + value.len()).expect("capture rules are much shorter than 64 KiB");
         self.0.extend(length.to_ne_bytes());
         self.0.extend(kind.to_ne_bytes());
         self.0.extend(value);
@@ -100,7 +100,7 @@ fn put(
     attributes: &[u8],
 ) {
     let length =
-        u32::try_from(HEADER + 4 + attributes.len()).expect("rules of ours are much shorter than 4 GiB");
+        u32::try_from(HEADER + 4 + attributes.len()).expect("capture rules are much shorter than 4 GiB");
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
     bytes.extend(flags.to_ne_bytes());

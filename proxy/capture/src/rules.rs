@@ -146,21 +146,16 @@ impl Rules<'_> {
         let table = || Attributes::default().text(1, TABLE);
         let mut messages = vec![
             message("a table", NEW_TABLE, CREATE, table()),
-            message("to replace its former table", DELETE_TABLE, 0, table()),
+            message("to replace its previous table", DELETE_TABLE, 0, table()),
             message("a table", NEW_TABLE, CREATE, table()),
-            message(
-                "a chain that translates addresses",
-                NEW_CHAIN,
-                CREATE,
-                chain(OUTBOUND, "nat", (OUTPUT, -100)),
-            ),
+            message("a NAT chain", NEW_CHAIN, CREATE, chain(OUTBOUND, "nat", (OUTPUT, -100))),
             // Run before conntrack, which would treat the RST as the end of the connection.
-            message("a chain that filters", NEW_CHAIN, CREATE, chain(RESTART, "filter", (OUTPUT, -300))),
+            message("a filter chain", NEW_CHAIN, CREATE, chain(RESTART, "filter", (OUTPUT, -300))),
             message("a set of ports", NEW_SET, CREATE, waited()),
         ];
         if self.inbound.is_some() {
             let chain = chain(INBOUND, "nat", (PREROUTING, -100));
-            messages.push(message("a chain that translates inbound addresses", NEW_CHAIN, CREATE, chain));
+            messages.push(message("an inbound NAT chain", NEW_CHAIN, CREATE, chain));
         }
         let rule = |chain, expressions: Vec<Attributes>| {
             message("a rule", NEW_RULE, CREATE | APPEND, rule(chain, &expressions))
@@ -285,7 +280,7 @@ fn field(header: u32, (place, length): (u32, u32)) -> Attributes {
 
 /// Masks the loaded value.
 fn mask(bits: &[u8]) -> Attributes {
-    let length = u32::try_from(bits.len()).expect("the longest mask is an address's");
+    let length = u32::try_from(bits.len()).expect("a mask is at most as long as an address");
     let data = Attributes::default().number(1, DATA).number(2, DATA).number(3, length);
     expression("bitwise", &data.nested(4, &value(bits)).nested(5, &value(&vec![0; bits.len()])))
 }

@@ -52,7 +52,7 @@ impl Shown {
             return Err("draining".to_owned());
         }
         if self.drain.leaving() {
-            return Err("stopping: the proxy takes connections until the end of --linger".to_owned());
+            return Err("stopping: the proxy accepts connections until the end of --linger".to_owned());
         }
         match self.context.get() {
             None => Err(match self.awaited.told() {
@@ -69,11 +69,11 @@ impl Shown {
                     match (doors.is_awaited, doors.trouble.as_str()) {
                         (false, _) => Ok(()),
                         (true, "") => {
-                            Err("the gateway is about to listen for pods without a proxy".to_owned())
+                            Err("the gateway is not listening yet for pods without a proxy".to_owned())
                         }
-                        (true, why) => {
-                            Err(format!("the gateway does not listen for all pods without a proxy: {why}"))
-                        }
+                        (true, why) => Err(format!(
+                            "the gateway cannot open all listeners for pods without a proxy: {why}"
+                        )),
                     }
                 }
             },
@@ -157,7 +157,7 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
     let service = service_fn(move |request: Request<Incoming>| {
         let response = if request.headers().contains_key(header::ORIGIN) {
             // Only browsers send `Origin`, on behalf of a web page.
-            text(StatusCode::FORBIDDEN, "web pages may not ask here\n")
+            text(StatusCode::FORBIDDEN, "requests from web pages are not allowed\n")
         } else {
             answer(&shown, from, request.method(), request.uri().path())
         };
@@ -176,7 +176,7 @@ async fn connection(shown: Arc<Shown>, mut stream: TcpStream, mut from: From, pr
 fn answer(shown: &Shown, from: From, method: &Method, path: &str) -> Response<Full<Bytes>> {
     match (method, path) {
         (_, "/config" | "/connections" | "/drain") if from == From::Elsewhere => {
-            text(StatusCode::FORBIDDEN, "this answers only on this host, through a loopback address\n")
+            text(StatusCode::FORBIDDEN, "this route is available only through a loopback address\n")
         }
         (&Method::GET, "/livez") => text(StatusCode::OK, "ok\n"),
         (&Method::GET, "/readyz") => match shown.ready() {
@@ -204,7 +204,7 @@ fn answer(shown: &Shown, from: From, method: &Method, path: &str) -> Response<Fu
         }
         _ => text(
             StatusCode::NOT_FOUND,
-            "there is only /livez, /readyz, /metrics, /config, /connections and POST /drain here\n",
+            "not found; the routes are /livez, /readyz, /metrics, /config, /connections and POST /drain\n",
         ),
     }
 }

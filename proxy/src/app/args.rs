@@ -166,7 +166,7 @@ impl Role {
                 ("gateway", "--gateway", "the ServiceAccount sealane-gateway in the agent's namespace")
             }
             Role::Sidecar if of_gateway => {
-                ("sidecar", "--namespace and --service-account", "another ServiceAccount than the gateways'")
+                ("sidecar", "--namespace and --service-account", "a ServiceAccount other than the gateways'")
             }
             Role::Gateway | Role::Sidecar => return Ok(()),
         };
@@ -192,8 +192,8 @@ enum Shown {
 impl Args {
     /// The first given flag that does not apply to this role, and the reason.
     pub(crate) fn of_no_use(&self) -> Option<(&'static str, &'static str)> {
-        const OF_SIDECARS: &str = "a gateway takes no connections from local applications";
-        const OF_GATEWAYS: &str = "load balancers stand in front of gateways, not of sidecars";
+        const OF_SIDECARS: &str = "a gateway accepts no connections from local applications";
+        const OF_GATEWAYS: &str = "load balancers are used in front of gateways, not sidecars";
         let given = [
             ("--pod", self.pod.is_some(), Role::Gateway, OF_SIDECARS),
             ("--outbound", !self.outbound.is_empty(), Role::Gateway, OF_SIDECARS),

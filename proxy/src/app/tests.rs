@@ -576,7 +576,7 @@ async fn a_gateway_gets_the_certificate_of_whoever_calls_from_its_agent() {
     assert!(crate::role::tests::hear(door).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
     // The gateway got a certificate, but had no endpoint.
-    assert_eq!(connections[0]["reason"], "this cluster has no way to any endpoint of it");
+    assert_eq!(connections[0]["reason"], "this cluster has no route to any of its endpoints");
     assert_eq!(connections[0]["service"], "shop/cart");
     drop(background);
 }

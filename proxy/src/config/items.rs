@@ -240,7 +240,7 @@ fn doors(
             endpoint: field::optional_name(endpoint.as_deref(), "gateway_ports.endpoint")?,
         };
         if doors.insert(listen, Arc::new(door)).is_some() {
-            return Err(Invalid::new("gateway_ports", format!("names port {listen} twice")));
+            return Err(Invalid::new("gateway_ports", format!("lists port {listen} twice")));
         }
     }
     Ok(doors)
@@ -253,7 +253,7 @@ fn origins(message: wire::Origins) -> Told {
     told.deletes = message.deletes.iter().filter_map(|bytes| address(bytes).ok()).collect();
     for origin in message.upserts {
         let Ok(address) = address(&origin.address) else {
-            tracing::warn!("the agent told of an address that is none");
+            tracing::warn!("the agent sent an invalid origin address");
             continue;
         };
         match origin.workload.map(workload).transpose() {
@@ -282,7 +282,7 @@ fn inbound(message: wire::Inbound) -> Result<(Key, Item), Invalid> {
         let number = field::port(port.port, "ports.port")?;
         let targets = port.targets.into_iter().map(|t| target(t, &access)).collect::<Result<Vec<_>, _>>()?;
         if ports.insert(number, targets).is_some() {
-            return Err(Invalid::new("ports", format!("names port {number} twice")));
+            return Err(Invalid::new("ports", format!("lists port {number} twice")));
         }
     }
     let importers = field::names(&message.importers, "importers")?;

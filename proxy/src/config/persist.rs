@@ -33,7 +33,7 @@ impl Store {
             .ok()?;
         let loaded = decode(&bytes);
         if loaded.is_none() {
-            tracing::warn!(path = %self.0.display(), "the saved configuration is damaged, so it is not used");
+            tracing::warn!(path = %self.0.display(), "ignoring the saved configuration, because it is corrupt");
         }
         loaded
     }

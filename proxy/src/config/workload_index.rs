@@ -67,18 +67,18 @@ pub(crate) struct Told {
 pub(crate) enum Stranger {
     /// The address belongs to no pod.
     #[error(
-        "its address belongs to no pod: it runs on the host network, or its address is translated on the way"
+        "its address belongs to no pod: it runs on the host network, or its source address was translated (NAT)"
     )]
     NoPod,
     /// The address belonged to a pod that ended recently.
     #[error(
-        "its address belonged to a pod that is gone, and the agent does not know yet whose it is now: a new pod can call within \
-         seconds"
+        "its address belonged to a pod that is gone, and the agent does not know the new owner yet: a new \
+         pod can call within seconds"
     )]
     Former,
     /// The agent has not watched the pods for too long.
     #[error(
-        "the agent has not said for a minute which pods there are: see whether it runs and reaches its API server"
+        "the agent has not reported the pods for a minute: check that it runs and reaches its API server"
     )]
     Unwatched,
 }

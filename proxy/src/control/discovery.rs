@@ -59,15 +59,15 @@ enum StreamError {
     Rpc(#[from] tonic::Status),
     #[error("the agent ended the stream")]
     Ended,
-    #[error("the agent sent a message that is not valid: {0}")]
+    #[error("the agent sent an invalid message: {0}")]
     Invalid(#[from] Invalid),
-    #[error("the agent and this proxy do not understand each other: {0}")]
+    #[error("the agent sent an invalid name: {0}")]
     Name(#[from] NameError),
     #[error(transparent)]
     Incompatible(#[from] hello::Incompatible),
-    #[error("the agent's stream did not begin with a welcome")]
+    #[error("the agent's stream did not begin with a Welcome message")]
     NoWelcome,
-    #[error("the agent does not read this proxy's reports")]
+    #[error("the agent is not reading this proxy's reports")]
     Stuck,
     #[error("the agent is at revision {found}, but this proxy already uses the newer {held}")]
     Behind { found: Revision, held: Revision },
@@ -173,7 +173,7 @@ impl Discovery {
                 backoff.reset();
             }
             let failures = backoff.failures();
-            tracing::warn!(%error, failures, "the agent sends no configuration; the last one stays in use");
+            tracing::warn!(%error, failures, "no config stream from the agent; the last configuration stays in use");
             self.save().await;
             tokio::time::sleep(backoff.pause()).await;
         }
@@ -195,7 +195,7 @@ impl Discovery {
             Some(Reply::Welcome(welcome)) => self.welcome(welcome)?,
             _ => return Err(StreamError::NoWelcome),
         }
-        tracing::info!(cluster = self.welcome.cluster, "the agent sends the configuration");
+        tracing::info!(cluster = self.welcome.cluster, "config stream from the agent established");
         self.metrics.agent_connected.set(1);
         self.answered.cancel();
         // Drop stale probe results. Each address is probed again within a second.

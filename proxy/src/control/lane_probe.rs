@@ -146,7 +146,7 @@ async fn probe(
 ) -> Result<(), Failed> {
     let theirs = |why: &str| Failed::Theirs(why.to_owned());
     let name = tls_name(&ServerName::Probe(peer.name.clone()));
-    let name = name.ok_or_else(|| theirs("its name is too long for a server name"))?;
+    let name = name.ok_or_else(|| theirs("its name is too long for a TLS server name"))?;
     let on_kubernetes = context.current.load().on_kubernetes;
     let resolved = tls::client::resolve(address, on_kubernetes).await;
     let addresses = resolved.map_err(|error| match error.is_ours() {

@@ -50,7 +50,7 @@ impl Answers {
     pub(crate) fn take(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let number = ask.number;
         let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned() else {
-            let busy = format!("the proxy answers {AT_ONCE} questions at a time: try again");
+            let busy = format!("the proxy handles at most {AT_ONCE} queries at a time: try again");
             // If the reply channel is full, drop the refusal.
             let _ = reply.try_send(refused(number, busy));
             return;
@@ -71,17 +71,17 @@ impl Answers {
         let by = one_line(by);
         match kind {
             Some(Asked::Logs(asked)) => {
-                tracing::info!(by, lines = asked.lines, "somebody reads the log of this proxy");
+                tracing::info!(by, lines = asked.lines, "log tail requested");
                 log(number, sealane_log::last(usize::try_from(asked.lines).unwrap_or(usize::MAX)))
             }
             Some(Asked::Call(call)) => match parse(call) {
                 Ok(wanted) => {
-                    tracing::info!(by, service = %wanted.service, http = wanted.http_path, "somebody tests a call");
+                    tracing::info!(by, service = %wanted.service, http = wanted.http_path, "test call requested");
                     vec![self.call(number, &wanted).await]
                 }
                 Err(why) => vec![refused(number, why)],
             },
-            None => vec![refused(number, "this version of the proxy does not know the question: upgrade it")],
+            None => vec![refused(number, "this version of the proxy does not support the query: upgrade it")],
         }
     }
 
@@ -89,7 +89,7 @@ impl Answers {
         let mut trail = Trail::new();
         let calling = test_call::call(&self.context, self.behalves.as_ref(), wanted, &mut trail);
         if timeout(LONGEST, calling).await.is_err() {
-            trail.failed("time", "", format!("the call came no further within {} s", LONGEST.as_secs()));
+            trail.failed("time", "", format!("the call timed out after {} s", LONGEST.as_secs()));
         }
         let proxy = self.context.identity.current().spiffe_id.to_string();
         Answer { number, more: false, kind: Some(Said::Hops(Hops { proxy, hops: trail.hops() })) }
@@ -99,7 +99,7 @@ impl Answers {
 /// Validates a test call request.
 fn parse(call: Call) -> Result<Wanted, String> {
     let Call { service, port, cluster, http_path, proxy: _ } = call;
-    let invalid = |error: sealane_proto::Invalid| format!("the question is not valid: {error}");
+    let invalid = |error: sealane_proto::Invalid| format!("invalid query: {error}");
     let service = field::present(service, "service").map_err(invalid)?;
     let port = field::optional_port(port, "port").map_err(invalid)?;
     let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
@@ -109,7 +109,8 @@ fn parse(call: Call) -> Result<Wanted, String> {
     };
     if http_path.as_ref().is_some_and(|path| !is_path(path)) {
         return Err(format!(
-            "the path of a request begins with `/`, has at most {PATH} characters, and no spaces: write others as %20"
+            "the request path is valid only if it begins with `/`, has at most {PATH} characters and \
+             contains no spaces: percent-encode other characters, as in %20"
         ));
     }
     Ok(Wanted { service, port, cluster, http_path })

@@ -52,7 +52,7 @@ pub(crate) enum Unattested {
     #[error("the agent issues no certificate: {0}")]
     Refused(String),
     /// The request timed out.
-    #[error("the agent did not answer in time")]
+    #[error("the agent did not respond in time")]
     Silent,
     /// The issued certificate, or our own key, is unusable.
     #[error("the certificate cannot be used: {0}")]
@@ -190,7 +190,7 @@ impl Behalves {
         let by = self.gateway.current().serial;
         let answer = (self.issue)(workload.clone()).await;
         if let Err(error) = &answer {
-            tracing::warn!(%workload, %error, "cannot get a certificate to call for a pod without a proxy");
+            tracing::warn!(%workload, %error, "cannot get a delegated certificate for a pod without a proxy");
         }
         kept.learn(answer.clone(), by);
         answer

@@ -39,9 +39,9 @@ pub(super) fn stands(ours: &Identity, roots: &Bundle) -> bool {
 pub(crate) fn expired(svid: &Svid, now: Millis) -> Option<String> {
     let way = match Standing::of(svid, now) {
         Standing::Valid => return None,
-        Standing::Renewable => "the proxy renews it as soon as the agent answers".to_owned(),
+        Standing::Renewable => "the proxy renews it as soon as the agent responds".to_owned(),
         Standing::Over if svid.pod.is_some() => {
-            "the proxy gets another one with its pod's ServiceAccount token as soon as the agent answers"
+            "the proxy gets a new one with its pod's ServiceAccount token as soon as the agent responds"
                 .to_owned()
         }
         Standing::Over => format!(

@@ -20,15 +20,15 @@ const SPENT: &str = "token.spent";
 pub(crate) enum TokenError {
     /// No token file was given.
     #[error(
-        "the proxy has no identity yet: create a token with `sealane agent workload-token`, and give its file as \
-         --token-file"
+        "the proxy has no identity yet: create a token with `sealane agent workload-token`, and pass its \
+         file as --token-file"
     )]
     Absent,
     /// The file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
     /// The file is not a token.
-    #[error("{path} is not a token file as `sealane agent workload-token` writes it: {why}", path = .path.display())]
+    #[error("{path} is not a token file from `sealane agent workload-token`: {why}", path = .path.display())]
     Format {
         /// The path of the token file.
         path: PathBuf,
@@ -119,7 +119,7 @@ impl Token {
             Ok(spent) => spent != self.hash().as_bytes(),
             Err(_) => {
                 if let Err(error) = self.spend(directory) {
-                    tracing::warn!(%error, "cannot save which token was used");
+                    tracing::warn!(%error, "cannot record which token was used");
                 }
                 false
             }

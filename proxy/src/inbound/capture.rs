@@ -99,7 +99,7 @@ async fn lead(context: &Context, stream: TcpStream, from: SocketAddr, to: Socket
     if answer == Some(Outcome::Refused) {
         reset_on_drop(&stream);
         return connection
-            .end(Verdict::Refused, "the pod's policy asks for mTLS, and the caller has no proxy");
+            .end(Verdict::Refused, "the pod's policy requires mTLS, and the caller has no proxy");
     }
     pass_on(context, stream, to, connection).await;
 }

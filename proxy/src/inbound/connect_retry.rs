@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout_at};
 const MAX_ATTEMPTS: usize = 8;
 
 /// The explanation for an `internal_error` TLS alert from an inbound proxy.
-const UNABLE: &str = "its application does not answer, or its proxy's certificate has expired";
+const UNABLE: &str = "its application is not responding, or its proxy's certificate has expired";
 
 /// The fallback for a connection if none of these endpoints responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,7 +154,7 @@ impl<'a> Tries<'a> {
             match result {
                 Ok(Ok(connected)) => {
                     for loser in attempts.cancel().filter(|loser| loser.is_overtaken_by(&attempt)) {
-                        self.eject(&loser, "another endpoint answered first", &reprobe);
+                        self.eject(&loser, "another endpoint responded first", &reprobe);
                     }
                     return Ok(connected);
                 }
@@ -237,8 +237,7 @@ impl<'a> Tries<'a> {
         let (place, to) = attempt.key;
         if place.health.failed(attempt.started_ms, now_ms()) {
             self.context.metrics.ejections.inc();
-            tracing::info!(endpoint = %place.endpoint, address = %to, why, "not using an endpoint for a while, because \
-                                                                            it failed");
+            tracing::info!(endpoint = %place.endpoint, address = %to, why, "ejected an endpoint after a failure");
         }
         // A sole endpoint gets every call anyway, so a probe would only cost its application an extra connection.
         if attempt.is_slow() && (self.places.len() > 1 || self.fallback == Fallback::OtherEndpoints) {
@@ -266,7 +265,7 @@ impl<'a> Tries<'a> {
 /// Fails if the caller closes the connection instead.
 pub(crate) async fn more_from_caller(caller: &TcpStream) -> io::Result<()> {
     match caller.peek(&mut [0]).await? {
-        0 => Err(io::Error::other("the caller closed the connection before an endpoint answered")),
+        0 => Err(io::Error::other("the caller closed the connection before an endpoint responded")),
         _ => Ok(()),
     }
 }

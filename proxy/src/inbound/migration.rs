@@ -40,7 +40,7 @@ pub(super) async fn serve(context: &Context, pass: &Pass, arrived: Arrived, serv
     let (mut stream, mut gives) = match met {
         Ok(met) => met,
         Err(error) => {
-            tracing::debug!(%from, error = tls::why(&error), "a connection does not continue any stream");
+            tracing::debug!(%from, error = tls::why(&error), "a migration connection matches no stream");
             return context.metrics.turned_away("not_continued");
         }
     };

@@ -37,7 +37,7 @@ pub(crate) enum Lost {
     #[error("{0} has no ready endpoint for port {1}")]
     NoneReady(ServiceKey, u16),
     /// The caller does not accept termination by a gateway, and no endpoint has a proxy.
-    #[error("no ready endpoint of {0} has a proxy of its own, and the caller accepts no other answer")]
+    #[error("no ready endpoint of {0} has a proxy of its own, and the caller requires one")]
     NoProxy(ServiceKey),
     /// The probe is for another cluster, or this proxy is not a gateway.
     #[error("only the gateway of {0} answers its probes")]

@@ -60,7 +60,7 @@ const LOOK: Duration = Duration::from_secs(60);
 const LAST_WORD: Duration = Duration::from_secs(5);
 
 /// The reason recorded for a stream that its caller cancelled.
-const TAKEN_BACK: &str = "the caller went away before the application took the connection";
+const TAKEN_BACK: &str = "the caller disconnected before the application accepted the connection";
 
 /// The caller and target of a session.
 struct Opened {
@@ -112,8 +112,8 @@ pub(super) async fn serve(
     // Boxed, so that the session does not keep memory for its handshake.
     match Box::pin(timeout(HANDSHAKE, session::server().handshake(carrier))).await {
         Ok(Ok(streams)) => drive(context, pass, &session, streams, first).await,
-        Ok(Err(error)) => first.unused(Verdict::Failed, &format!("the session did not begin: {error}")),
-        Err(_) => first.unused(Verdict::Failed, "the session did not begin within 5 s"),
+        Ok(Err(error)) => first.unused(Verdict::Failed, &format!("session setup failed: {error}")),
+        Err(_) => first.unused(Verdict::Failed, "session setup timed out after 5 s"),
     }
 }
 
@@ -176,7 +176,7 @@ async fn drive(
                     context.drain.serve(live(begin, Arc::clone(&session.opened.peer)));
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(from = %session.opened.from, %error, "a session of another proxy broke");
+                    tracing::debug!(from = %session.opened.from, %error, "an inbound session from another proxy failed");
                     break;
                 }
                 None => break,
@@ -299,7 +299,10 @@ impl Session {
     ) -> Result<Dialled, Barred> {
         let caller = &self.opened.caller.spiffe_id;
         if !service.admission.admits(caller) {
-            return Err(Barred::Denied(format!("{caller} may not call {} any more", service.service)));
+            return Err(Barred::Denied(format!(
+                "{caller} is no longer authorized to call {}",
+                service.service
+            )));
         }
         let dialled = match Hearing::new(service, places) {
             None => dial(context, places, connection, Fallback::CallerRetry, None).await,
@@ -308,7 +311,7 @@ impl Session {
             }
             Some(hearing) => {
                 let why = refused(context, service, &hearing);
-                return Err(Barred::Denied(why.unwrap_or_else(|| format!("{caller} may not come in"))));
+                return Err(Barred::Denied(why.unwrap_or_else(|| format!("{caller} is not authorized"))));
             }
         };
         dialled.map_err(Barred::Dead)
@@ -386,7 +389,7 @@ impl Stream {
         let open = context.metrics.sessions.stream(Direction::Inbound);
         if !is_tunnel(&request) {
             if let Some(first) = first {
-                first.unused(Verdict::Refused, "the session began with a request that is not known here");
+                first.unused(Verdict::Refused, "the session began with an unsupported request");
             }
             refuse(&mut respond, Refusal::Request);
             return None;

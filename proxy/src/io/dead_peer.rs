@@ -239,7 +239,7 @@ impl Watch {
 
 /// The error for a dead peer.
 pub(crate) fn gone() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "it no longer answers, and something was on its way to it")
+    io::Error::new(io::ErrorKind::TimedOut, "the peer stopped acknowledging data")
 }
 
 #[cfg(test)]

@@ -100,8 +100,9 @@ impl Pipe {
             .or_else(|_| fcntl_setpipe_size(&write, FALLBACK_PIPE_SIZE.min(wished)))
             .or_else(|_| fcntl_getpipe_size(&write))?;
         if size < LEAST_PIPE_SIZE {
-            let why =
-                format!("the kernel grants a pipe of {size} bytes only: this user id has used up its share");
+            let why = format!(
+                "the kernel grants a pipe of only {size} bytes: this user id has reached its pipe buffer limit"
+            );
             return Err(io::Error::other(why));
         }
         Ok(Pipe { read, write, size })

@@ -70,7 +70,7 @@ async fn answer(probes: &[AppProbe], pod: IpAddr, path: &str) -> Response<Full<B
             Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },
-        None => (StatusCode::NOT_FOUND, "the proxy knows no such probe: see its --app-probe\n".to_owned()),
+        None => (StatusCode::NOT_FOUND, "unknown probe: see the proxy's --app-probe\n".to_owned()),
     };
     let mut response = Response::new(Full::from(body));
     *response.status_mut() = status;

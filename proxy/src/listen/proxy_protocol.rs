@@ -24,12 +24,12 @@ const MAX_REST: usize = 2048;
 #[derive(Debug, thiserror::Error)]
 enum Unannounced {
     #[error(
-        "it does not begin with a PROXY protocol header of version 2: switch the header on in the load balancer"
+        "it does not begin with a PROXY protocol header of version 2: enable PROXY protocol v2 on the load balancer"
     )]
     NoHeader,
     #[error("its PROXY protocol header is damaged")]
     Damaged,
-    #[error("its PROXY protocol header did not come within 5 s")]
+    #[error("its PROXY protocol header did not arrive within 5 s")]
     TooSlow,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -62,7 +62,7 @@ pub(crate) async fn client(
         Ok(Some(Whose::Own)) => Some((stream, from)),
         Ok(None) => None,
         Err(error) => {
-            tracing::debug!(%from, %error, "turned away a connection of a load balancer");
+            tracing::debug!(%from, %error, "rejected a connection from a load balancer");
             context.metrics.turned_away("no_proxy_header");
             reset_on_drop(&stream);
             None

@@ -45,7 +45,7 @@ async fn fulfil(context: &Context, call: &Call<'_>, dial: &Dial, wish: Wish<Clie
         Ok(stream) => stream,
         Err(error) => {
             let address = reached.address;
-            tracing::debug!(%address, error = tls::why(&error), "a large transfer stays in its session");
+            tracing::debug!(%address, error = tls::why(&error), "cannot migrate a bulk transfer; it stays in its session");
             return;
         }
     };
@@ -77,7 +77,7 @@ async fn reach(
     let dialled = client::dial(&address, &name, &tls, context.mark, on_kubernetes).await;
     let (mut stream, ..) = dialled.map_err(io::Error::other)?;
     if !client::is_continuing(&stream) || client::peer(&stream) != reached.peer {
-        return Err(io::Error::other("another proxy answered than the one that has the stream"));
+        return Err(io::Error::other("the proxy that answered is not the one that has the stream"));
     }
     let asked = async {
         say(&mut stream, &ticket.token.to_be_bytes()).await?;
@@ -86,7 +86,7 @@ async fn reach(
     let answer = timeout(HANDSHAKE, asked).await??;
     match answer {
         READY => Ok(stream),
-        _ => Err(io::Error::other("the proxy that answered does not know the stream")),
+        _ => Err(io::Error::other("the responding proxy does not know the stream")),
     }
 }
 

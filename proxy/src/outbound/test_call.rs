@@ -144,29 +144,30 @@ fn found(snapshot: &Snapshot, wanted: &Wanted, by_gateway: bool) -> Result<(u16,
     let Wanted { service, port, cluster, .. } = wanted;
     let absent = || match by_gateway {
         true => format!(
-            "{service} has no port at this gateway, so pods without a proxy cannot call it: `sealane explain` says why"
+            "{service} has no port at this gateway, so pods without a proxy cannot call it: `sealane \
+             explain` shows why"
         ),
-        false => format!("the cluster does not import {service}: `sealane explain` says why"),
+        false => format!("the cluster does not import {service}: `sealane explain` shows why"),
     };
     let outbound = snapshot.outbound.get(service).ok_or_else(absent)?;
     let ports = || outbound.ports.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let (port, leads): (u16, &OutboundPort) = match (port, outbound.ports.len()) {
         (Some(port), _) => {
             let leads = outbound.ports.get(port);
-            (*port, leads.ok_or_else(|| format!("{service} has no port {port}, but {}", ports()))?)
+            (*port, leads.ok_or_else(|| format!("{service} has no port {port}; its ports are {}", ports()))?)
         }
         (None, 0 | 1) => {
             let only = outbound.ports.first_key_value();
             only.map(|(port, leads)| (*port, leads)).ok_or_else(|| format!("{service} has no TCP port"))?
         }
-        (None, _) => return Err(format!("{service} has the ports {}: say which one to call", ports())),
+        (None, _) => return Err(format!("{service} has the ports {}: specify which one to call", ports())),
     };
     let all = leads.choices.iter();
     let choices: Vec<_> =
         all.filter(|choice| cluster.as_ref().is_none_or(|c| *c == choice.cluster)).cloned().collect();
     match cluster {
         Some(cluster) if choices.is_empty() => {
-            Err(format!("callers have no way to {service} in {cluster}: `sealane explain` says why"))
+            Err(format!("callers have no way to {service} in {cluster}: `sealane explain` shows why"))
         }
         _ => Ok((port, choices)),
     }
@@ -180,9 +181,10 @@ async fn caller(
 ) -> Result<Option<Behalf>, String> {
     let Some(behalves) = behalves else { return Ok(None) };
     let workload = context.current.origins.example(&service.namespace);
-    let workload = workload.ok_or("the gateway knows no pod of this cluster that could call")?;
+    let workload = workload.ok_or("the gateway knows no pod in this cluster to call on behalf of")?;
     let identity = behalves.of(&workload).await;
-    let identity = identity.map_err(|why| format!("no certificate to call for {workload}: {why}"))?;
+    let identity =
+        identity.map_err(|why| format!("no certificate to call on behalf of {workload}: {why}"))?;
     Ok(Some(Behalf { identity, source: None, over: CancellationToken::new() }))
 }
 
@@ -253,7 +255,7 @@ async fn reach(
         };
         let others = match attempts.reasons.as_str() {
             "" => String::new(),
-            reasons => format!(" (passed over: {reasons})"),
+            reasons => format!(" (skipped: {reasons})"),
         };
         let peer = reached.peer.map(|id| id.to_string()).unwrap_or_default();
         trail.note("place", format!("{} by {}{others}", choice.cluster, choice.via), Duration::ZERO);
@@ -298,8 +300,8 @@ fn missed(trail: &mut Trail, first: &Missed<'_>, reasons: &str) -> Ended {
     };
     let hint = match error {
         DialError::Handshake { source, .. } if alert_of(source) == Some(AlertDescription::InternalError) => {
-            ". The proxy at the other end cannot reach a ready application: see whether it and its sidecar run, and \
-             at which port"
+            ". The remote proxy cannot reach a ready application: check that the application and its \
+             sidecar are running, and on which port"
         }
         DialError::Handshake { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
             ". A proxy on the path is not responding, or the application's listen queue is full"
@@ -338,7 +340,7 @@ async fn get(
         }
         io::Result::Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     };
-    let silent = || io::Error::new(io::ErrorKind::TimedOut, "the application did not answer within 5 s");
+    let silent = || io::Error::new(io::ErrorKind::TimedOut, "the application did not respond within 5 s");
     let line = timeout(ANSWER, asked).await.map_err(|_| silent())??;
     Ok((line, began.elapsed()))
 }

@@ -188,7 +188,7 @@ async fn through(
     let Taken { far, to, answer, _load } = match until(asking, inbound::evicted(context, pass)).await {
         Ok(Ok(taken)) => taken,
         Ok(Err(Unserved { stop: StopReason::Exhausted, why, failures })) => {
-            connection.fail(Verdict::Failed, format!("no endpoint answers: {why}"), &failures);
+            connection.fail(Verdict::Failed, format!("no endpoint is responding: {why}"), &failures);
             return Some(Arrived { stream, hello, from });
         }
         Ok(Err(Unserved { why, failures, .. })) => {
@@ -284,7 +284,9 @@ async fn first_answer(far: &TcpStream) -> io::Result<(Lent, usize)> {
         match far.try_read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Ok(0) => {
-                return Err(io::Error::other("the endpoint's proxy closed the connection without an answer"));
+                return Err(io::Error::other(
+                    "the endpoint's proxy closed the connection without a response",
+                ));
             }
             read => return read.map(|n| (buffer, n)),
         }

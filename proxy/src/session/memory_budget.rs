@@ -48,7 +48,7 @@ const STREAMS_OF_PEER: usize = 2_500;
 
 /// The reason for a stream that was terminated to free memory.
 pub(crate) const TOO_MUCH: Over = Over {
-    why: "the proxy has too much memory in use for applications that do not read",
+    why: "the proxy's memory budget is exhausted by data that applications are not reading",
     reason: Reason::OwnLimit,
 };
 

@@ -107,7 +107,7 @@ pub(crate) fn offer(
 }
 
 fn lost() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the connection broke by which it was to go on")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the dedicated connection of a large transfer broke")
 }
 
 impl<S: Far> Movable<S> {

@@ -111,7 +111,7 @@ impl Pace {
 }
 
 fn give_up() {
-    tracing::info!("ending a session with another proxy, which does not answer pings");
+    tracing::info!("closing a session: the peer proxy is not responding to pings");
 }
 
 /// Sends a ping, and returns the round-trip time.

@@ -637,7 +637,7 @@ pub(crate) async fn drive(
     if let Err(error) = ended {
         tracing::debug!(
             error = tls::why(&std::io::Error::other(error)),
-            "a session with another proxy broke"
+            "an outbound session with another proxy failed"
         );
     }
 }

@@ -61,11 +61,11 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Refusal::Application => "its application does not answer",
-            Refusal::Denied => "this caller may not come in",
-            Refusal::Unknown => "it does not serve this, or no longer",
-            Refusal::Full => "it has as many connections as it may have",
-            Refusal::Request => "it does not know this kind of request",
+            Refusal::Application => "its application is not responding",
+            Refusal::Denied => "this caller is not authorized",
+            Refusal::Unknown => "it does not serve this service, or no longer",
+            Refusal::Full => "its connection limit is reached",
+            Refusal::Request => "it does not support this kind of request",
         })
     }
 }
@@ -74,7 +74,7 @@ impl fmt::Display for Refusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ending {
     /// The called proxy refused it.
-    #[error("the proxy at the other end refuses the connection: {why}")]
+    #[error("the remote proxy refused the connection: {why}")]
     Refused {
         /// The reason.
         why: Refusal,
@@ -82,13 +82,13 @@ pub(crate) enum Ending {
         was_proven: bool,
     },
     /// The session ended before the called proxy processed the stream.
-    #[error("the session ended before the proxy at the other end took the connection")]
+    #[error("the session ended before the proxy at the other end accepted the connection")]
     Unbegun {
         /// Whether the session had carried other streams.
         was_proven: bool,
     },
     /// There was no response, so the stream may have been processed.
-    #[error("the proxy at the other end did not answer")]
+    #[error("the remote proxy did not respond")]
     Unanswered {
         /// Whether the session had carried other streams.
         was_proven: bool,

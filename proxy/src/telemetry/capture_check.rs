@@ -26,9 +26,9 @@ const AGAIN: Duration = Duration::from_secs(10);
 const FAILURES: u32 = 3;
 
 /// The message when test connections never arrive.
-const GAP: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network leads them elsewhere \
-                   first: with Cilium, set socketLB.hostNamespaceOnly=true; else set the annotation sealane.dev/capture: explicit, \
-                   and call imports by sealane.dev/outbound";
+const GAP: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network redirects \
+     them first: with Cilium, set socketLB.hostNamespaceOnly=true; else set the annotation \
+     sealane.dev/capture: explicit, and call imports by sealane.dev/outbound";
 
 /// The source port and the Service address of the capture test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Proof {
     fn found(&self, gap: &'static str) {
         let is_news = self.gap.send_if_modified(|known| std::mem::replace(known, gap) != gap);
         if is_news && !gap.is_empty() {
-            tracing::warn!(reason = gap, "this proxy does not get its pod's connections");
+            tracing::warn!(reason = gap, "the pod's connections bypass this proxy");
         }
     }
 

@@ -49,7 +49,7 @@ impl Over {
 pub(crate) const REVOKED: Over = Over::right("the service is no longer exported to the caller's cluster");
 
 /// Access policies no longer allow the caller.
-pub(crate) const BARRED: Over = Over::right("the pod's access policies do not let the caller in any more");
+pub(crate) const BARRED: Over = Over::right("the pod's access policies no longer allow the caller");
 
 /// The peer's cluster has left the federation.
 const REMOVED: Over = Over::right("the peer's cluster was removed");

@@ -201,21 +201,29 @@ impl Metrics {
             services: Arc::default(),
         };
         let registry = &mut metrics.registry;
-        registry.register("connections", "Connections that ended", metrics.ended.clone());
+        registry.register("connections", "Completed connections", metrics.ended.clone());
         registry.register(
             "bytes",
-            "Bytes of payload moved (of ciphertext in a gateway)",
+            "Payload bytes transferred (ciphertext bytes in a gateway)",
             metrics.bytes.clone(),
         );
-        registry.register("connections_active", "Connections open now", metrics.active.clone());
+        registry.register("connections_active", "Open connections", metrics.active.clone());
         let turned_away = metrics.turned_away.clone();
-        registry.register("turned_away", "Connections dropped before they named a service", turned_away);
+        registry.register(
+            "turned_away",
+            "Connections dropped before they were routed to a service",
+            turned_away,
+        );
         registry.register(
             "probe_up",
-            "1 where the last probe of a cluster succeeded",
+            "1 if the last probe of a cluster succeeded",
             metrics.probes_up.clone(),
         );
-        registry.register("ejections", "Gateways and endpoints ejected", metrics.ejections.clone());
+        registry.register(
+            "ejections",
+            "Outlier ejections of gateways and endpoints",
+            metrics.ejections.clone(),
+        );
         registry.register(
             "config_version",
             "Version of the configuration in use",
@@ -224,25 +232,25 @@ impl Metrics {
         let expiry = metrics.certificate_expiry.clone();
         registry.register(
             "certificate_expiry_seconds",
-            "When the proxy's certificate expires, in seconds since 1970",
+            "Expiry of the proxy's certificate, in Unix seconds",
             expiry,
         );
         registry.register(
             "certificate_expired",
-            "1 while the proxy's certificate has expired, so that nobody accepts its connections",
+            "1 while the proxy's certificate is expired, so that no peer accepts its connections",
             metrics.certificate_expired.clone(),
         );
         registry.register(
             "agent_connected",
-            "1 while the agent's stream is up",
+            "1 while the config stream from the agent is connected",
             metrics.agent_connected.clone(),
         );
         metrics.sessions.register(registry);
         let refused = metrics.judged.refused.clone();
-        registry.register("policy_refused", "Calls that an access policy refused or ended", refused);
+        registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);
         registry.register(
             "policy_passed",
-            "Calls let through that an access policy would refuse if it were enforced",
+            "Calls allowed that an access policy would deny if it were enforced",
             metrics.judged.passed.clone(),
         );
         metrics

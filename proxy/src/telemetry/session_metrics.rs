@@ -42,16 +42,16 @@ impl Drop for Open {
 impl Counts {
     /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("sessions_active", "Sessions with other proxies open now", self.sessions.clone());
+        registry.register("sessions_active", "Open sessions with other proxies", self.sessions.clone());
         registry.register(
             "session_streams_active",
-            "Connections open now inside of sessions",
+            "Open streams (client connections) in sessions",
             self.streams.clone(),
         );
-        registry.register("sessions", "Sessions with other proxies that began", self.opened.clone());
+        registry.register("sessions", "Sessions established with other proxies", self.opened.clone());
         registry.register(
             "session_streams_moved",
-            "Large transfers that went on by a connection of their own",
+            "Bulk transfers migrated from a session to a dedicated connection",
             self.moved.clone(),
         );
     }

@@ -72,7 +72,7 @@ pub(crate) fn continuing(config: &rustls::ClientConfig) -> Arc<rustls::ClientCon
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
     /// The name did not resolve.
-    #[error("cannot find the address of {address}: {}", why(.source))]
+    #[error("cannot resolve {address}: {}", why(.source))]
     Resolve {
         /// The name that was looked up.
         address: String,
@@ -342,7 +342,7 @@ fn elsewhere(found: impl Iterator<Item = SocketAddr>, on_kubernetes: bool) -> io
     let (here, others): (Vec<_>, Vec<_>) = found.partition(|at| on_kubernetes && is_of_machine(at.ip()));
     match here.first() {
         Some(here) if others.is_empty() => {
-            let why = format!("DNS says {}, which means the machine that asks", here.ip());
+            let why = format!("DNS returned {}, which refers to the local machine", here.ip());
             Err(io::Error::other(why))
         }
         _ => Ok(others.into_iter().take(MAX_RESOLVED).collect()),
@@ -381,7 +381,10 @@ mod tests {
         };
         let own = ["127.0.0.1:1", "169.254.0.1:1", "[::1]:1", "[fe80::1]:1"];
         assert_eq!(found(&own, false), Ok(4), "manifests may describe one machine");
-        assert_eq!(found(&own, true).unwrap_err(), "DNS says 127.0.0.1, which means the machine that asks");
+        assert_eq!(
+            found(&own, true).unwrap_err(),
+            "DNS returned 127.0.0.1, which refers to the local machine"
+        );
         assert_eq!(found(&["127.0.0.1:1", "192.0.2.1:1"], true), Ok(1));
         assert_eq!(found(&[], true), Ok(0));
     }

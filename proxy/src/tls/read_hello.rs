@@ -22,10 +22,10 @@ pub(crate) enum ReadError {
     #[error(transparent)]
     Hello(#[from] HelloError),
     /// It did not arrive within 5 s.
-    #[error("the client did not send a whole ClientHello within 5 s")]
+    #[error("the client did not send a complete ClientHello within 5 s")]
     TooSlow,
     /// The client closed the connection before the ClientHello was complete.
-    #[error("the client closed the connection before it sent a whole ClientHello")]
+    #[error("the client closed the connection before it sent a complete ClientHello")]
     Closed,
     /// Reading from the socket failed.
     #[error(transparent)]

@@ -95,7 +95,7 @@ pub(super) async fn serve<H, F>(
     let accepted = tokio::select! {
         biased;
         () = slot.evicted() => {
-            tracing::debug!(%remote, "too many handshakes are open: dropped an old one for a new one");
+            tracing::debug!(%remote, "handshake limit reached: evicted an old handshake");
             return;
         }
         () = context.drain.cancelled() => return,
@@ -104,13 +104,13 @@ pub(super) async fn serve<H, F>(
     let Some(accepted) = accepted else { return };
     let phase = if accepted.peer == Peer::Anonymous { Phase::Anonymous } else { Phase::Verified };
     if let Err(full) = slot.promote(phase) {
-        tracing::warn!(%remote, ?full, "refused a connection, because too many are open");
+        tracing::warn!(%remote, ?full, "connection limit reached: refused a connection");
         return;
     }
     let (peer, drain) = (accepted.peer.clone(), accepted.drain.clone());
     tokio::select! {
         biased;
-        () = slot.evicted() => tracing::debug!(%remote, "too many connections are open: dropped an old one for a new one"),
+        () = slot.evicted() => tracing::debug!(%remote, "connection limit reached: evicted an old connection"),
         () = context.kill.cancelled() => {}
         () = ended(&context, &peer, &drain) => {
             tracing::info!(%remote, peer = peer.id(), "closed the connection, because the peer's certificate expired or \
@@ -141,7 +141,7 @@ async fn handshake(context: &Context, stream: TcpStream, remote: SocketAddr) -> 
     let peer = Peer::of(tls::peer(stream.get_ref().1), clock::now());
     let refuses = context.limits.farewell.is_zero();
     if refuses && peer.svid().is_some_and(|svid| context.revocations.is_revoked(svid)) {
-        tracing::info!(%remote, peer = peer.id(), "refused a peer whose certificate was revoked");
+        tracing::info!(%remote, peer = peer.id(), "rejected a peer whose certificate was revoked");
         return None;
     }
     let (drain, limits) = (context.drain.child_token(), context.limits.clone());

@@ -38,7 +38,7 @@ impl Guard for Opening {
         let read = stream.poll_read(cx, into);
         let Some((missing, late)) = &mut self.awaited else { return read };
         if read.is_pending() && late.as_mut().poll(cx).is_ready() {
-            let why = "the client said nothing after the TLS handshake, or not enough";
+            let why = "timed out waiting for the client's first bytes after the TLS handshake";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
         }
         *missing = missing.saturating_sub(into.filled().len() - before);

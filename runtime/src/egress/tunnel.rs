@@ -29,7 +29,9 @@ where
                 format!("the {proxy} refused {asked} to {target}: {why}"),
             )
         }
-        Refused::Broken(e) => io::Error::new(e.kind(), format!("the {proxy} did not answer: {}", system(&e))),
+        Refused::Broken(e) => {
+            io::Error::new(e.kind(), format!("the {proxy} did not respond: {}", system(&e)))
+        }
     })
 }
 
@@ -70,7 +72,7 @@ where
     // Reading past the header loses no data: the target uses TLS or HTTP, where the client sends first.
     while !has_ended(&answer) {
         if answer.len() >= ANSWER {
-            return Err(broken("its answer has no end"));
+            return Err(broken("its response headers are too large"));
         }
         if stream.read_buf(&mut answer).await? == 0 {
             return Err(Refused::Broken(io::ErrorKind::UnexpectedEof.into()));
@@ -94,11 +96,11 @@ fn judge(answer: &[u8]) -> Result<(), Refused> {
         (Some(version), Some(code)) if version.starts_with("HTTP/1.") => match code {
             200..300 => Ok(()),
             407 => Err(Refused::No(
-                "407, it wants another user and password (http://USER:PASSWORD@HOST:PORT)".to_owned(),
+                "407, it requires valid credentials (http://USER:PASSWORD@HOST:PORT)".to_owned(),
             )),
             _ => Err(Refused::No(format!("{code} {}", plain(reason)).trim_end().to_owned())),
         },
-        _ => Err(broken("its answer is no HTTP")),
+        _ => Err(broken("its response is not HTTP")),
     }
 }
 
@@ -130,11 +132,13 @@ where
         }
         ([5, _], None) => {
             return Err(Refused::No(
-                "it wants a user and a password (socks5://USER:PASSWORD@HOST:PORT)".to_owned(),
+                "it requires a user and a password (socks5://USER:PASSWORD@HOST:PORT)".to_owned(),
             ));
         }
-        ([5, _], Some(_)) => return Err(Refused::No("it takes no password".to_owned())),
-        _ => return Err(broken("its answer is no SOCKS 5")),
+        ([5, _], Some(_)) => {
+            return Err(Refused::No("it does not support password authentication".to_owned()));
+        }
+        _ => return Err(broken("its response is not SOCKS 5")),
     }
     let mut request = vec![5, 1, 0];
     match target.host.parse() {
@@ -155,7 +159,7 @@ where
     stream.write_all(&request).await?;
     let [version, reply, _, kind] = read::<4, _>(stream).await?;
     if version != 5 {
-        return Err(broken("its answer is no SOCKS 5"));
+        return Err(broken("its response is not SOCKS 5"));
     }
     if reply != 0 {
         return Err(Refused::No(because(reply)));
@@ -165,7 +169,7 @@ where
         1 => 4,
         4 => 16,
         3 => usize::from(read::<1, _>(stream).await?[0]),
-        _ => return Err(broken("its answer is no SOCKS 5")),
+        _ => return Err(broken("its response is not SOCKS 5")),
     };
     stream.read_exact(&mut vec![0; rest + 2]).await?;
     Ok(())
@@ -185,10 +189,10 @@ fn length(word: &[u8]) -> Result<u8, Refused> {
 fn because(reply: u8) -> String {
     match reply {
         2 => "its rules do not allow it".to_owned(),
-        3 => "it cannot reach the network".to_owned(),
-        4 => "it cannot reach the host".to_owned(),
+        3 => "network unreachable".to_owned(),
+        4 => "host unreachable".to_owned(),
         5 => "connection refused".to_owned(),
-        _ => format!("reply {reply}"),
+        _ => format!("SOCKS reply code {reply}"),
     }
 }
 
@@ -240,18 +244,18 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_names_the_proxy_and_its_reason() {
         let refused = "the HTTP proxy http://p:3128 refused CONNECT to fed.example:7443: ";
-        let silent = "the HTTP proxy http://p:3128 did not answer: ";
+        let silent = "the HTTP proxy http://p:3128 did not respond: ";
         let long = [b"HTTP/1.1 200 OK\r\nA: ".as_slice(), &[b'a'; ANSWER]].concat();
         let cases: [(&[u8], String); 6] = [
             (b"HTTP/1.1 403 Forbidden\r\n\r\n", format!("{refused}403 Forbidden")),
             (b"HTTP/1.1 503\r\n\r\n", format!("{refused}503")),
             (
                 b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n",
-                format!("{refused}407, it wants another user and password (http://USER:PASSWORD@HOST:PORT)"),
+                format!("{refused}407, it requires valid credentials (http://USER:PASSWORD@HOST:PORT)"),
             ),
-            (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", format!("{silent}its answer is no HTTP")),
+            (b"SSH-2.0-OpenSSH_9.9\r\n\r\n", format!("{silent}its response is not HTTP")),
             (b"HTTP/1.1 200 OK\r\n", format!("{silent}unexpected end of file")),
-            (&long, format!("{silent}its answer has no end")),
+            (&long, format!("{silent}its response headers are too large")),
         ];
         for (answer, expected) in cases {
             let (opened, _) = ask("me:secret@p:3128", "fed.example", &[(1, answer)]).await;
@@ -273,7 +277,7 @@ mod tests {
         assert_eq!(heard[4..10], [1, 2, b'm', b'e', 1, b'x']);
 
         let (opened, _) = ask("socks5://p", "fed.example", &[(3, &[5, 255])]).await;
-        assert!(opened.unwrap_err().contains("it wants a user and a password"));
+        assert!(opened.unwrap_err().contains("it requires a user and a password"));
     }
 
     proptest! {

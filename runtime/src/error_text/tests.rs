@@ -26,17 +26,17 @@ fn what_the_operating_system_says_names_a_way_out() {
     let table = [
         (E::NOENT, "there is no such file or directory"),
         (E::ADDRINUSE, "another process listens there: stop it, or choose another address"),
-        (E::ADDRNOTAVAIL, "this machine does not have this address: choose one that it has"),
+        (E::ADDRNOTAVAIL, "this machine does not have this address: use one of its local addresses"),
         (E::CONNREFUSED, "connection refused, because nothing listens there"),
         (E::CONNRESET, "the other side closed the connection"),
-        (E::HOSTUNREACH, "the network knows no way there: check the address, routes and firewalls"),
+        (E::HOSTUNREACH, "no route to host: check the address, routes and firewalls"),
         (E::TIMEDOUT, LATE),
-        (E::NOSPC, "the disk is full: make room on it"),
-        (E::DQUOT, "the disk quota is used up: make room, or raise it"),
-        (E::ROFS, "the file system is read-only: choose another place"),
-        (E::MFILE, "this process has as many open files as it may have: raise its limit (ulimit -n)"),
-        (E::NFILE, "this machine has as many open files as it may have: raise fs.file-max"),
-        (E::LOOP, "its links lead in a circle"),
+        (E::NOSPC, "the disk is full: free up space"),
+        (E::DQUOT, "the disk quota is exceeded: free up space, or raise the quota"),
+        (E::ROFS, "the file system is read-only: choose another path"),
+        (E::MFILE, "too many open files in this process: raise its limit (ulimit -n)"),
+        (E::NFILE, "too many open files on this machine: raise fs.file-max"),
+        (E::LOOP, "too many levels of symbolic links"),
     ];
     for (errno, said) in table {
         assert_eq!(system(&os(errno)), said);
@@ -98,9 +98,9 @@ fn what_the_other_side_of_a_handshake_says_is_told_of_this_side() {
     let expired = said(rustls::Error::AlertReceived(AlertDescription::CertificateExpired));
     assert!(expired.starts_with("the peer refuses this side's certificate: it has expired"), "{expired}");
     let plain = said(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType));
-    assert_eq!(plain, "what answers there does not speak TLS: check the address and the port");
+    assert_eq!(plain, "the server does not speak TLS: check the address and the port");
     let other = said(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol));
-    assert_eq!(other, "what answers there speaks another protocol: check the address and the port");
+    assert_eq!(other, "the server uses a different protocol: check the address and the port");
 }
 
 #[test]

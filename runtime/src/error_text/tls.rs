@@ -6,8 +6,8 @@ use sealane_core::time::Millis;
 use sealane_trust::verify::VerifyError;
 
 /// For a server that presents a CA certificate, which most tools create when asked for a self-signed one.
-const AUTHORITY: &str = "the peer shows the certificate of an authority (CA:TRUE), which may sign others but cannot stand for a \
-                         server: give the server one that this authority signed, or a self-signed one with CA:FALSE";
+const AUTHORITY: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
+     server a certificate signed by this CA, or a self-signed one with CA:FALSE";
 
 /// Describes a rustls error for operators.
 pub(super) fn words(error: &rustls::Error) -> String {
@@ -16,11 +16,10 @@ pub(super) fn words(error: &rustls::Error) -> String {
         E::InvalidCertificate(refusal) => refused(refusal),
         E::AlertReceived(alert) => alerted(*alert),
         E::NoCertificatesPresented => VerifyError::Empty.to_string(),
-        E::InvalidMessage(_) => {
-            "what answers there does not speak TLS: check the address and the port".to_owned()
-        }
+        E::InvalidMessage(_) => "the server does not speak TLS: check the address and the port".to_owned(),
         E::PeerIncompatible(_) | E::NoApplicationProtocol => {
-            "what answers there speaks another TLS than Sealane: check the address and the port".to_owned()
+            "the server's TLS settings are incompatible with Sealane: check the address and the port"
+                .to_owned()
         }
         other => other.to_string(),
     }
@@ -69,17 +68,17 @@ fn alerted(alert: AlertDescription) -> String {
     use AlertDescription as A;
     let said = match alert {
         A::CertificateExpired => {
-            "it has expired or is not valid yet by the clock there: compare both clocks, and renew the certificate if they are \
-             right"
+            "it has expired or is not yet valid by the peer's clock: compare both clocks, and renew the \
+             certificate if they are right"
         }
-        A::UnknownCA => "it is not signed by a root that is trusted there",
+        A::UnknownCA => "it is not signed by a root that the peer trusts",
         A::CertificateRevoked => "it was revoked",
         A::CertificateRequired => "there is none",
         A::BadCertificate | A::UnsupportedCertificate | A::CertificateUnknown | A::AccessDenied => {
-            "whoever it names is not accepted there"
+            "the peer does not accept its identity"
         }
         A::NoApplicationProtocol => return super::NO_HTTP.to_owned(),
-        other => return format!("the peer ended the TLS handshake ({other:?})"),
+        other => return format!("the peer aborted the TLS handshake ({other:?})"),
     };
     format!("the peer refuses this side's certificate: {said}")
 }

@@ -190,7 +190,10 @@ impl Dialler {
         // In TLS 1.3 the server rejects a client certificate only after the client finishes its handshake. A request sent by
         // then would only see a closed connection. So wait for the first bytes, which an accepting server sends at once.
         if stream.fill_buf().await?.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it closed the connection at once"));
+            return Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "it closed the connection immediately",
+            ));
         }
         let end = CertificateEnd::of(&stream);
         Ok(Guarded::new(stream, end))

@@ -52,7 +52,7 @@ async fn ask(stream: Stream, name: ServerName<'static>, tls: Arc<ClientConfig>) 
             return Err(io::Error::other(why));
         }
     };
-    date(answer.headers()).ok_or_else(|| io::Error::other("the answer has no date"))
+    date(answer.headers()).ok_or_else(|| io::Error::other("the response has no Date header"))
 }
 
 fn date(headers: &HeaderMap) -> Option<Millis> {

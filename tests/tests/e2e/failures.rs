@@ -130,7 +130,7 @@ async fn gateways(world: &mut World) -> Result<()> {
 async fn clusters(world: &mut World) -> Result<()> {
     let north = "cluster north";
     world.north.kill_agent();
-    world.shown_everywhere(Code::AgentSilent, north, "no longer hear the agent").await?;
+    world.shown_everywhere(Code::AgentSilent, north, "no heartbeats from the agent").await?;
     world.north.kill_all();
     world.shown_everywhere(Code::ClusterGone, north, "is gone").await?;
     world.north.start_agent().await?;

@@ -47,13 +47,13 @@ fn roots_are_exchanged_under_traffic_and_an_agent_that_is_killed_meanwhile_goes_
         let traffic = Traffic::start(pair.east.pod("client")?.calls("shop/echo:80")?);
         let (east, west) = tokio::try_join!(rotate(&pair.east, &[]), rotate(&pair.west, &[]))?;
         for said in [&east, &west] {
-            ensure!(said.starts_with("this cluster has a new root certificate. The former one"), "{said}");
+            ensure!(said.starts_with("this cluster has a new root certificate. The previous one"), "{said}");
         }
         pair.west.kill_agent();
         pair.west.start_agent().await?;
         former_trusted(&pair.west, true).await?;
         let again = rotate(&pair.west, &[]).await?;
-        ensure!(again.starts_with("the root certificate is being exchanged already"), "{again}");
+        ensure!(again.starts_with("the root certificate is being rotated already"), "{again}");
         wait::until_true("east has both roots of west", PATIENCE, async || Ok(known(&pair).await?.0 == 2))
             .await?;
         former_trusted(&pair.west, false).await?;

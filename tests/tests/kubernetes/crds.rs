@@ -89,7 +89,7 @@ fn the_job_of_a_render_installs_crds_and_never_lowers_one() {
 
         // Even when asked to always install, the Job replaces only older CRDs.
         let refused = always.run(lab).await.err().context("a schema was lowered")?;
-        ensure!(format!("{refused:#}").contains("would lower it"), "{refused:#}");
+        ensure!(format!("{refused:#}").contains("would downgrade it"), "{refused:#}");
         ensure!(
             get(IMPORTS).await?["metadata"]["labels"]["multicluster.x-k8s.io/crd-schema-revision"] == "7"
         );

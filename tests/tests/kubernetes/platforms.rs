@@ -118,7 +118,7 @@ impl EksCluster {
     /// Runs `federation install`, and gives the server's Service a host name as the controller does.
     async fn install_servers(&self, host: &str) -> Result<()> {
         let mut install = self.launcher.start(host, &INSTALL)?;
-        wait_for_step(&mut install, "find out where other clusters reach the servers").await?;
+        wait_for_step(&mut install, "determine the servers' external addresses").await?;
         let status =
             format!("--patch={}", json!({"status": {"loadBalancer": {"ingress": [{"hostname": host}]}}}));
         let patch =

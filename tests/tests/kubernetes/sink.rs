@@ -562,8 +562,7 @@ fn another_cluster_s_name_or_controller_stops_the_sink() {
                 .await?;
             Ok(())
         };
-        says("ClusterProperty cluster.clusterset.k8s.io says \"north\", and Sealane would say \"east\"")
-            .await?;
+        says("ClusterProperty cluster.clusterset.k8s.io is \"north\", but Sealane expects \"east\"").await?;
         assert!(bench.versions().await?.is_empty());
         let value = bench
             .plane

@@ -16,7 +16,7 @@ const MODULUS: std::ops::RangeInclusive<usize> = 256..=1_024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwksError {
     /// The document is too large.
-    #[error("the set of keys is larger than {MAX_DOCUMENT} bytes")]
+    #[error("the JWKS is larger than {MAX_DOCUMENT} bytes")]
     TooLarge,
     /// The document is not a JWKS.
     #[error(
@@ -24,7 +24,7 @@ pub enum JwksError {
     )]
     Malformed(String),
     /// A key's fields are invalid for its type.
-    #[error("key {place} of the set cannot be used: {why}")]
+    #[error("key {place} of the JWKS cannot be used: {why}")]
     BadKey {
         /// The key's index, from 0.
         place: usize,
@@ -33,11 +33,12 @@ pub enum JwksError {
     },
     /// No key is of a supported type.
     #[error(
-        "the set has no key that can be used: RSA keys of 2048 to 8192 bits (RS256) and ECDSA keys on P-256 or P-384 can"
+        "the set has no usable key: supported are RSA keys of 2048 to 8192 bits (RS256) and ECDSA keys on \
+         P-256 or P-384"
     )]
     None,
     /// The set has too many keys.
-    #[error("the set has {0} keys; at most {MAX_KEYS} are allowed")]
+    #[error("the JWKS has {0} keys; at most {MAX_KEYS} are allowed")]
     TooMany(usize),
 }
 
@@ -51,7 +52,7 @@ pub enum DiscoveryError {
     #[error("the discovery document belongs to another issuer, {0:?}")]
     OtherIssuer(String),
     /// `jwks_uri` is not an acceptable https URL.
-    #[error("the discovery document gives {0:?} as the address of the keys, which is not an https URL")]
+    #[error("the discovery document's `jwks_uri`, {0:?}, is not an https URL")]
     BadUri(String),
 }
 
@@ -131,8 +132,8 @@ pub(super) fn name(algorithm: SignatureAlgorithm) -> &'static str {
 }
 
 fn number(text: Option<&str>) -> Result<Vec<u8>, &'static str> {
-    let text = text.ok_or("one of its numbers is missing")?;
-    BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| "one of its numbers is not base64url")
+    let text = text.ok_or("one of its key parameters is missing")?;
+    BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| "one of its key parameters is not base64url")
 }
 
 fn point(x: Option<&str>, y: Option<&str>, length: usize) -> Result<Vec<u8>, &'static str> {

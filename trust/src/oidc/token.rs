@@ -40,7 +40,7 @@ pub enum TokenRefusal {
     #[error("the token's signature does not match the issuer's key")]
     BadSignature,
     /// The `iss` claim does not match.
-    #[error("the token comes from the issuer {0:?}, but the cluster was added with another one")]
+    #[error("the token comes from the issuer {0:?}, but the cluster was added with a different issuer")]
     Issuer(String),
     /// The `sub` claim does not match.
     #[error("the token belongs to {found:?}, but the cluster was added with the subject {wanted:?}")]
@@ -204,7 +204,7 @@ impl<'a> Token<'a> {
     /// Returns the first failed check.
     pub fn verify(&self, keys: &[IssuerKey], expected: &Expected<'_>) -> Result<Claims, TokenRefusal> {
         if !self.is_of(keys) {
-            let kid = self.kid.as_deref().unwrap_or("without a name").chars().take(80).collect();
+            let kid = self.kid.as_deref().unwrap_or("without a key ID").chars().take(80).collect();
             return Err(TokenRefusal::UnknownKey(kid));
         }
         if !self.candidates(keys).any(|key| self.is_signed_by(key)) {

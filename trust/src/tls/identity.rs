@@ -18,7 +18,7 @@ pub enum IdentityError {
     #[error("the certificate chain is empty")]
     Empty,
     /// The leaf is not an SVID.
-    #[error("this side's own certificate is not a valid SVID: {0}")]
+    #[error("the local certificate is not a valid SVID: {0}")]
     Svid(#[from] SvidError),
     /// The private key does not match the certificate.
     #[error("the private key does not belong to the certificate")]

@@ -24,7 +24,7 @@ fn check(
     let chain: Vec<CertificateDer<'_>> =
         std::iter::once(leaf).chain(intermediates).take(crate::verify::MAX_CHAIN + 1).map(borrow).collect();
     policy.check(&chain, Millis(now.as_secs().saturating_mul(1000)), usage).map(|_| ()).map_err(|refusal| {
-        tracing::debug!(%refusal, "refused the peer's certificate");
+        tracing::debug!(%refusal, "rejected the peer's certificate");
         to_rustls(refusal)
     })
 }

@@ -21,7 +21,7 @@ pub enum WebCertificateError {
     #[error("the certificate cannot be used: {0}")]
     Certificate(#[from] PemError),
     /// The private key cannot be parsed.
-    #[error("the key cannot be used: give an unencrypted private key in PEM")]
+    #[error("the key cannot be used: provide an unencrypted private key in PEM")]
     Key,
     /// The key does not match the certificate, or rustls rejects it.
     #[error("the certificate and the key cannot be used together: {0}")]

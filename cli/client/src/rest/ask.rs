@@ -23,8 +23,7 @@ impl StatusClient {
     /// # Errors
     /// Fails if no server responds, the cluster's agent is not connected, or the user is not an administrator.
     pub async fn ask(&self, cluster: &str, question: &Question) -> Result<Vec<AnswerPart>> {
-        let question =
-            Bytes::from(serde_json::to_vec(question).context("cannot write the question as JSON")?);
+        let question = Bytes::from(serde_json::to_vec(question).context("cannot encode the query as JSON")?);
         let ask = |server| self.ask_at(server, cluster, question.clone());
         first(in_turn(self.order(), ask)).await.map(|(_, parts)| parts)
     }
@@ -44,7 +43,8 @@ impl StatusClient {
         match status {
             StatusCode::OK => parse(&said).map_err(Attempt::Final),
             StatusCode::NOT_FOUND if said.windows(NO_PATH.len()).any(|part| part == NO_PATH) => {
-                let message = "this server's version passes on no questions: upgrade the servers first";
+                let message =
+                    "this server's version does not forward queries to clusters: upgrade the servers first";
                 Err(Attempt::Next(anyhow!(message)))
             }
             // The server has already tried the other servers.
@@ -76,7 +76,9 @@ impl StatusClient {
 fn parse(said: &[u8]) -> Result<Vec<AnswerPart>> {
     let lines = said.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let parts: Result<Vec<AnswerPart>, serde_json::Error> = lines.map(serde_json::from_slice).collect();
-    parts.context("cannot read the server's answer: the server may run another version than this command")
+    parts.context(
+        "cannot parse the server's response: the server may run a different version than this command",
+    )
 }
 
 #[cfg(test)]

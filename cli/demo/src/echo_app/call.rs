@@ -37,7 +37,7 @@ pub async fn run(args: CallArgs) -> Result<()> {
     if let Some(path) = &args.path {
         let answer = http::get(address, path).await?;
         let text = String::from_utf8_lossy(&answer.body);
-        ensure!(answer.status == 200, "the answer was {}: {}", answer.status, text.trim_end());
+        ensure!(answer.status == 200, "the response status was {}: {}", answer.status, text.trim_end());
         return output::line(&text);
     }
     if let Some(seconds) = args.seconds {
@@ -47,14 +47,14 @@ pub async fn run(args: CallArgs) -> Result<()> {
     }
     let marker = args.marker.map_or_else(marker, Ok)?;
     let greeting: Greeting = http::ask(address, &marker, PATIENCE).await?.json()?;
-    ensure!(greeting.marker.as_ref() == Some(&marker), "{} gave another marker back", greeting.name);
+    ensure!(greeting.marker.as_ref() == Some(&marker), "{} returned a different marker", greeting.name);
     output::line(&greeting.name)
 }
 
 /// Resolves a `HOST:PORT` to its first address.
 pub(super) async fn resolve(target: &str) -> Result<SocketAddr> {
     let found = tokio::net::lookup_host(target).await;
-    let mut found = found.with_context(|| format!("cannot find the address of {target}"))?;
+    let mut found = found.with_context(|| format!("cannot resolve {target}"))?;
     found.next().with_context(|| format!("{target} has no address"))
 }
 

@@ -261,7 +261,7 @@ impl Site {
         let (said, _) = wait::until("a used token is refused", REFUSAL, async || {
             let said = agent.said();
             let ready = said.lines().any(|line| line.contains("INFO") && line.ends_with("ready"));
-            ensure!(!ready, "an agent was let in by a used token:\n{said}");
+            ensure!(!ready, "an agent joined with a token that was already used:\n{said}");
             Ok(said.lines().find(|line| line.contains("already used with another key")).map(str::to_owned))
         })
         .await?;
@@ -309,7 +309,7 @@ impl Site {
     /// # Errors
     /// Fails if the command fails.
     pub async fn workload_token(&self, name: &str, whom: &[&str]) -> Result<PathBuf> {
-        let suffix = sealane_trust::random::<4>().context("no random bytes")?;
+        let suffix = sealane_trust::random::<4>().context("cannot generate random bytes")?;
         let file = self.root.join("tokens").join(format!("{name}-{:08x}", u32::from_be_bytes(suffix)));
         let mut arguments = words(&["agent", "workload-token", "--dir"]);
         arguments.push(self.state().into());

@@ -144,7 +144,7 @@ impl Federation {
     /// # Errors
     /// Fails on a timeout.
     pub async fn voting(&self, count: usize) -> Result<()> {
-        wait::until_true("every server votes", Duration::from_secs(20), async || {
+        wait::until_true("every server is a voter", Duration::from_secs(20), async || {
             let servers = self.client()?.servers().await?;
             Ok(servers.servers.iter().filter(|s| s.voter).count() == count)
         })

@@ -30,7 +30,7 @@ pub struct Greeting {
 /// # Errors
 /// Fails if the system's random source fails.
 pub fn marker() -> Result<String> {
-    let bytes = sealane_trust::random::<16>().context("no random bytes for a marker")?;
+    let bytes = sealane_trust::random::<16>().context("cannot generate a random marker")?;
     Ok(format!("marker-{:032x}", u128::from_be_bytes(bytes)))
 }
 /// The total timeout of one request.
@@ -54,9 +54,9 @@ impl Answer {
     /// Fails if the status is not 2xx, or the body is not the expected JSON.
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
         if !(200..300).contains(&self.status) {
-            bail!("the answer was {}: {}", self.status, String::from_utf8_lossy(&self.body));
+            bail!("the response status was {}: {}", self.status, String::from_utf8_lossy(&self.body));
         }
-        serde_json::from_slice(&self.body).context("the answer is not the JSON that was expected")
+        serde_json::from_slice(&self.body).context("the response is not the JSON that was expected")
     }
 }
 
@@ -109,12 +109,12 @@ impl Lasting {
     /// Fails if the connection is closed, or no complete response arrives in time.
     pub async fn ask(&mut self, marker: &str) -> Result<Answer> {
         let request = Request::builder().uri("/").header("host", &self.host).header(MARKER, marker);
-        let request = request.body(Empty::<Bytes>::new()).context("bad request")?;
+        let request = request.body(Empty::<Bytes>::new()).context("cannot build the request")?;
         let exchange = async {
             self.sender.ready().await?;
             whole(self.sender.send_request(request).await?).await
         };
-        tokio::time::timeout(TIMEOUT, exchange).await.context("no answer in time")?
+        tokio::time::timeout(TIMEOUT, exchange).await.context("timed out with no answer")?
     }
 }
 
@@ -127,7 +127,7 @@ impl Drop for Lasting {
 async fn whole(response: hyper::Response<hyper::body::Incoming>) -> Result<Answer> {
     let status = response.status().as_u16();
     let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await;
-    let body = body.map_err(|e| anyhow::anyhow!("the answer broke off: {e}"))?.to_bytes().to_vec();
+    let body = body.map_err(|e| anyhow::anyhow!("the response was truncated: {e}"))?.to_bytes().to_vec();
     Ok(Answer { status, body })
 }
 
@@ -153,7 +153,7 @@ async fn exchange(method: Method, address: SocketAddr, path: &str, marker: Optio
     if let Some(marker) = marker {
         request = request.header(MARKER, marker);
     }
-    let request = request.body(Empty::<Bytes>::new()).context("bad request")?;
+    let request = request.body(Empty::<Bytes>::new()).context("cannot build the request")?;
     let answer = async { whole(sender.send_request(request).await?).await };
     tokio::pin!(answer, connection);
     tokio::select! {
@@ -162,7 +162,7 @@ async fn exchange(method: Method, address: SocketAddr, path: &str, marker: Optio
             // The connection may end before the response is read.
             match tokio::time::timeout(Duration::from_secs(1), answer).await {
                 Ok(answer) => answer,
-                Err(_) => { ended?; bail!("the connection ended without an answer") }
+                Err(_) => { ended?; bail!("the connection closed without a response") }
             }
         }
     }

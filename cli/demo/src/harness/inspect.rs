@@ -132,7 +132,7 @@ pub async fn connections(admin: SocketAddr) -> Result<Vec<Connection>> {
 /// Fails if the request to the listener fails.
 pub async fn metric(admin: SocketAddr, name: &str, labels: &[(&str, &str)]) -> Result<u64> {
     let answer = http::get(admin, "/metrics").await?;
-    let text = String::from_utf8(answer.body).context("metrics are no text")?;
+    let text = String::from_utf8(answer.body).context("the metrics are not UTF-8")?;
     Ok(sum(&text, name, labels))
 }
 
@@ -221,7 +221,7 @@ pub fn revision(text: &str) -> Result<(u64, u64)> {
         let (generation, index) = text.split_once('.')?;
         Some((generation.parse().ok()?, index.parse().ok()?))
     };
-    parse().with_context(|| format!("{text:?} is no revision"))
+    parse().with_context(|| format!("{text:?} is not a revision"))
 }
 
 #[cfg(test)]

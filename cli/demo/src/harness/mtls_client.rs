@@ -69,7 +69,8 @@ impl Caller {
     /// Fails if the agent refuses.
     pub async fn enrol_as(site: &Site, whom: &[&str]) -> Result<Self> {
         let file = site.workload_token("caller", whom).await?;
-        let token: TokenFile = serde_json::from_slice(&std::fs::read(file).context("no token file")?)?;
+        let token: TokenFile =
+            serde_json::from_slice(&std::fs::read(file).context("cannot read the token file")?)?;
         let roots = token.roots.iter().map(|pem| sealane_trust::pem::certificates(pem.as_bytes()));
         let roots: Vec<_> = roots.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         let domain = TrustDomain::parse(&token.trust_domain)?;
@@ -100,11 +101,11 @@ impl Caller {
     ) -> Result<Result<String, Refused>> {
         let policy = FederationPeers::matching(trust.clone(), |_| true);
         let config = tls::client_config(Some(&self.identity), Arc::new(policy), &[ALPN]);
-        let name = sni.to_owned().try_into().context("bad server name")?;
+        let name = sni.to_owned().try_into().context("invalid server name")?;
         let stream = TcpStream::connect(address).await.context("cannot connect")?;
         let handshake = TlsConnector::from(config).connect(name, stream);
         let mut stream =
-            match tokio::time::timeout(TIMEOUT, handshake).await.context("no handshake in time")? {
+            match tokio::time::timeout(TIMEOUT, handshake).await.context("the TLS handshake timed out")? {
                 Ok(stream) => stream,
                 Err(error) => return Ok(Err(refusal(&error))),
             };
@@ -113,7 +114,7 @@ impl Caller {
         let mut byte = [0u8; 1];
         match tokio::time::timeout(Duration::from_millis(200), stream.read(&mut byte)).await {
             Err(_) | Ok(Ok(1..)) => Ok(Ok(peer)),
-            Ok(Ok(0)) => Ok(Err(Refused::Lost("closed at once".into()))),
+            Ok(Ok(0)) => Ok(Err(Refused::Lost("closed immediately".into()))),
             Ok(Err(error)) => Ok(Err(refusal(&error))),
         }
     }

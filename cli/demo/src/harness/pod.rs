@@ -198,7 +198,7 @@ impl Pod {
     pub fn kill_app(&mut self) -> Result<()> {
         self.app
             .take()
-            .with_context(|| format!("the application of {} does not run", self.spec.name))?
+            .with_context(|| format!("the application of {} is not running", self.spec.name))?
             .kill();
         Ok(())
     }
@@ -236,7 +236,7 @@ fn describe(site: &Site, spec: &PodSpec) -> Result<()> {
     let text = manifests::pod(cluster, namespace, name, &spec.account, spec.address, Some(inbound));
     site.apply(&format!("{namespace}.{name}.pod"), &text)?;
     for service in &spec.serves {
-        let port = spec.app.context("a pod that serves has an application")?;
+        let port = spec.app.context("a pod that serves a service needs an application")?;
         let text = manifests::slice(cluster, namespace, service, name, spec.address, port);
         site.apply(&format!("{namespace}.{service}.{name}.slice"), &text)?;
     }

@@ -37,10 +37,10 @@ pub fn die_with_parent() -> Result<()> {
         .and_then(|p| p.parse().ok())
         .context("SEALANE_DIE_WITH_PARENT is not a process id")?;
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .context("cannot make this process end with its parent")?;
+        .context("cannot set the parent-death signal")?;
     // If the parent died before the call above, the signal will never be sent.
     let now = rustix::process::getppid().map(Pid::as_raw_nonzero).map(std::num::NonZeroI32::get);
-    if now == Some(parent) { Ok(()) } else { Err(anyhow!("the parent process {parent} has ended")) }
+    if now == Some(parent) { Ok(()) } else { Err(anyhow!("the parent process {parent} has exited")) }
 }
 
 /// Starts processes of one binary, each with a log file.
@@ -152,13 +152,13 @@ impl Launcher {
         let ended = tokio::task::spawn_blocking(move || child.wait_with_output());
         match tokio::time::timeout(COMMAND, ended).await {
             Ok(output) => {
-                output.context("the command was not waited for")?.context("the command's output is lost")
+                output.context("cannot wait for the command")?.context("cannot read the command's output")
             }
             Err(_) => {
                 if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
                     let _ = kill_process(pid, Signal::KILL);
                 }
-                Err(Late(format!("a command did not end within {COMMAND:?}")).into())
+                Err(Late(format!("a command did not exit within {COMMAND:?}")).into())
             }
         }
     }
@@ -218,7 +218,7 @@ impl Process {
                 return Ok(());
             }
             if let Some(status) = self.ended() {
-                bail!("{} ended ({status}) before it was ready:\n{}", self.name, tail(&said));
+                bail!("{} exited ({status}) before it was ready:\n{}", self.name, tail(&said));
             }
             if start.elapsed() > limit {
                 let what = format!("{} was not ready within {limit:?}:\n{}", self.name, tail(&said));
@@ -256,7 +256,7 @@ impl Process {
             }
             tokio::time::sleep(super::wait::INTERVAL).await;
         }
-        bail!("{} did not end within {GRACE:?} after SIGTERM:\n{}", self.name, tail(&self.said()))
+        bail!("{} did not exit within {GRACE:?} after SIGTERM:\n{}", self.name, tail(&self.said()))
     }
 
     /// Sends a signal to the child process.
@@ -290,7 +290,7 @@ pub fn resident(process: u32) -> Result<u64> {
     let path = format!("/proc/{process}/status");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS is no number")?;
+    let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS is not a number")?;
     Ok(kilobytes * 1024)
 }
 
@@ -329,8 +329,8 @@ fn spawn(command: Command) -> std::io::Result<Child> {
         sender
     });
     let (reply, child) = sync_channel(1);
-    spawner.send((command, reply)).map_err(|_| std::io::Error::other("the spawning thread is gone"))?;
-    child.recv().map_err(|_| std::io::Error::other("the spawning thread is gone"))?
+    spawner.send((command, reply)).map_err(|_| std::io::Error::other("the spawner thread has exited"))?;
+    child.recv().map_err(|_| std::io::Error::other("the spawner thread has exited"))?
 }
 
 #[cfg(test)]

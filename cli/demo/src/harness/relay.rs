@@ -81,7 +81,7 @@ impl Relay {
         let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         anyhow::ensure!(
             !record.cut,
-            "more than {MAX_RECORD} bytes passed the relay: its record is not whole"
+            "more than {MAX_RECORD} bytes passed the relay: its recording is truncated"
         );
         let found = record.streams.iter().any(|s| s.windows(text.len()).any(|w| w == text));
         Ok(Seen { connections: record.streams.len() / 2, bytes: record.total, found })

@@ -35,15 +35,15 @@ impl RunDirectory {
     /// # Errors
     /// Fails if the directory cannot be created or locked.
     pub fn create(parent: &Path) -> Result<Self> {
-        std::fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         sweep(parent);
         for _ in 0..ATTEMPTS {
-            let suffix = sealane_trust::random::<4>().context("no random bytes for a directory name")?;
+            let suffix = sealane_trust::random::<4>().context("cannot generate a random directory name")?;
             let path = parent.join(format!("{PREFIX}{:08x}", u32::from_be_bytes(suffix)));
             std::fs::DirBuilder::new()
                 .mode(0o700)
                 .create(&path)
-                .with_context(|| format!("cannot make {}", path.display()))?;
+                .with_context(|| format!("cannot create {}", path.display()))?;
             let lock = claim(&path).with_context(|| format!("cannot lock {}", path.display()))?;
             if let Some(lock) = lock {
                 return Ok(RunDirectory { path, _lock: lock });
@@ -62,7 +62,7 @@ impl RunDirectory {
 impl Drop for RunDirectory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "directory left behind");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove the run directory");
         }
     }
 }

@@ -98,7 +98,7 @@ async fn run(address: SocketAddr, tally: Arc<Mutex<Tally>>, turn: Arc<Turn>) {
                 Ok(greeting) if greeting.marker.as_deref() == Some(&marker) => {
                     *tally.answers.entry(greeting.name).or_default() += 1;
                 }
-                Ok(greeting) => tally.fail(format!("{} gave another's marker back", greeting.name)),
+                Ok(greeting) => tally.fail(format!("{} returned a different marker", greeting.name)),
                 Err(error) => tally.fail(format!("{error:#}")),
             }
         }

@@ -30,11 +30,11 @@ pub async fn until<T>(
             Ok(Ok(Some(value))) => return Ok((value, start.elapsed())),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => last = Some(error),
-            Err(_) => last = last.or_else(|| Some(anyhow!("the last look did not come back"))),
+            Err(_) => last = last.or_else(|| Some(anyhow!("the last check did not finish"))),
         }
         if start.elapsed() >= limit {
             let reason = last.map(|e| format!(": {e:#}")).unwrap_or_default();
-            return Err(Late(format!("waited {limit:?} in vain until {what}{reason}")).into());
+            return Err(Late(format!("timed out after {limit:?} waiting until {what}{reason}")).into());
         }
         tokio::time::sleep(INTERVAL).await;
     }
@@ -62,7 +62,7 @@ mod tests {
         let limit = Duration::from_millis(50);
         let never = async || Err::<Option<()>, _>(anyhow!("waves"));
         let error = until("the sea is calm", limit, never).await.unwrap_err();
-        assert_eq!(error.to_string(), "waited 50ms in vain until the sea is calm: waves");
+        assert_eq!(error.to_string(), "timed out after 50ms waiting until the sea is calm: waves");
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ const REQUESTS: u64 = 10;
 /// Fails if no response arrives, or it is not from `west`'s pod.
 pub async fn export_becomes_callable(world: &mut World, console: &mut Console) -> Result<()> {
     console.step("An export in west becomes callable from east");
-    ensure!(World::call(&world.east, "echo").await.is_err(), "shop/echo answered before it was exported");
+    ensure!(World::call(&world.east, "echo").await.is_err(), "shop/echo responded before it was exported");
     console.proved("before the export, east's call is refused");
     // A later step counts requests at the gateway.
     world.west.export_without_sessions("shop", "echo")?;
@@ -27,10 +27,10 @@ pub async fn export_becomes_callable(world: &mut World, console: &mut Console) -
         World::call(&world.east, "echo").await.map(Some)
     })
     .await?;
-    ensure!(greeting.name == "west/echo-1", "{} answered", greeting.name);
+    ensure!(greeting.name == "west/echo-1", "the response came from {}", greeting.name);
     console.timed(
-        "after the export in west, east gets the first answer, from west/echo-1",
-        "export to first answer",
+        "after the export in west, east gets the first response, from west/echo-1",
+        "export to first response",
         took,
     );
     Ok(())
@@ -41,7 +41,7 @@ pub async fn export_becomes_callable(world: &mut World, console: &mut Console) -
 /// # Errors
 /// Fails if a record is missing or has another identity.
 pub async fn both_identities(world: &mut World, console: &mut Console) -> Result<()> {
-    console.step("Both sides know each other's SPIFFE ID from the certificates of the connection");
+    console.step("Both sides learn each other's SPIFFE ID from the certificates of the connection");
     for _ in 0..REQUESTS {
         World::call(&world.east, "echo").await?;
     }
@@ -56,16 +56,16 @@ pub async fn both_identities(world: &mut World, console: &mut Console) -> Result
             records.len()
         );
         for record in records {
-            ensure!(record.identities() == (Some(local), Some(peer)), "another identity: {record:?}");
+            ensure!(record.identities() == (Some(local), Some(peer)), "unexpected identity: {record:?}");
         }
     }
-    ensure!(caller.iter().all(|r| r.path == "gateway"), "not every connection went by west's gateway");
+    ensure!(caller.iter().all(|r| r.path == "gateway"), "some connections bypassed west's gateway");
     console.proved(&format!(
-        "east's sidecar ({} connections): it is {client}, the peer is {server}",
+        "east's sidecar ({} connections): its identity is {client}, the peer is {server}",
         caller.len()
     ));
     console.proved(&format!(
-        "west's sidecar ({} connections): it is {server}, the peer is {client}",
+        "west's sidecar ({} connections): its identity is {server}, the peer is {client}",
         called.len()
     ));
     Ok(())
@@ -84,15 +84,15 @@ async fn seen(pod: &Pod, direction: &str) -> Result<Vec<inspect::Connection>> {
 /// # Errors
 /// Fails if the marker is found, or the recorder misses it in plaintext.
 pub async fn ciphertext_only(world: &mut World, console: &mut Console) -> Result<()> {
-    console.step("The gateway sees only encrypted data: every byte on both its sides is recorded");
+    console.step("The gateway sees only encrypted data: all traffic on both sides of it is recorded");
     let pod = world.west.pod("echo-1")?;
-    let before = world.west.gateway_tap.as_ref().context("west's gateway is not tapped")?;
-    let behind = pod.tap.as_ref().context("west's pod is not tapped")?;
+    let before = world.west.gateway_tap.as_ref().context("west's gateway has no recording relay")?;
+    let behind = pod.tap.as_ref().context("west's pod has no recording relay")?;
     let marker = marker()?;
     let road = World::road(&world.east, "echo")?;
     for _ in 0..REQUESTS {
         let greeting: Greeting = http::ask(road, &marker, Duration::from_secs(5)).await?.json()?;
-        ensure!(greeting.marker.as_deref() == Some(&marker), "the marker did not come back");
+        ensure!(greeting.marker.as_deref() == Some(&marker), "the response did not echo the marker");
     }
     for (place, relay) in [("before", before), ("behind", behind)] {
         let seen = relay.look_for(marker.as_bytes())?;
@@ -108,7 +108,7 @@ pub async fn ciphertext_only(world: &mut World, console: &mut Console) -> Result
         );
     }
     control(&world.west, pod, &marker).await?;
-    console.proved("to check the recorder: it finds the marker in one request that is not encrypted");
+    console.proved("control test: the recorder finds the marker in a plaintext request");
     Ok(())
 }
 
@@ -119,7 +119,7 @@ async fn control(site: &Site, pod: &Pod, marker: &str) -> Result<()> {
     http::ask(relay.address(), marker, Duration::from_secs(5)).await?;
     ensure!(
         relay.look_for(marker.as_bytes())?.found,
-        "the recorder does not find a marker that passed it in clear"
+        "the recorder missed a marker that was sent in plaintext"
     );
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::time::Instant;
 /// # Errors
 /// Fails if a command fails, or a member does not appear.
 pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
-    console.step("Servers and clusters join, each with a token that works once");
+    console.step("Servers and clusters join, each with a single-use token");
     let start = Instant::now();
     let federation = Federation::of(lab, 3).await?;
     let leader = federation.leader().await?;
@@ -38,10 +38,10 @@ pub async fn enrol(lab: &Lab, console: &mut Console) -> Result<World> {
         start.elapsed(),
     );
     world.west.use_token_again().await?;
-    console.proved("west's token is refused when another agent uses it again");
+    console.proved("west's token is rejected when another agent reuses it");
     let start = Instant::now();
     world.populate().await?;
-    ensure!(world.ended().is_empty(), "ended unasked: {:?}", world.ended());
+    ensure!(world.ended().is_empty(), "exited unexpectedly: {:?}", world.ended());
     console.timed(
         "6 pods, each with a sidecar that got its certificate from its own cluster",
         "certificates for six sidecars",

@@ -14,7 +14,7 @@ pub async fn local_first(world: &mut World, console: &mut Console) -> Result<()>
     console.step("Calls prefer the local cluster, and fail over: east and west both export shop/cart");
     world.east.export("shop", "cart")?;
     world.west.export("shop", "cart")?;
-    wait::until_true("east's client has both clusters' cart", PATIENCE, async || {
+    wait::until_true("east's client has endpoints of shop/cart in both clusters", PATIENCE, async || {
         let config = inspect::config(world.east.pod("client")?.admin).await?;
         let clusters = config.clusters("shop/cart");
         Ok(clusters.contains("east") && clusters.contains("west"))
@@ -22,20 +22,25 @@ pub async fn local_first(world: &mut World, console: &mut Console) -> Result<()>
     .await?;
     for _ in 0..20 {
         let answer = World::call(&world.east, "cart").await?;
-        ensure!(answer.name == "east/cart-1", "{} answered though the local one is up", answer.name);
+        ensure!(
+            answer.name == "east/cart-1",
+            "the response came from {}, although the local pod is up",
+            answer.name
+        );
     }
-    console.proved("20 of 20 answers come from the pod in east");
+    console.proved("20 of 20 responses come from the pod in east");
     let traffic = Traffic::start(World::road(&world.east, "cart")?);
     wait::until_true("traffic flows", PATIENCE, async || Ok(traffic.so_far().answered() >= 10)).await?;
     let between = traffic.between().await;
     let killed = Instant::now();
     world.east.pod_mut("cart-1")?.kill_app()?;
     drop(between);
-    wait::until_true("west answers", PATIENCE, async || Ok(traffic.so_far().answered_by("west") > 0)).await?;
+    wait::until_true("west responds", PATIENCE, async || Ok(traffic.so_far().answered_by("west") > 0))
+        .await?;
     let took = killed.elapsed();
-    ensure!(world.ended().is_empty(), "more than the application died: {:?}", world.ended());
+    ensure!(world.ended().is_empty(), "processes other than the application exited: {:?}", world.ended());
     console.timed(
-        "the application in east is killed; the first answer comes from west",
+        "the application in east is killed; the first response comes from west",
         "failover to west",
         took,
     );
@@ -46,14 +51,14 @@ async fn back(world: &mut World, console: &mut Console, traffic: Traffic) -> Res
     let start = Instant::now();
     world.east.pod_mut("cart-1")?.start_app().await?;
     let before = traffic.so_far().answered_by("east");
-    wait::until_true("east answers again", PATIENCE, async || {
+    wait::until_true("east responds again", PATIENCE, async || {
         Ok(traffic.so_far().answered_by("east") > before)
     })
     .await
-    .context("after the application was started again")?;
+    .context("after the application was restarted")?;
     console.timed(
-        "the application in east is back; the first answer comes from east again",
-        "back to the local pod",
+        "the application in east is back; the first response comes from east again",
+        "failback to the local pod",
         start.elapsed(),
     );
     let tally = traffic.stop().await;

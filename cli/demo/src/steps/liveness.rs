@@ -43,11 +43,7 @@ pub async fn agent_killed(world: &mut World, console: &mut Console, margin: Dura
         Ok(is_synced(&client.cluster("west").await?.cluster))
     })
     .await?;
-    console.timed(
-        "the agent was started again, and its lease is live",
-        "an agent started again",
-        start.elapsed(),
-    );
+    console.timed("the agent was restarted, and its lease is live", "agent restart", start.elapsed());
     Ok(())
 }
 
@@ -93,7 +89,7 @@ pub async fn cluster_killed(world: &mut World, console: &mut Console) -> Result<
         );
     }
     let answer = World::call(&world.edge, "cart").await?;
-    ensure!(answer.name == "east/cart-1", "{} answered", answer.name);
+    ensure!(answer.name == "east/cart-1", "the response came from {}", answer.name);
     console.proved("shop/cart is still served from east, also for edge");
     Ok(())
 }

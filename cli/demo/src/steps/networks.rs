@@ -15,7 +15,7 @@ const REQUESTS: u64 = 20;
 /// Fails if a request takes another path.
 pub async fn direct_and_overlapping(world: &mut World, console: &mut Console) -> Result<()> {
     console.step(
-        "Clusters in one network connect directly; clusters with the same pod addresses connect through a gateway",
+        "Clusters in one network connect directly; clusters with overlapping pod addresses connect through a gateway",
     );
     world.edge.export("shop", "stock")?;
     let (_, took) = wait::until("east's call to shop/stock is answered", PATIENCE, async || {
@@ -28,8 +28,8 @@ pub async fn direct_and_overlapping(world: &mut World, console: &mut Console) ->
         ensure!(count == 0, "{count} connections to shop/stock went through {}'s gateway", site.name());
     }
     console.timed(
-        "edge exports shop/stock; east gets the first answer",
-        "export to first answer, one network",
+        "edge exports shop/stock; east gets the first response",
+        "export to first response, one network",
         took,
     );
     console.proved(&format!(

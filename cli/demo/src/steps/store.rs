@@ -16,7 +16,7 @@ const AFTER: usize = 15;
 /// # Errors
 /// Fails if an acknowledged export is lost, or exports stall.
 pub async fn leader_killed(world: &mut World, console: &mut Console) -> Result<()> {
-    console.step("The leader of the servers is killed (SIGKILL) while services are exported");
+    console.step("The leader server is killed (SIGKILL) while services are being exported");
     let World { edge, federation, .. } = world;
     let (count, counted) = watch::channel(0);
     // Export and kill concurrently, so that an export is in flight when the leader dies.
@@ -118,7 +118,10 @@ pub async fn all_servers_down(world: &mut World, console: &mut Console) -> Resul
     world.federation.start_all().await?;
     world.federation.leader().await?;
     let after = world.federation.client()?.status().await?.freshness.revision;
-    ensure!(inspect::revision(&after)? >= inspect::revision(&before)?, "revision {after} after {before}");
+    ensure!(
+        inspect::revision(&after)? >= inspect::revision(&before)?,
+        "the revision went back: {after} after {before}"
+    );
     console.timed(
         &format!("the servers restarted from their disks at revision {after} (before: {before})"),
         "three servers restarted",

@@ -19,22 +19,22 @@ pub async fn refused(world: &mut World, console: &mut Console) -> Result<()> {
     let caller = Caller::enrol(&world.east, "shop", "client").await?;
     let edge = Caller::enrol(&world.edge, "shop", "client").await?.bundle;
     let peer = caller.dial(inbound, sni, &edge).await??;
-    ensure!(peer == "spiffe://edge.sealane.local/ns/shop/sa/stock", "{peer} answered");
+    ensure!(peer == "spiffe://edge.sealane.local/ns/shop/sa/stock", "unexpected peer {peer}");
     console
-        .proved("while it is exported, the pod's own proxy admits a direct connection with east's identity");
+        .proved("while it is exported, the pod's own proxy accepts a direct connection with east's identity");
     world.edge.unexport("shop", "stock")?;
     let start = Instant::now();
     wait::until_true("the pod's proxy refuses east", PATIENCE, async || {
         match caller.dial(inbound, sni, &edge).await? {
             Ok(_) => Ok(false),
             Err(Refused::Alert(_)) => Ok(true),
-            Err(Refused::Lost(error)) => bail!("not refused but lost: {error}"),
+            Err(Refused::Lost(error)) => bail!("the connection was lost instead of refused: {error}"),
         }
     })
     .await?;
     console.timed(
         "after the export is removed, the pod's own proxy refuses the same connection",
-        "end of the export to refusal",
+        "export removal to refusal",
         start.elapsed(),
     );
     wait::until_true("east's call fails", PATIENCE, async || {
@@ -43,7 +43,7 @@ pub async fn refused(world: &mut World, console: &mut Console) -> Result<()> {
     .await?;
     console.timed(
         "and east's own proxy no longer knows the service",
-        "end of the export reaches the caller",
+        "export removal reaches the caller",
         start.elapsed(),
     );
     Ok(())

@@ -51,15 +51,15 @@ pub(super) async fn groups(access: &Access) -> Vec<Group> {
     let client = match access.client().await {
         Ok(client) => client,
         Err(error) => {
-            let hint = "`kubectl config get-contexts` lists the contexts that there are";
+            let hint = "`kubectl config get-contexts` lists the available contexts";
             return vec![group("cluster", vec![Check::failed(format!("{error:#}"), hint)])];
         }
     };
     let version = match answer(client.apiserver_version()).await {
         Ok(version) => version,
         Err(why) => {
-            let found = format!("the API server does not answer: {why}");
-            let hint = "see whether kubectl reaches it with the same context";
+            let found = format!("the API server is not responding: {why}");
+            let hint = "check that kubectl reaches it with the same context";
             return vec![group("cluster", vec![Check::failed(found, hint)])];
         }
     };
@@ -87,10 +87,10 @@ fn age(version: &Info) -> Check {
     let text = &version.git_version;
     match (number(&version.major), number(&version.minor)) {
         (Some(1), Some(minor)) if minor < MINOR => Check::failed(
-            format!("the cluster has Kubernetes {text}"),
+            format!("the cluster runs Kubernetes {text}"),
             format!("Sealane needs 1.{MINOR} or newer: upgrade the cluster first"),
         ),
-        _ => Check::passed(format!("the cluster has Kubernetes {text}")),
+        _ => Check::passed(format!("the cluster runs Kubernetes {text}")),
     }
 }
 
@@ -111,12 +111,12 @@ fn date(headers: &HeaderMap) -> Option<Millis> {
 pub(super) fn apart(whose: &str, theirs: Millis, ours: Millis) -> Check {
     let off = theirs.0.abs_diff(ours.0);
     if off <= CLOCK_OFF_MS {
-        return Check::passed(format!("the clocks of {whose} and of this machine agree"));
+        return Check::passed(format!("the clocks of {whose} and of this machine are in sync"));
     }
     let way = if ours > theirs { "behind" } else { "ahead of" };
     Check::warning(
         format!("the clock of {whose} is {} s {way} that of this machine", off / 1_000),
-        "set the wrong one by NTP: clusters whose clocks differ do not accept each other's new certificates",
+        "synchronize the wrong clock by NTP: clusters whose clocks differ do not accept each other's new certificates",
     )
 }
 
@@ -131,7 +131,7 @@ async fn dns(client: &Client) -> Check {
         Ok(_) => Check::passed("the cluster has a DNS server, behind the Service kube-system/kube-dns"),
         Err(why) => Check::warning(
             format!("the cluster's DNS server is not found: {why}"),
-            "its server must learn the names of clusterset.local: `sealane dns plan` shows how",
+            "configure the DNS server to resolve clusterset.local: `sealane dns plan` shows how",
         ),
     }
 }
@@ -169,16 +169,17 @@ async fn rights(client: &Client) -> Check {
             Ok(answer) if answer.status.as_ref().is_some_and(|status| status.allowed) => {}
             Ok(_) => missing.push(resource),
             Err(why) => {
-                return Check::warning(format!("the API server does not say what you may do: {why}"), "");
+                return Check::warning(format!("the API server does not report your permissions: {why}"), "");
             }
         }
     }
     if missing.is_empty() {
-        return Check::passed("you may create everything that the charts install");
+        return Check::passed("you have permission to create everything that the charts install");
     }
     Check::failed(
-        format!("you may not create {}", missing.join(", ")),
-        "have somebody install Sealane who may, or give them the manifests of `sealane cluster add --dry-run`",
+        format!("you lack permission to create {}", missing.join(", ")),
+        "ask somebody with these permissions to install Sealane, or give them the manifests of `sealane \
+         cluster add --dry-run`",
     )
 }
 

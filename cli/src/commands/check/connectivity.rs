@@ -58,7 +58,7 @@ pub(super) async fn run(
             AnswerPart::Logs(_) => {}
         }
     }
-    let Some(called) = called else { bail!("{from} did not make the call, and does not say why: try again") };
+    let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
     // Show the steps even if the explanation is unavailable.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
     let (mut causes, nowhere) = match explained {
@@ -110,9 +110,9 @@ fn text(tested: &Tested) -> String {
     }
     let is_answered = hops.last().is_some_and(|hop| hop.name == "answer" && hop.failed.is_some());
     text.push_str(match (ok, is_answered) {
-        (true, _) => "\nthe call came through",
-        (false, true) => "\nthe call came through, and its answer is an error",
-        (false, false) => "\nthe call does not come through",
+        (true, _) => "\nthe call succeeded",
+        (false, true) => "\nthe call reached the application, which returned an error",
+        (false, false) => "\nthe call did not reach the application",
     });
     text
 }
@@ -137,15 +137,16 @@ fn hint(hop: &Hop) -> Option<String> {
     let late = format!("the TLS handshake with {at} failed: it did not answer in time");
     if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&late)) {
         return Some(format!(
-            "the proxy at {at} takes connections, but does not answer: see whether the sidecar of that pod, or the gateway, \
-             hangs, and restart it"
+            "the proxy at {at} takes connections, but does not answer: check whether the sidecar of that \
+             pod, or the gateway, hangs, and restart it"
         ));
     }
     let is_stranger = |why: &String| why.contains("which is not accepted here");
     if hop.name == "encryption" && hop.failed.as_ref().is_some_and(is_stranger) {
         return Some(
-            "the proxy that answered has another identity than the exporter states for this pod: compare the Pod's \
-             serviceAccountName with the identity of its sidecar, and see whether another pod has this address now"
+            "the proxy that answered has a different identity than the exporter publishes for this pod: \
+             compare the Pod's serviceAccountName with the identity of its sidecar, and check whether \
+             another pod has this address now"
                 .to_owned(),
         );
     }
@@ -155,23 +156,23 @@ fn hint(hop: &Hop) -> Option<String> {
 /// The default advice for a step.
 fn usual_hint(step: &str) -> Option<&'static str> {
     Some(match step {
-        "view" => "`sealane explain` says why callers of this cluster have no way to the service",
+        "view" => "`sealane explain` says why callers of this cluster have no route to the service",
         "identity" => {
-            "the proxy needs a valid certificate: see whether its cluster's agent runs, and the proxy's log"
+            "the proxy needs a valid certificate: check that its cluster's agent runs, and read the proxy's log"
         }
-        "place" => "no exporter can be called now: `sealane explain` lists them with the reasons",
+        "place" => "no exporting cluster is available: `sealane explain` lists them with the reasons",
         "connection" => {
-            "see whether the gateway or pod runs, and whether a firewall or NetworkPolicy lets its port through"
+            "check that the gateway or pod runs, and that no firewall or NetworkPolicy blocks its port"
         }
         "encryption" => {
-            "the two clusters do not accept each other's certificates: compare their clocks, and see whether \
-                         something in between ends TLS"
+            "the two clusters do not accept each other's certificates: compare their clocks, and check \
+             whether something in between terminates TLS"
         }
         "application" => {
-            "the way is open as far as the called cluster: look at the application's pods, and at the \
-                          AccessPolicies there"
+            "the call reaches the called cluster: check the application's pods, and the AccessPolicies \
+             there"
         }
-        "answer" => "the call works, and the application answers that something is wrong: see its own log",
+        "answer" => "the call works, but the application responds with an error: see its own log",
         _ => return None,
     })
 }
@@ -207,9 +208,9 @@ mod tests {
         assert_eq!(lines[2], "  ✗ connection   there (1.5 ms)");
         assert_eq!(lines[3], "      refused\\u001b[2J");
         assert!(lines[4].contains("firewall"));
-        assert!(said.ends_with("the call does not come through"));
+        assert!(said.ends_with("the call did not reach the application"));
         let answered = Tested { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..tested };
-        assert!(text(&answered).ends_with("the call came through, and its answer is an error"));
+        assert!(text(&answered).ends_with("the call reached the application, which returned an error"));
     }
 
     #[test]
@@ -254,7 +255,7 @@ mod tests {
             "  ✗ cause        calls to west fail: why",
             "      next step: do it (more: `sealane problem a-code`)",
             "",
-            "the call does not come through",
+            "the call did not reach the application",
         ];
         assert_eq!(said.lines().skip(3).collect::<Vec<_>>(), expected);
     }

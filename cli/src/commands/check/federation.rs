@@ -76,12 +76,12 @@ fn compared(time: Option<(Millis, Millis)>) -> Option<Check> {
     let (theirs, ours) = time?;
     let off = theirs.0.abs_diff(ours.0);
     Some(if off <= CLOCK_OFF_MS {
-        Check::passed("the clock of this machine agrees with the servers'")
+        Check::passed("the clock of this machine is in sync with the servers")
     } else {
         let way = if ours > theirs { "ahead of" } else { "behind" };
         Check::failed(
             format!("the clock of this machine is {} s {way} that of a server", off / 1_000),
-            "set the wrong one by NTP: certificates seem to be out of date otherwise",
+            "synchronize the wrong clock by NTP, or certificates will appear invalid",
         )
     })
 }
@@ -104,8 +104,8 @@ fn judge(said: &Said, own_ends: Option<String>) -> Vec<Group> {
         let mut services = found("services");
         if services.is_empty() && has_failed {
             services.push(Check::warning(
-                "no service has a problem of its own, but what fails in the clusters may affect services",
-                "`sealane status` says which ones",
+                "no service has a problem of its own, but the cluster failures may affect services",
+                "`sealane status` lists the affected services",
             ));
         } else if services.is_empty() {
             services.push(Check::passed("no service has a problem"));
@@ -157,28 +157,30 @@ fn servers(said: &Said) -> Vec<Check> {
         .collect();
     let answers: Vec<&Status> = said.servers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
     if checks.is_empty() {
-        checks.push(Check::passed(format!("all servers answer: {}", answers.len())));
+        checks.push(Check::passed(format!("all servers respond: {}", answers.len())));
     }
     checks.extend(compared(said.time));
     let Some(first) = answers.first() else { return checks };
     checks.push(match answers.iter().find_map(|status| status.freshness.leader) {
-        Some(leader) => Check::passed(format!("server {leader} leads, so a majority agrees")),
+        Some(leader) => Check::passed(format!("server {leader} is the leader, so there is a quorum")),
         None => Check::failed(
             "there is no leader, so nothing can be changed",
-            "a majority of the servers must run and reach each other: their logs say whom they miss",
+            "a majority of the servers must run and reach each other: their logs name the unreachable ones",
         ),
     });
     let versions: BTreeSet<&str> = answers.iter().map(|status| status.version.as_str()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
         let hint = "`sealane upgrade --check` shows what to upgrade next";
-        checks.push(Check::warning(format!("the servers run several versions: {versions}"), hint));
+        checks.push(Check::warning(format!("the servers run different versions: {versions}"), hint));
     }
     match &said.problems {
         // Servers that report problems include these warnings in them.
         Ok(Some(_)) => {}
         Ok(None) => checks.extend(first.warnings.iter().map(|warning| Check::warning(warning.clone(), ""))),
-        Err(why) => checks.push(Check::failed(format!("the servers do not say what is wrong: {why}"), "")),
+        Err(why) => {
+            checks.push(Check::failed(format!("cannot get the list of problems from the servers: {why}"), ""))
+        }
     }
     checks
 }
@@ -186,12 +188,17 @@ fn servers(said: &Said) -> Vec<Check> {
 fn clusters(said: &Said) -> Vec<Check> {
     let clusters = match &said.clusters {
         Ok(clusters) => clusters,
-        Err(why) => return vec![Check::failed(format!("the servers do not list the clusters: {why}"), "")],
+        Err(why) => {
+            return vec![Check::failed(
+                format!("cannot get the list of clusters from the servers: {why}"),
+                "",
+            )];
+        }
     };
     if clusters.is_empty() {
         return vec![Check::warning(
             "no cluster has joined",
-            "`sealane cluster add --help` shows how one joins",
+            "`sealane cluster add --help` shows how to add one",
         )];
     }
     let named = |cluster: &Cluster| {
@@ -201,19 +208,19 @@ fn clusters(said: &Said) -> Vec<Check> {
     let connected = clusters.len() - away.len();
     let mut checks = vec![Check::of(
         if away.is_empty() { Outcome::Passed } else { Outcome::Warning },
-        format!("agents that are connected: {connected} of {}", clusters.len()),
+        format!("connected agents: {connected} of {}", clusters.len()),
         "",
     )];
     checks.extend(away.into_iter().filter(|cluster| !named(cluster)).map(|cluster| {
         let name = &cluster.name;
         match cluster.standing {
             Standing::Joining => Check::warning(
-                format!("{name} has joined, and its agent has never connected"),
-                "see the log of its agent",
+                format!("{name} has joined, but its agent has never connected"),
+                "check the log of its agent",
             ),
             _ => Check::failed(
-                format!("the servers do not hear the agent of {name}"),
-                format!("see whether it runs and reaches the servers; `sealane clusters {name}` shows more"),
+                format!("the servers get no heartbeat from the agent of {name}"),
+                format!("check that it runs and reaches the servers; `sealane clusters {name}` shows more"),
             ),
         }
     }));
@@ -228,7 +235,7 @@ fn agents(said: &Said) -> Vec<Check> {
     if !expired.is_empty() {
         let hint = "an agent renews its certificate when it reaches the servers; after 30 days it needs a new join token";
         return vec![Check::failed(
-            format!("the agents' certificates expired in {}", expired.join(", ")),
+            format!("the agent certificates of these clusters have expired: {}", expired.join(", ")),
             hint,
         )];
     }
@@ -237,7 +244,7 @@ fn agents(said: &Said) -> Vec<Check> {
     let valid = first.map(|cluster| {
         let (name, end) = (&cluster.name, &cluster.certificate_not_after);
         Check::passed(format!(
-            "the agents' certificates are valid; the first to end is that of {name}, at {end}"
+            "the agents' certificates are valid; the first to expire is that of {name}, at {end}"
         ))
     });
     valid.into_iter().collect()
@@ -322,7 +329,10 @@ mod tests {
     fn nothing_passes_where_nobody_says_what_is_wrong() {
         let said = Said { problems: Err("busy".to_owned()), ..said(vec![Ok(status(Some(1), "1"))], None) };
         let found = found(&judge(&said, None), "servers");
-        assert!(found.contains(&(Outcome::Failed, "the servers do not say what is wrong: busy".to_owned())));
+        assert!(found.contains(&(
+            Outcome::Failed,
+            "cannot get the list of problems from the servers: busy".to_owned()
+        )));
     }
 
     #[test]
@@ -336,7 +346,7 @@ mod tests {
             |result, text: &str| found.iter().any(|(r, found)| *r == result && found.starts_with(text));
         assert!(begins(Outcome::Failed, "the server at s1:7444 does not answer"));
         assert!(begins(Outcome::Failed, "there is no leader"));
-        assert!(begins(Outcome::Warning, "the servers run several versions: 1, 2"));
+        assert!(begins(Outcome::Warning, "the servers run different versions: 1, 2"));
         assert!(begins(Outcome::Warning, "a warning"), "older servers say it so");
     }
 

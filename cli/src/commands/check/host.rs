@@ -65,10 +65,10 @@ async fn captured() -> io::Result<Output> {
 
 /// Turns the result of that attempt into a check.
 fn redirects(trial: io::Result<Output>) -> Check {
-    const NEEDED: &str =
-        "only sidecars that capture connections need this; others serve each import at its own address";
+    const NEEDED: &str = "only sidecars that capture connections need this; other sidecars listen on a separate address for \
+         each import";
     let unknown = |why: &str| {
-        let found = format!("it is not known whether the kernel leads connections to a sidecar: {why}");
+        let found = format!("it is not known whether the kernel redirects connections to a sidecar: {why}");
         Check::warning(found, format!("run the check as root, with `unshare` of util-linux; {NEEDED}"))
     };
     let output = match trial {
@@ -81,12 +81,12 @@ fn redirects(trial: io::Result<Output>) -> Check {
     let said = String::from_utf8_lossy(&output.stderr);
     let said = said.trim();
     if output.status.success() {
-        Check::passed("the kernel leads a pod's connections to its sidecar (nftables)")
+        Check::passed("the kernel redirects a pod's connections to its sidecar (nftables)")
     } else if said.starts_with("unshare:") || said.is_empty() {
-        unknown(if said.is_empty() { "the trial ended without a word" } else { said })
+        unknown(if said.is_empty() { "the test failed without output" } else { said })
     } else {
         let said = said.strip_prefix("sealane: ").unwrap_or(said);
-        Check::warning(format!("the kernel leads no connections to a sidecar: {said}"), NEEDED)
+        Check::warning(format!("the kernel redirects no connections to a sidecar: {said}"), NEEDED)
     }
 }
 
@@ -94,11 +94,11 @@ fn descriptors() -> Check {
     match getrlimit(Resource::Nofile).maximum {
         Some(most) if most < DESCRIPTORS => Check::warning(
             format!(
-                "a program may have {most} open files, and each connection of a proxy takes at least two"
+                "the open file limit is {most}, and each proxied connection needs at least two file descriptors"
             ),
-            format!("allow {DESCRIPTORS} or more: LimitNOFILE= of systemd, or `ulimit -Hn`"),
+            format!("raise the limit to {DESCRIPTORS} or more: LimitNOFILE= in systemd, or `ulimit -Hn`"),
         ),
-        _ => Check::passed("a program may have enough open files"),
+        _ => Check::passed("the open file limit is high enough"),
     }
 }
 
@@ -111,8 +111,8 @@ fn stated(address: SocketAddr, free: io::Result<()>) -> Check {
     match free {
         Ok(()) => Check::passed(format!("{address} is free")),
         Err(error) => Check::failed(
-            format!("no program can listen at {address}: {}", system(&error)),
-            "choose another address, or end the program that has this one (`ss -ltnp` names it)",
+            format!("cannot listen on {address}: {}", system(&error)),
+            "choose another address, or stop the program that uses this one (`ss -ltnp` names it)",
         ),
     }
 }
@@ -121,8 +121,8 @@ fn usual(port: u16, program: &str, free: io::Result<()>) -> Check {
     match free {
         Ok(()) => Check::passed(format!("port {port} is free for {program}")),
         Err(error) => Check::warning(
-            format!("port {port}, which {program} usually has, cannot be used: {}", system(&error)),
-            "if Sealane runs here already, this is as it should be; else give that program another port",
+            format!("port {port}, the default for {program}, is not available: {}", system(&error)),
+            "this is expected if Sealane already runs here; otherwise give that program another port",
         ),
     }
 }
@@ -137,24 +137,24 @@ async fn reached(egress: &Egress, target: &Target) -> Vec<Check> {
         let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match found.map(|mut addresses| addresses.next()) {
             Ok(Some(address)) => {
-                checks.push(Check::passed(format!("{} is {}", target.host, address.ip())));
+                checks.push(Check::passed(format!("{} resolves to {}", target.host, address.ip())));
             }
             Ok(None) | Err(_) => {
-                let hint = "see the name, and /etc/resolv.conf of this machine";
+                let hint = "check the name, and /etc/resolv.conf of this machine";
                 return vec![Check::failed(format!("DNS has no address for {}", target.host), hint)];
             }
         }
     }
     match egress.connect_within(target, None, PATIENCE).await {
         Ok(stream) => {
-            checks.push(Check::passed(format!("{target} is reached{through}")));
+            checks.push(Check::passed(format!("{target} is reachable{through}")));
             let time = timeout(TIME, time_at(stream, &target.host)).await;
             let time = time.ok().and_then(Result::ok);
             checks.extend(time.map(|theirs| apart(&target.to_string(), theirs, clock::now())));
         }
         Err(error) => checks.push(Check::failed(
-            format!("{target} is not reached: {}", system(&error)),
-            "see whether a program listens there, and whether firewalls let the port through (docs/ports.md)",
+            format!("{target} is unreachable: {}", system(&error)),
+            "check that a program listens there, and that firewalls allow the port (docs/ports.md)",
         )),
     }
     checks

@@ -141,7 +141,7 @@ fn people_are_told_once_how_the_pods_of_a_workload_are_replaced() {
                     kubectl --context east --namespace shop rollout restart deployment/web";
     assert_eq!(text(&found(images(Some("sealane:2"), None), &pods), true), expected);
     let nobody = |outdated| text(&found(images(None, None), &[]), outdated);
-    assert!(nobody(true).ends_with("no proxy is of another version"), "{}", nobody(true));
+    assert!(nobody(true).ends_with("no proxy is outdated"), "{}", nobody(true));
     assert!(nobody(false).ends_with("no proxy runs in a pod"), "{}", nobody(false));
     // If the agent injects no sidecars, there is no advice to replace the old pods.
     let unasked = found(images(None, None), &pods);

@@ -70,11 +70,11 @@ impl Door {
 
     pub(super) fn judge(&self, head: &Parts) -> Result<Let, Refused> {
         if !self.is_our_host(&head.headers) {
-            let message = "this is served only as 127.0.0.1: open the link that `sealane ui` printed";
+            let message = "the UI is served only at 127.0.0.1: open the link that `sealane ui` printed";
             return Err((StatusCode::MISDIRECTED_REQUEST, message));
         }
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            return Err((StatusCode::METHOD_NOT_ALLOWED, "only reads are passed on"));
+            return Err((StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed"));
         }
         let known = self.has_cookie(&head.headers);
         if head.uri.path() == ENTRANCE {
@@ -84,7 +84,7 @@ impl Door {
                     self.cookie_name(),
                     self.cookie.0
                 ))),
-                false => Err((StatusCode::FORBIDDEN, "this link was used before: run `sealane ui` again")),
+                false => Err((StatusCode::FORBIDDEN, "this link was already used: run `sealane ui` again")),
             };
         }
         if !known {
@@ -93,10 +93,10 @@ impl Door {
         // Other ports of this machine count as the same site, so requests from their pages would carry the cookie.
         let from = head.headers.get("sec-fetch-site").map(|value| value.as_bytes());
         if from.is_some_and(|from| from != b"same-origin" && from != b"none") {
-            return Err((StatusCode::FORBIDDEN, "a page of another site asked for this"));
+            return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed"));
         }
         if !is_passed(head.uri.path()) {
-            return Err((StatusCode::NOT_FOUND, "there are only the pages and the status API here"));
+            return Err((StatusCode::NOT_FOUND, "only the web UI and the status API are served here"));
         }
         Ok(Let::Pass)
     }

@@ -44,12 +44,12 @@ impl<'a> Tunnel<'a> {
             // kubectl prints a line for each connection, and would block if they were not read.
             while let Ok(Some(_)) = running.lines.next_line().await {}
             let _ = running.child.wait().await;
-            tracing::warn!("kubectl no longer forwards to a server; starting it again");
+            tracing::warn!("kubectl port-forward exited; restarting it");
             running = loop {
                 sleep(PAUSE).await;
                 match start(hub, Some(port)).await {
                     Ok((again, _)) => break again,
-                    Err(error) => tracing::warn!(error = format!("{error:#}"), "kubectl does not forward"),
+                    Err(error) => tracing::warn!(error = format!("{error:#}"), "kubectl port-forward failed"),
                 }
             };
         }
@@ -61,10 +61,11 @@ async fn start(hub: &Hub, port: Option<u16>) -> Result<(Running, u16)> {
     let out = child.stdout.take().context("kubectl has no standard output")?;
     let mut lines = BufReader::new(out).lines();
     let first = timeout(BEGIN, lines.next_line()).await;
-    let first = first.with_context(|| format!("kubectl did not forward within {} s", BEGIN.as_secs()))??;
+    let first = first
+        .with_context(|| format!("kubectl port-forward was not ready within {} s", BEGIN.as_secs()))??;
     // kubectl has already printed its own error.
     let Some(port) = first.as_deref().and_then(forwarded) else {
-        bail!("kubectl does not forward a port to a server")
+        bail!("kubectl port-forward to a server failed")
     };
     Ok((Running { child, lines }, port))
 }

@@ -67,7 +67,7 @@ impl Way {
                     return given(&head, coming);
                 }
                 Err(error) => {
-                    tracing::info!(server = server.status, %error, "a server did not answer");
+                    tracing::info!(server = server.status, %error, "a server did not respond");
                     tried.push(format!("{} ({error})", server.status));
                 }
             }

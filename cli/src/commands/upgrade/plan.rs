@@ -113,12 +113,12 @@ fn warnings(servers: &[Runs], clusters: &[Runs], to: &Version) -> Vec<String> {
     let is_newer = |one: &Runs| one.parsed().is_some_and(|own| own > *to);
     let silent_servers = names(servers, &is_silent).map(|names| {
         format!(
-            "no answer from {names}: bring every server back before you restart another one, because the federation needs \
-             more than half of them"
+            "no answer from {names}: bring every server back before you restart another one, because the \
+             federation needs more than half of them for a quorum"
         )
     });
     let silent_clusters = names(clusters, &is_silent).map(|names| {
-        format!("the servers do not hear the agents of {names}, so their versions are not known: check again when they are back")
+        format!("the agents of {names} are not connected, so their versions are not known: check again when they are back")
     });
     let newer = [names(servers, &is_newer), names(clusters, &is_newer)].into_iter().flatten();
     let newer = newer.map(|names| {

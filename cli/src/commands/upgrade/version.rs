@@ -15,7 +15,7 @@ pub(super) struct Version {
 
 /// The text is not a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a version has three numbers, as in 1.2.0")]
+#[error("expected a version with three numbers, such as 1.2.0")]
 pub(super) struct Unreadable;
 
 impl FromStr for Version {

@@ -56,22 +56,22 @@ impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Step::Create => "installed",
-            Step::Replace => "brought up to date",
-            Step::Mark => "left with its newer schema",
-            Step::Leave(_) => "left as it is",
+            Step::Replace => "updated",
+            Step::Mark => "kept its newer schema",
+            Step::Leave(_) => "left unchanged",
         })
     }
 }
 
 /// Another product installed the CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("somebody else installed it")]
+#[error("it was not installed by this chart")]
 pub(super) struct Foreign;
 
 /// The installed schema is newer than the given one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the schema that is installed is newer, and --always would lower it: set the chart's value `install` to auto or never"
+    "the installed schema is newer, and --always would downgrade it: set the chart's value `install` to auto or never"
 )]
 pub(super) struct WouldLower;
 

@@ -105,5 +105,5 @@ async fn a_definition_is_made_changed_or_left() {
     definitions.install(&text("v0.4.0", "third"), Mode::Auto).await.unwrap();
     assert_eq!(found(), (json!("second"), json!("v0.4.0")));
     let refused = definitions.install(&text("v0.4.0", "third"), Mode::Always).await.unwrap_err();
-    assert!(refused.to_string().contains("would lower it"), "{refused}");
+    assert!(refused.to_string().contains("would downgrade it"), "{refused}");
 }

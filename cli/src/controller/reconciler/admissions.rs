@@ -207,15 +207,16 @@ fn draft(wanted: &Wanted, refused: Option<&str>, is_added: bool, epoch: &str) ->
         }
         None if !is_added => {
             let message = format!(
-                "somebody removed cluster {name} with `sealane cluster remove`. To let it join again, delete this object and \
-                 create it anew"
+                "cluster {name} was removed with `sealane cluster remove`. To let it join again, delete \
+                 and recreate this object"
             );
             Draft::new("Accepted", "False", REMOVED, message)
         }
         None if wanted.came_back(epoch) => {
             let message = format!(
-                "somebody removed cluster {name}, but the servers were restored from a backup that still has it. Remove it again: \
-                 `sealane cluster remove {name}`. If it is to stay, delete this object and create it anew"
+                "cluster {name} was removed, but the servers were restored from a backup that still has \
+                 it. Remove it again: `sealane cluster remove {name}`. To keep it, delete and recreate \
+                 this object"
             );
             Draft::new("Accepted", "False", RETURNED, message)
         }
@@ -244,7 +245,7 @@ async fn add(context: &AdminContext, name: &str, spec: &Spec) -> Result<()> {
     };
     let mut client = admin::connect(context)?;
     admin::write(context, async || client.add_cluster(request.clone()).await.map(drop)).await?;
-    tracing::info!(cluster = name, "a cluster may join, as its Admission says");
+    tracing::info!(cluster = name, "admitted a cluster, as specified by its Admission");
     Ok(())
 }
 
@@ -252,7 +253,7 @@ async fn remove(context: &AdminContext, name: &str) -> Result<()> {
     let request = RemoveClusterRequest { key: admin::key()?, name: name.to_owned() };
     let mut client = admin::connect(context)?;
     admin::write(context, async || client.remove_cluster(request.clone()).await.map(drop)).await?;
-    tracing::info!(cluster = name, "removed a cluster, as its Admission says");
+    tracing::info!(cluster = name, "removed a cluster, as specified by its Admission");
     Ok(())
 }
 
@@ -260,6 +261,9 @@ async fn end(context: &AdminContext, name: &str) -> Result<()> {
     let request = EndAdmissionRequest { key: admin::key()?, name: name.to_owned() };
     let mut client = admin::connect(context)?;
     admin::write(context, async || client.end_admission(request.clone()).await.map(drop)).await?;
-    tracing::info!(cluster = name, "a cluster may not join any more, because its Admission is gone");
+    tracing::info!(
+        cluster = name,
+        "revoked a cluster's permission to join, because its Admission was deleted"
+    );
     Ok(())
 }

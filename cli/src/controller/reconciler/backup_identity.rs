@@ -31,9 +31,10 @@ pub(super) async fn keep(at: &PodArgs, client: &Client, name: &str) -> Result<()
     let secrets: Api<Secret> = Api::namespaced(client.clone(), at.namespace.as_str());
     let found = in_time(secrets.get_opt(name)).await?;
     let found = found.with_context(|| format!("cannot read the Secret {name}"))?;
-    let mut secret = found.with_context(|| format!("there is no Secret {name}: install the chart again"))?;
+    let mut secret =
+        found.with_context(|| format!("the Secret {name} does not exist: reinstall the chart"))?;
     let record = at.records(client.clone()).read().await?.record;
-    let record = record.context("the Secret of the federation records none")?;
+    let record = record.context("the federation's Secret has no federation record")?;
     let context = text(&record, at.reaches())?;
     let root = record.root.root_certificate();
     if secret.data.as_ref().is_some_and(|data| is_current(data, &context, root, clock::now())) {
@@ -42,7 +43,7 @@ pub(super) async fn keep(at: &PodArgs, client: &Client, name: &str) -> Result<()
     secret.data = Some(make(&record, context)?);
     let written = in_time(secrets.replace(name, &PostParams::default(), &secret)).await?;
     written.with_context(|| format!("cannot write the Secret {name}"))?;
-    tracing::info!(secret = name, "renewed the identity by which backups are made");
+    tracing::info!(secret = name, "renewed the identity for backups");
     Ok(())
 }
 

@@ -31,11 +31,11 @@ pub enum GivenError {
     #[error("{}: {_1}", .0.display())]
     Certificate(PathBuf, PemError),
     /// The key type is unsupported.
-    #[error("{}: {_1}. Let it be made with the algorithm ECDSA and the size 256", .0.display())]
+    #[error("{}: {_1}. Generate the key with algorithm ECDSA and size 256", .0.display())]
     Key(PathBuf, KeyError),
     /// The certificate is not a CA, or the key does not match.
     #[error(
-        "{}: {_1}. Its first certificate must be an authority (isCA) with the URI spiffe://{_2} and no other one",
+        "{}: {_1}. Its first certificate must be a CA (isCA) whose only URI is spiffe://{_2}",
         .0.display()
     )]
     Authority(PathBuf, Box<IssueError>, TrustDomain),
@@ -46,7 +46,7 @@ pub enum GivenError {
     #[error("{}: {_1}", .0.display())]
     Bundle(PathBuf, BundleError),
     /// Certificates that the CA signs fail verification.
-    #[error("{}: what this authority signs for the cluster's proxies is not valid: {_1}", .0.display())]
+    #[error("{}: proxy certificates signed by this CA fail verification: {_1}", .0.display())]
     Useless(PathBuf, Box<VerifyError>),
 }
 

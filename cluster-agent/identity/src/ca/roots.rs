@@ -337,7 +337,7 @@ impl Roots {
             Ok::<_, CaError>(Former {
                 certificate: certificate(&former.certificate)?,
                 word: former.word.as_deref().map(certificate).transpose()?,
-                seal: Seal::from_text(&former.seal).ok_or_else(|| damaged(&"its seal"))?,
+                seal: Seal::from_text(&former.seal).ok_or_else(|| damaged(&"invalid seal"))?,
                 rest: match former.withdrawn_ms {
                     Some(since) => Rest::Withdrawn(Millis(since)),
                     None => Rest::Trusted(Millis(former.until_ms)),

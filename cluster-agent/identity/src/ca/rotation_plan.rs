@@ -97,11 +97,18 @@ impl fmt::Display for Awaited {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Awaited::Expiry(at) => {
-                write!(f, "until {}, when the last certificates of the former root have expired", rfc3339(*at))
+                write!(
+                    f,
+                    "until {}, when the last certificates of the previous root have expired",
+                    rfc3339(*at)
+                )
             }
-            Awaited::Clusters(names) => write!(f, "until these clusters have the present root: {}", listed(names)),
+            Awaited::Clusters(names) => {
+                write!(f, "until these clusters have the current root: {}", listed(names))
+            }
             Awaited::Servers => f.write_str(
-                "until a federation server says which clusters have the present root; servers of older versions do not",
+                "until a federation server reports which clusters have the current root; older servers do \
+                 not report this",
             ),
         }
     }

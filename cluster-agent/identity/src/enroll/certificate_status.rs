@@ -69,10 +69,11 @@ impl Standing {
         let last = last_renewal(end);
         match way {
             WayBack::Issuer { problem: Some(why) } => Standing::Over(format!(
-                "{expired}, and the agent gets no new one by a token of this cluster's issuer: {why}"
+                "{expired}, and the agent cannot get a new one with a token from this cluster's issuer: {why}"
             )),
             WayBack::Issuer { problem: None } => Standing::Expired(format!(
-                "{expired}: the agent gets a new one by a token of this cluster's issuer, once it reaches a federation server"
+                "{expired}: the agent will get a new one with a token from this cluster's issuer once it \
+                 reaches a federation server"
             )),
             WayBack::Token { .. } if now <= last => Standing::Expired(format!(
                 "{expired}: the agent renews it, if it reaches a federation server by {}",
@@ -80,7 +81,8 @@ impl Standing {
             )),
             WayBack::Token { advice, problem } => {
                 let advice = advice.as_deref().unwrap_or(START_WITH_IT);
-                let problem = problem.as_ref().map(|why| format!(" (the present one does not help: {why})"));
+                let problem =
+                    problem.as_ref().map(|why| format!(" (the current token cannot be used: {why})"));
                 Standing::Over(format!(
                     "{expired}, too long ago to be renewed. Create a join token with `sealane token create --cluster {cluster}`, and \
                      {advice}{}. If the date is wrong, set the clock of this machine",
@@ -121,11 +123,11 @@ mod tests {
         let said = of(31, &refused);
         let said = said.said().unwrap();
         assert!(said.contains(
-            "(--join-token-file FILE) and with the same --dir (the present one does not help: it expired)"
+            "(--join-token-file FILE) and with the same --dir (the current token cannot be used: it expired)"
         ));
         assert!(matches!(of(400, &WayBack::Issuer { problem: None }), Standing::Expired(_)));
         let refused = WayBack::Issuer { problem: Some("the token expired 40 days ago".to_owned()) };
-        let why = ", and the agent gets no new one by a token of this cluster's issuer: the token expired 40 days ago";
+        let why = ", and the agent cannot get a new one with a token from this cluster's issuer: the token expired 40 days ago";
         assert_eq!(of(1, &refused), Standing::Over(format!("{expired}{why}")));
     }
 }

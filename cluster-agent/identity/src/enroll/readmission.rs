@@ -71,7 +71,7 @@ impl Readmission {
             Err(error) if error.is_transient() => Err(error),
             Err(error) => {
                 // Not a warning: the used token from the first join often stays in place.
-                tracing::info!(reason = %error, "the join token does not bring this cluster back");
+                tracing::info!(reason = %error, "the join token cannot readmit this cluster");
                 self.problem = Some(error.to_string());
                 Ok(None)
             }

@@ -105,7 +105,7 @@ pub async fn keep_renewed(mut renewal: Renewal, stop: CancellationToken) {
                 let id = membership.cluster_id;
                 tracing::warn!(
                     cluster = %membership.cluster, %id,
-                    "this cluster joined again as a new member: stopping, to start again as that one"
+                    "this cluster joined again as a new member: stopping in order to restart with the new identity"
                 );
                 stop.cancel();
                 return;
@@ -234,7 +234,7 @@ impl Renewal {
         };
         let failed = match returned {
             Ok(Some(brought)) => {
-                tracing::info!(cluster = %brought.membership.cluster, "rejoined with a join token; the former key is no longer valid");
+                tracing::info!(cluster = %brought.membership.cluster, "rejoined with a join token; the previous key is no longer valid");
                 return Ok(brought);
             }
             Ok(None) => None,
@@ -242,7 +242,7 @@ impl Renewal {
         };
         match ask(&self.store).await {
             Err(error) if self.is_over(&error) => {
-                tracing::warn!(error = %error, "cannot renew the agent's certificate: joining again");
+                tracing::warn!(error = %error, "cannot renew the agent's certificate: rejoining");
                 self.join_again(joining).await
             }
             // Prefer the readmission error: servers give no reason when a certificate is too old.
@@ -266,7 +266,7 @@ impl Renewal {
         };
         let key = joining.insert(key);
         let brought = admit(&Ticket::Projected(projected), key).await?;
-        tracing::info!(cluster = %brought.membership.cluster, id = %brought.membership.cluster_id, "joined again");
+        tracing::info!(cluster = %brought.membership.cluster, id = %brought.membership.cluster_id, "rejoined the federation");
         Ok(brought)
     }
 
@@ -276,7 +276,7 @@ impl Renewal {
         if (was.cluster_id, &was.trust_domain) != (is.cluster_id, &is.trust_domain) {
             // The previous member's removal does not apply to the new one.
             if let Err(error) = self.state.set_removed(None) {
-                tracing::warn!(error = %error, "cannot remove the note on disk that this cluster was removed");
+                tracing::warn!(error = %error, "cannot delete the on-disk marker that this cluster was removed");
             }
             return Ok(Turn::Another(next.membership));
         }

@@ -43,7 +43,7 @@ const TRIES: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The API server did not answer in time.
-    #[error("Secret {name}: the API server has not answered for {REQUEST:?}")]
+    #[error("Secret {name}: the API server did not respond within {REQUEST:?}")]
     Silent {
         /// The name of the Secret.
         name: &'static str,
@@ -59,20 +59,20 @@ pub enum SecretError {
         source: Box<kube::Error>,
     },
     /// Every write attempt conflicted.
-    #[error("cannot write Secret {name}: others keep changing it")]
+    #[error("cannot write Secret {name}: too many conflicts with concurrent writers")]
     Contended {
         /// The name of the Secret.
         name: &'static str,
     },
     /// Another replica joined meanwhile.
-    #[error("Secret {name} says that another replica has joined")]
+    #[error("Secret {name} shows that another replica has already joined")]
     Joined {
         /// The name of the Secret.
         name: &'static str,
     },
     /// The limit of pending workload tokens is reached.
     #[error(
-        "Secret {name} has no room for another workload token: use those that were made, or wait until they expire"
+        "Secret {name} has no room for another workload token: use the existing tokens, or wait until they expire"
     )]
     Full {
         /// The name of the Secret.
@@ -153,7 +153,7 @@ impl Secrets {
                 Ok(true)
             })
             .await?;
-        let missing = || damaged(IDENTITY, "what was just written is not there");
+        let missing = || damaged(IDENTITY, "the data that was just written is missing");
         Ok(credentials(&contents)?.ok_or_else(missing)?)
     }
 
@@ -172,7 +172,7 @@ impl Secrets {
             })
             .await?;
         if made {
-            tracing::info!(trust_domain = %domain, secret = CA, "kept the first root certificate of this cluster");
+            tracing::info!(trust_domain = %domain, secret = CA, "stored the first root certificate of this cluster");
         }
         ca(&contents, domain)
     }
@@ -347,8 +347,8 @@ fn add_ca(contents: &mut Contents, make: impl FnOnce() -> Result<Ca, CaError>) -
         }
         _ => Err(damaged(
             CA,
-            "it holds only one of tls.key and tls.crt: restore it from its copy, or delete it, whereupon a new root is made \
-             and every proxy of this cluster needs a new token",
+            "it holds only one of tls.key and tls.crt: restore it from a backup, or delete it. A new root \
+             is then created, and every proxy of this cluster needs a new token",
         )
         .into()),
     }

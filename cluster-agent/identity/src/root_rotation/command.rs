@@ -15,8 +15,8 @@ use tokio::time::Instant;
 const PATIENCE: Duration = Duration::from_secs(25);
 const LOOK: Duration = Duration::from_millis(500);
 /// The status of a request that the agent has not picked up.
-const UNBEGUN: &str = "the agent has not begun to exchange the root certificate yet: it may be stopped, or wait for a federation \
-                       server (see `root` in its /status)";
+const UNBEGUN: &str = "the agent has not started to rotate the root certificate yet: it may be stopped, or waiting for a \
+     federation server (see `root` in its /status)";
 
 /// The root was not rotated.
 #[derive(Debug, thiserror::Error)]
@@ -32,9 +32,9 @@ pub enum RotateError {
     Random(#[from] sealane_trust::RandomError),
     /// The agent did not start the rotation in time.
     #[error(
-        "the agent has not exchanged the root certificate yet, and does so as soon as it can: it may be stopped, or wait for a \
-         federation server (see `root` in its /status). The request is kept; run the command with --status to see what became \
-         of it"
+        "the agent has not rotated the root certificate yet, and will do so as soon as it can: it may be \
+         stopped, or waiting for a federation server (see `root` in its /status). The request stays \
+         pending; run the command with --status to see the result"
     )]
     Waiting,
 }
@@ -48,8 +48,8 @@ pub async fn rotate(state_path: &Path, now: bool) -> Result<Vec<String>, RotateE
     let roots = vault.kept_ca(&domain).await?.roots();
     if let (false, Some(Rest::Trusted(until))) = (now, roots.rest()) {
         return Ok(vec![format!(
-            "the root certificate is being exchanged already. The former one stays trusted until {} at least, and until every \
-             connected cluster has the new one",
+            "the root certificate is being rotated already. The previous one stays trusted until at least \
+             {}, and until every connected cluster has the new one",
             rfc3339(until)
         )]);
     }
@@ -84,14 +84,14 @@ pub async fn progress(state_path: &Path) -> Result<String, RotateError> {
     Ok(match (request, roots.rest()) {
         (Some(_), _) => UNBEGUN.to_owned(),
         (None, Some(Rest::Trusted(_))) => {
-            format!("the root certificate is being exchanged. {}", stays(&roots))
+            format!("the root certificate is being rotated. {}", stays(&roots))
         }
         (None, Some(Rest::Withdrawn(since))) => format!(
-            "the exchange of the root certificate ended at {}: the former one is not trusted any more",
+            "the rotation of the root certificate ended at {}: the previous one is no longer trusted",
             rfc3339(since)
         ),
         (None, None) => {
-            format!("the root certificate is not being exchanged. It is valid until {}", rfc3339(roots.end()))
+            format!("the root certificate is not being rotated. It is valid until {}", rfc3339(roots.end()))
         }
     })
 }

@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The message for dropping the previous root while the current one stays.
-const FORMER: &str = "the former root certificate is not trusted any more. A proxy that has no certificate of the present one yet is \
-                      cut off until it gets one: by itself within minutes if it uses the ServiceAccount of its pod, and else by \
-                      a new token. The agent does not know which proxies these are";
+const FORMER: &str = "the previous root certificate is no longer trusted. A proxy that has no certificate from the current \
+     root is cut off until it gets one: automatically within minutes if it uses its pod's ServiceAccount, \
+     otherwise with a new token. The agent does not know which proxies are affected";
 
 /// Describes the impact of dropping only the previous root. `missing` lists the clusters without the current root; `None` if
 /// unknown.
@@ -21,8 +21,8 @@ pub(crate) fn by_former(missing: Option<Vec<String>>) -> Vec<String> {
     let clusters = match missing {
         Some(missing) => until_told(&missing),
         None => Some(
-            "no federation server has said which clusters have the present root certificate: calls between this cluster and those \
-             without it fail until they have it"
+            "no federation server has reported which clusters have the current root certificate: calls \
+             between this cluster and those without it fail until they have it"
                 .to_owned(),
         ),
     };
@@ -33,7 +33,7 @@ pub(crate) fn by_former(missing: Option<Vec<String>>) -> Vec<String> {
 pub(crate) fn until_told(missing: &[String]) -> Option<String> {
     (!missing.is_empty()).then(|| {
         format!(
-            "calls between this cluster and these clusters fail until they have its present root certificate: {}",
+            "calls between this cluster and these clusters fail until they have its current root certificate: {}",
             listed(missing)
         )
     })
@@ -47,9 +47,9 @@ pub(crate) fn by_all(
     held: &Held,
 ) -> Vec<String> {
     let mut said = vec![
-        "this cluster has a new root certificate, and nothing that was signed before is trusted any more. Every proxy of this \
-         cluster is cut off until it gets a new certificate: by itself within minutes if it uses the ServiceAccount of its pod, \
-         and else by a new token"
+        "this cluster has a new root certificate, and all earlier certificates are no longer trusted. \
+         Every proxy of this cluster is cut off until it gets a new certificate: automatically within \
+         minutes if it uses its pod's ServiceAccount, otherwise with a new token"
             .to_owned(),
     ];
     let (pods, limit) = match pods {
@@ -72,19 +72,20 @@ pub(crate) fn by_all(
     let (near, away): (Vec<_>, Vec<_>) = partners.partition(|peer| peer.standing == Standing::Live);
     if !near.is_empty() {
         said.push(format!(
-            "these clusters are told of the new root certificate now, and calls between them and this cluster fail until they \
-             have it (see `root` in the agent's /status): {}",
+            "these clusters are being sent the new root certificate, and calls between them and this \
+             cluster fail until they have it (see `root` in the agent's /status): {}",
             names(&near)
         ));
     }
     if !away.is_empty() {
         said.push(format!(
-            "these clusters are not connected to the federation, and trust the former roots until they are: {}",
+            "these clusters are not connected to the federation, and trust the previous roots until they \
+             reconnect: {}",
             names(&away)
         ));
     }
     if held.origin == Origin::Nothing {
-        let why = "no federation server has told this agent of them yet";
+        let why = "this agent has not received a view from a federation server yet";
         said.push(format!("other clusters cannot be named: {why}"));
     }
     said
@@ -173,8 +174,8 @@ mod tests {
             by_former(missing.map(|names| names.iter().map(ToString::to_string).collect())).split_off(1)
         };
         assert_eq!(said(Some(&[])), Vec::<String>::new());
-        assert!(said(Some(&["west", "north"]))[0].ends_with("its present root certificate: west, north"));
-        assert!(said(None)[0].starts_with("no federation server has said"));
+        assert!(said(Some(&["west", "north"]))[0].ends_with("its current root certificate: west, north"));
+        assert!(said(None)[0].starts_with("no federation server has reported"));
     }
 
     #[test]
@@ -189,7 +190,7 @@ mod tests {
             said[2].ends_with("until they have it (see `root` in the agent's /status): west"),
             "{said:?}"
         );
-        assert!(said[3].ends_with("trust the former roots until they are: north"), "{said:?}");
+        assert!(said[3].ends_with("trust the previous roots until they reconnect: north"), "{said:?}");
         assert_eq!(said.len(), 4);
         let said = by_all(&BTreeMap::new(), Ok(Vec::new()), &Held::nothing());
         assert!(said[2].starts_with("other clusters cannot be named"), "{said:?}");

@@ -33,8 +33,9 @@ const LOOK: Duration = Duration::from_secs(1);
 const ASK: Duration = Duration::from_secs(5);
 
 /// The reply to a rotation request when the root comes from an external CA.
-const FIXED: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl renew`), and the \
-                     agent exchanges it by itself. If the former one was stolen, run this command with --now after that";
+const FIXED: &str = "this cluster's root certificate comes from --root-dir: renew it there (with cert-manager: `cmctl \
+     renew`), and the agent rotates it automatically. If the previous one was stolen, run this command \
+     with --now afterwards";
 
 /// The roots to publish to the federation servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +112,7 @@ pub async fn keep(keeping: Keeping, stop: CancellationToken) {
         // Do not cancel a step: whatever it persists must also take effect here.
         let error = keeping.turn().await.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != failed) {
-            tracing::warn!(error, "cannot follow the root certificates of this cluster");
+            tracing::warn!(error, "cannot reconcile the root certificates of this cluster");
         }
         failed = error;
     }
@@ -183,12 +184,12 @@ impl Keeping {
                 (next, said)
             }
             Step::GoOn => {
-                let said = format!("the root certificate is being exchanged already. {}", stays(roots));
+                let said = format!("the root certificate is being rotated already. {}", stays(roots));
                 (roots.renumbered(), vec![said])
             }
             Step::Drop => (roots.dropped(offered, now, self.life)?, self.cut_off()),
             Step::Withdraw => {
-                tracing::info!("the former root certificate of this cluster is not trusted any more");
+                tracing::info!("the previous root certificate of this cluster is no longer trusted");
                 (roots.withdrawn(now), Vec::new())
             }
             Step::Forget => (roots.forgotten(), Vec::new()),
@@ -260,7 +261,7 @@ impl Keeping {
         if let Some(problem) = problem.as_ref().filter(|_| self.told.borrow().problem != problem) {
             tracing::error!(
                 problem,
-                "cannot use the root certificate in --root-dir: the agent keeps the present one"
+                "cannot use the root certificate in --root-dir: the agent keeps the current one"
             );
         }
         watch_ext::tell(&self.told, RootReport { sequence, not_after, end, former_trusted, waits, problem });
@@ -268,17 +269,17 @@ impl Keeping {
 }
 
 fn waits(awaited: &Awaited) -> String {
-    format!("the exchange of this cluster's root certificate waits {awaited}")
+    format!("the rotation of this cluster's root certificate is waiting {awaited}")
 }
 
 /// Describes how long the previous root stays trusted.
 pub(crate) fn stays(roots: &Roots) -> String {
     match roots.rest() {
         Some(Rest::Trusted(until)) => format!(
-            "The former one stays trusted until {} at least, and until every connected cluster has the new one",
+            "The previous one stays trusted until at least {}, and until every connected cluster has the new one",
             rfc3339(until)
         ),
-        _ => "The former one is not trusted any more".to_owned(),
+        _ => "The previous one is no longer trusted".to_owned(),
     }
 }
 

@@ -54,7 +54,7 @@ impl Bound {
     /// The pod that the token's claims name. The claims are not verified.
     pub(crate) fn claimed(token: &str, audience: &str) -> Result<Self, String> {
         let Claims { aud, kubernetes } =
-            claims(token).ok_or("this is not a ServiceAccount token as the kubelet writes it")?;
+            claims(token).ok_or("this is not a ServiceAccount token issued through the kubelet")?;
         let found = match aud {
             Audience::One(one) => vec![one],
             Audience::Several(several) => several,
@@ -62,8 +62,8 @@ impl Bound {
         if !found.iter().any(|one| one == audience) {
             let found: String = found.join(", ").chars().take(200).collect();
             return Err(format!(
-                "the ServiceAccount token has the audience {found:?}: state {audience:?} as the `audience` of the pod's \
-                 projected token"
+                "the ServiceAccount token has the audience {found:?}: set {audience:?} as the `audience` \
+                 of the pod's projected token"
             ));
         }
         let Some(Owner { namespace, pod: Some(pod), serviceaccount }) = kubernetes else {
@@ -77,15 +77,15 @@ impl Bound {
     /// The pod according to the API server's TokenReview.
     pub(crate) fn reviewed(status: &TokenReviewStatus, audience: &str) -> Result<Self, String> {
         if status.authenticated != Some(true) {
-            let why = status.error.as_deref().unwrap_or("without a reason");
+            let why = status.error.as_deref().unwrap_or("no reason given");
             return Err(format!(
-                "the API server does not accept the ServiceAccount token ({why}). A token ends with its time, its pod and its \
-                 ServiceAccount"
+                "the API server does not accept the ServiceAccount token ({why}). A token becomes invalid \
+                 when it expires, or when its pod or ServiceAccount is deleted"
             ));
         }
         if !status.audiences.iter().flatten().any(|one| one == audience) {
             return Err(format!(
-                "the API server does not say that the ServiceAccount token is for {audience:?}"
+                "the API server does not confirm that the ServiceAccount token is for {audience:?}"
             ));
         }
         let user = status.user.as_ref();
@@ -94,7 +94,7 @@ impl Bound {
         let (Some((namespace, account)), Some(pod), Some(uid)) = (account, extra(POD_NAME), extra(POD_UID))
         else {
             return Err(
-                "the API server does not say which pod the ServiceAccount token belongs to".to_owned()
+                "the API server does not report which pod the ServiceAccount token belongs to".to_owned()
             );
         };
         Bound::named(namespace, pod.clone(), uid, account).map_err(|e| e.to_string())
@@ -180,9 +180,9 @@ pub(crate) mod tests {
         let refused = [
             (status(&[("/authenticated", json!(false))]), "does not accept the ServiceAccount token"),
             // An authenticator that ignores audiences.
-            (status(&[("/audiences", json!([]))]), "does not say that the ServiceAccount token is for"),
-            (status(&[("/user/username", json!("admin"))]), "does not say which pod"),
-            (status(&[("/user/extra", json!({}))]), "does not say which pod"),
+            (status(&[("/audiences", json!([]))]), "does not confirm that the ServiceAccount token is for"),
+            (status(&[("/user/username", json!("admin"))]), "does not report which pod"),
+            (status(&[("/user/extra", json!({}))]), "does not report which pod"),
         ];
         for (refused, expected) in refused {
             let said = refused.unwrap_err();

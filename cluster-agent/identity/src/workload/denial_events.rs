@@ -51,7 +51,7 @@ impl Refusals {
         let is_news =
             self.lately.lock().unwrap_or_else(PoisonError::into_inner).is_news(denial, Instant::now());
         if is_news {
-            let message = format!("a pod gets no certificate: {}", denial.why());
+            let message = format!("no certificate issued to a pod: {}", denial.why());
             // Do not delay the refused request.
             tokio::spawn(async move { bell.warn("CertificateRefused", &message).await });
         }

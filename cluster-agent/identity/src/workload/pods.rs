@@ -139,8 +139,8 @@ impl Pods {
         if !self.whole()?.has(workload) {
             // Retryable: another replica may have seen the pod first.
             return Err(Denial::Later(format!(
-                "the agent knows no pod of {workload} (namespace and ServiceAccount) that a gateway could call for: it was \
-                 deleted, has ended, or is very new"
+                "the agent knows no pod of {workload} (namespace and ServiceAccount) for which a gateway \
+                 could act: the pod was deleted, has terminated, or was just created"
             )));
         }
         Ok(SpiffeId::gateway_for(&self.trust_domain, &workload.namespace, &workload.account))
@@ -159,13 +159,13 @@ impl Pods {
         self.is_home(&claimed, from)?;
         let status = reviews.ask(token, audience).await;
         let status = status.map_err(|why| {
-            Denial::Later(format!("cannot have the API server check the ServiceAccount token: {why}"))
+            Denial::Later(format!("cannot verify the ServiceAccount token with the API server: {why}"))
         })?;
         let bound = Bound::reviewed(&status, audience).map_err(Denial::Refused)?;
         // The claims were unverified so far, including the ServiceAccount that selected the audience.
         if bound != claimed {
             return Err(Denial::Refused(
-                "the API server says that the ServiceAccount token belongs to another pod than the token itself says"
+                "the API server reports a different pod for the ServiceAccount token than the token's claims"
                     .to_owned(),
             ));
         }
@@ -201,9 +201,7 @@ impl Pods {
     fn is_home(&self, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
         let unreadable = self.reading.borrow().unreadable(PODS).map(str::to_owned);
         if let Some(why) = unreadable {
-            return Err(Denial::Later(format!(
-                "the agent cannot tell now which pod has which address: {why}"
-            )));
+            return Err(Denial::Later(format!("the agent cannot map addresses to pods right now: {why}")));
         }
         is_home(&*self.whole()?, bound, from)
     }
@@ -233,14 +231,14 @@ fn is_home(index: &Index, bound: &Bound, from: IpAddr) -> Result<(), Denial> {
     let Some((_, pod)) = found else {
         // Retryable: the kubelet may have learned of the pod before the agent.
         return Err(Denial::Later(format!(
-            "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was deleted, has ended, or is \
-             very new"
+            "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was \
+             deleted, has terminated, or was just created"
         )));
     };
     if pod.on_host {
         return Err(Denial::Refused(format!(
-            "the pod {key} has the address of its node (hostNetwork), which others have too: give its proxy a token from \
-             `sealane agent workload-token`"
+            "the pod {key} shares its node's address (hostNetwork), so the address cannot identify it: \
+             give its proxy a token from `sealane agent workload-token`"
         )));
     }
     if pod.ips.is_empty() {

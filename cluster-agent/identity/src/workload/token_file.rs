@@ -37,10 +37,10 @@ struct TokenFile<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
     /// No agent has ever run with this state directory.
-    #[error("no agent runs on {path}: start one first, with `sealane agent run --dir`", path = .0.display())]
+    #[error("no agent is running with {path}: start one first with `sealane agent run --dir`", path = .0.display())]
     NoAgent(PathBuf),
     /// The output file already exists.
-    #[error("{path} exists: a token is not written over another file", path = .0.display())]
+    #[error("{path} already exists: refusing to overwrite it with a token", path = .0.display())]
     Exists(PathBuf),
     /// The state directory can not be used.
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub enum TokenFileError {
     #[error(transparent)]
     Vault(#[from] VaultError),
     /// The agent's state contains an invalid name.
-    #[error("what the running agent wrote is damaged: {0}")]
+    #[error("the state written by the running agent is corrupt: {0}")]
     Name(#[from] NameError),
 }
 
@@ -77,7 +77,7 @@ pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
     let patience = || if state_path.exists() { PATIENCE } else { SAY };
     while state.serving()?.is_none() && began.elapsed() < patience() {
         if !said && began.elapsed() >= SAY {
-            tracing::info!(dir = %state_path.display(), "waiting for the agent to come up");
+            tracing::info!(dir = %state_path.display(), "waiting for the agent to start");
             said = true;
         }
         tokio::time::sleep(LOOK).await;

@@ -52,7 +52,7 @@ pub struct LeaseStatus {
 
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
-    #[error("the API server has not answered for {WRITE:?}")]
+    #[error("the API server did not respond within {WRITE:?}")]
     Silent,
     #[error("{}", crate::why(.0))]
     Call(#[from] kube::Error),
@@ -108,10 +108,10 @@ impl Keeper {
     fn tell_restored(&self, why: Break) {
         match why {
             Break::Earlier => tracing::warn!(
-                "the API server is back at an earlier state, as after a restore from a backup: listing everything anew"
+                "the API server is back at an earlier state, as after a restore from a backup: relisting everything"
             ),
             Break::Away => {
-                tracing::info!("the API server did not answer for a while: listing everything anew")
+                tracing::info!("the API server did not answer for a while: relisting everything")
             }
         }
         self.restored.send_modify(|times| *times += 1);
@@ -122,7 +122,7 @@ impl Keeper {
         self.standing.send_replace(now);
         match (term(before), term(now)) {
             (before, Some(term)) if before != Some(term) => {
-                tracing::info!(replica = self.name.own, term, "this replica writes from now on");
+                tracing::info!(replica = self.name.own, term, "this replica is now the leader");
             }
             (Some(term), None) => {
                 let holder = election.holder();
@@ -188,7 +188,7 @@ async fn give_back(leases: &Api<Lease>, election: &Election, me: &str) {
     if let Err(error) = bounded(leases.replace(NAME, &by_us(), &lease)).await {
         tracing::info!(
             %error,
-            "cannot give the Lease back: it expires by itself, and another replica takes over then"
+            "cannot release the Lease: another replica takes over when it expires"
         );
     }
 }

@@ -29,8 +29,7 @@ pub struct Backend {
 pub fn endpoint_id(seed: &str) -> EndpointId {
     let hash = sealane_trust::sha256(seed.as_bytes());
     let text = data_encoding::BASE32_NOPAD.encode(&hash).to_ascii_lowercase();
-    EndpointId::parse(&format!("e-{}", &text[..13]))
-        .expect("base32 in lower case is what an endpoint id is made of")
+    EndpointId::parse(&format!("e-{}", &text[..13])).expect("lowercase base32 is a valid endpoint id")
 }
 
 pub(super) fn join(
@@ -51,7 +50,7 @@ pub(super) fn join(
             if own.on_kubernetes && is_of_machine(given.address) {
                 let (slice, address) = (&slice_key.name, given.address);
                 told.mistakes.push(format!(
-                    "EndpointSlice {slice}: {address} is left out, because it means the machine that uses it"
+                    "EndpointSlice {slice}: {address} is left out, because it is a host-local address"
                 ));
                 continue;
             }
@@ -59,7 +58,10 @@ pub(super) fn join(
             match (&given.pod, pod) {
                 (Some(named), None) => {
                     let pod = short(&named.key, key);
-                    told.notes.push(format!("EndpointSlice {}: Pod {pod} does not run here", slice_key.name));
+                    told.notes.push(format!(
+                        "EndpointSlice {}: Pod {pod} is not running in this cluster",
+                        slice_key.name
+                    ));
                 }
                 (_, Some((pod, Pod { notes, .. }))) => {
                     let notes = notes.iter().map(|note| format!("Pod {}: {note}", short(pod, key)));

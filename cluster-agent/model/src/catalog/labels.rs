@@ -121,7 +121,7 @@ fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool)
 }
 
 /// The message for a key with which a tool tracks its objects.
-const OWNED: &str = "marks what belongs to a tool of this cluster";
+const OWNED: &str = "is an ownership marker of a tool in this cluster";
 
 /// The domains of keys with which tools track their objects. Kustomize's are under `kubernetes.io`.
 const TOOLS: [&str; 20] = [

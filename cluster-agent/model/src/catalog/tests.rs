@@ -115,8 +115,7 @@ fn what_is_wrong_with_the_objects_of_a_service_is_told_with_its_export() {
     let bad = [(key(), "an address is none".to_owned())];
     assert!(tell(&mut cluster, &bad) && !tell(&mut cluster, &bad));
     let reserved = "spec.exportedLabels: sealane.dev/x is reserved, so it is left out";
-    let owned =
-        "spec.exportedLabels: helm.sh/chart marks what belongs to a tool of this cluster, so it is left out";
+    let owned = "spec.exportedLabels: helm.sh/chart is an ownership marker of a tool in this cluster, so it is left out";
     assert_eq!(cluster.catalog.shards[&key()].notes, ["an address is none", reserved, owned]);
     assert_eq!(cluster.catalog.mistakes[&key()], format!("an address is none; {reserved}"));
     assert!(tell(&mut cluster, &[]));

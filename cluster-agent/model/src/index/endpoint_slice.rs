@@ -195,11 +195,11 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
     let address: IpAddr = text.parse().map_err(|_| {
         let is_filled = |part: &str| part.len() > 1 && part.starts_with('0');
         let why =
-            if text.split('.').any(is_filled) { ": write its numbers without zeros before them" } else { "" };
+            if text.split('.').any(is_filled) { ": write its numbers without leading zeros" } else { "" };
         format!("{text:?} is not an IP address{why}")
     })?;
     if address.is_ipv4() != (family == IpFamily::V4) {
-        return Err(format!("{address} is not of the addressType"));
+        return Err(format!("{address} does not match the addressType"));
     }
     // An API server rejects an IPv4-mapped address in either family, and the whole slice with it.
     if let IpAddr::V6(address) = address
@@ -215,7 +215,7 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
     if meant.is_unspecified() || meant.is_multicast() || is_of_link {
-        return Err(format!("nobody can dial {address}"));
+        return Err(format!("{address} is not a routable endpoint address"));
     }
     Ok(address)
 }

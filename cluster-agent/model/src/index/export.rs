@@ -89,7 +89,7 @@ impl ServiceExport {
             let mut note = format!("metadata.annotations[{name}]: Sealane does not know this annotation");
             if importers.is_none() && name.starts_with(MEANT) {
                 importers = Some(BTreeSet::new());
-                note.push_str("; nobody may import the service until sealane.dev/importers says who");
+                note.push_str("; no cluster may import the service until sealane.dev/importers lists the allowed clusters");
             }
             notes.push(note);
         }
@@ -113,7 +113,8 @@ fn traffic(text: &str, notes: &mut Vec<String>) -> Option<Traffic> {
     if traffic.is_none() {
         let text: String = text.chars().take(80).collect();
         notes.push(format!(
-            "metadata.annotations[{TRAFFIC}]: {text:?} is not local, spread or zone: callers go where their own cluster says"
+            "metadata.annotations[{TRAFFIC}]: {text:?} is not local, spread or zone: callers use their own \
+             cluster's setting"
         ));
     }
     traffic
@@ -147,7 +148,7 @@ fn clusters(text: &str, notes: &mut Vec<String>) -> BTreeSet<ClusterName> {
             several => format!(" (and {} more)", several - 1),
         };
         notes.push(format!(
-            "metadata.annotations[{IMPORTERS}]: {first}{more}; such a name lets nobody import"
+            "metadata.annotations[{IMPORTERS}]: {first}{more}; such a name matches no cluster"
         ));
     }
     admitted
@@ -187,8 +188,8 @@ mod tests {
             (export.traffic, export.notes)
         };
         assert_eq!(reduced("spread"), (Some(Traffic::Spread), vec![]));
-        let note = "metadata.annotations[sealane.dev/traffic]: \"everywhere\" is not local, spread or zone: callers go \
-                    where their own cluster says";
+        let note = "metadata.annotations[sealane.dev/traffic]: \"everywhere\" is not local, spread or zone: \
+             callers use their own cluster's setting";
         assert_eq!(reduced("everywhere"), (None, vec![note.to_owned()]));
     }
 
@@ -216,7 +217,8 @@ mod tests {
             "must have 1 to 63 characters, only a-z, 0-9 and '-', and begin and end with a letter or digit";
         let note = |said: &str| {
             vec![format!(
-                "metadata.annotations[sealane.dev/importers]: invalid cluster name {said}; such a name lets nobody import"
+                "metadata.annotations[sealane.dev/importers]: invalid cluster name {said}; such a name \
+                 matches no cluster"
             )]
         };
         assert_eq!(importers(Some("east, West")), (named(&["east"]), note(&format!("\"West\": {rule}"))));

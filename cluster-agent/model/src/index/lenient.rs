@@ -247,7 +247,7 @@ fn texts(object: &mut Value, map: &str, sifted: &mut Sifted) {
         if !value.is_string() {
             sifted
                 .flaws
-                .push(FieldError::new(format!("{}[{key}]", field(map)), "is no text: put it in quotes"));
+                .push(FieldError::new(format!("{}[{key}]", field(map)), "is not a string: put it in quotes"));
         }
         value.is_string()
     });

@@ -22,7 +22,7 @@ pub(super) struct System(pub(super) Namespace);
 /// The default system namespace, for an agent outside Kubernetes.
 impl Default for System {
     fn default() -> Self {
-        System(Namespace::parse("sealane-system").expect("it is a name as namespaces have it"))
+        System(Namespace::parse("sealane-system").expect("a valid namespace name"))
     }
 }
 

@@ -68,7 +68,7 @@ fn ports(given: Vec<core_v1::ServicePort>, flaws: &mut Flaws) -> Result<Vec<Port
         let name = PortName::parse(port.name.as_deref().unwrap_or_default())
             .map_err(|e| FieldError::new(field("name"), e))?;
         if several && name.as_str().is_empty() {
-            return Err(FieldError::new(field("name"), "must be given where there are several ports"));
+            return Err(FieldError::new(field("name"), "is required when there are several ports"));
         }
         let made = Port {
             name,
@@ -77,10 +77,10 @@ fn ports(given: Vec<core_v1::ServicePort>, flaws: &mut Flaws) -> Result<Vec<Port
             app_protocol: short(&field("appProtocol"), port.app_protocol, flaws),
         };
         if ports.iter().any(|p| p.name == made.name) {
-            return Err(FieldError::new(field("name"), "is the name of another port too"));
+            return Err(FieldError::new(field("name"), "duplicates the name of another port"));
         }
         if ports.iter().any(|p| (p.protocol, p.port) == (made.protocol, made.port)) {
-            return Err(FieldError::new(field("port"), "is another port of the same protocol too"));
+            return Err(FieldError::new(field("port"), "duplicates another port with the same protocol"));
         }
         ports.push(made);
         Ok(())
@@ -97,7 +97,7 @@ fn families(names: &[String], flaws: &mut Flaws) -> Result<Vec<IpFamily>, FieldE
             other => return Err(unknown("spec.ipFamilies", other, "IPv4 or IPv6")),
         };
         if families.contains(&family) {
-            return Err(FieldError::new("spec.ipFamilies", "names a family twice"));
+            return Err(FieldError::new("spec.ipFamilies", "lists a family twice"));
         }
         families.push(family);
         Ok(())

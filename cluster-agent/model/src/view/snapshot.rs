@@ -124,8 +124,8 @@ fn beside(view: &Path) -> PathBuf {
 pub fn load(path: &Path, federation: FederationId) -> Result<Option<Held>, ViewFileError> {
     let Some(bytes) = file::read_if_any(path, MAX_FILE)? else { return Ok(None) };
     let damaged = |reason: &str| ViewFileError::Damaged { path: path.to_owned(), reason: reason.to_owned() };
-    let rest = bytes.strip_prefix(FORMAT).ok_or_else(|| damaged("it is of another format"))?;
-    let (check, body) = rest.split_at_checked(CHECKSUM + 1).ok_or_else(|| damaged("it is cut short"))?;
+    let rest = bytes.strip_prefix(FORMAT).ok_or_else(|| damaged("it has an unknown format"))?;
+    let (check, body) = rest.split_at_checked(CHECKSUM + 1).ok_or_else(|| damaged("it is truncated"))?;
     let sum = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(body));
     if check != [sum.as_bytes(), b"\n"].concat() {
         return Err(damaged("its checksum does not match"));

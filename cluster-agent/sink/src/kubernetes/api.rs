@@ -67,7 +67,7 @@ pub enum RequestError {
     #[error("{0}")]
     Refused(String, Box<Status>),
     /// The API server could not be reached.
-    #[error("cannot ask the API server: {}", sealane_agent_k8s::why(.0))]
+    #[error("cannot reach the API server: {}", sealane_agent_k8s::why(.0))]
     Failed(Error),
     /// The API server did not answer in time.
     #[error("the API server did not answer within {} s", WRITE.as_secs())]

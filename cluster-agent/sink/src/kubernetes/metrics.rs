@@ -43,13 +43,13 @@ struct Refused {
 impl SinkMetrics {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        let conditions = "Conditions of our imports and of exports, by where they stand";
+        let conditions = "Conditions of managed imports and of exports, by their current state";
         registry.register("conditions", conditions, self.conditions.clone());
-        let contested = "Objects that do not stay as they are written";
+        let contested = "Managed objects that other writers or admission keep changing";
         registry.register("contested_objects", contested, self.contested.clone());
-        let repairs = "Writes that put back what somebody else had changed or removed";
+        let repairs = "Writes that reverted a change or deletion by another writer";
         registry.register("repairs", repairs, self.repairs.clone());
-        let refused = "Writes that the API server refused, or did not answer";
+        let refused = "Writes that the API server rejected or did not respond to";
         registry.register("writes_refused", refused, self.refused.clone());
     }
 

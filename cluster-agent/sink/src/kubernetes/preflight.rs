@@ -41,19 +41,20 @@ pub enum GroundError {
     #[error("the API server does not serve {MCS}: install the chart sealane-crds")]
     NoCrds,
     /// The API server has no OpenAPI document for the group yet.
-    #[error("the API server does not describe its {0} yet (/openapi/v3)")]
+    #[error("the API server does not publish the schema of its {0} yet (/openapi/v3)")]
     Undescribed(String),
     /// This replica is no longer the leader.
-    #[error("this replica may not write any more: another one may")]
+    #[error("this replica is no longer the leader and may not write")]
     Lost,
     /// Another controller federates the cluster.
     #[error(
-        "another controller of the Multi-Cluster Services API works in this cluster ({0}), and until it is gone Sealane writes \
-         nothing: uninstall that controller and delete its ServiceImports, or uninstall Sealane"
+        "another Multi-Cluster Services controller is running in this cluster ({0}), and Sealane writes \
+         nothing until it is gone: uninstall that controller and delete its ServiceImports, or uninstall \
+         Sealane"
     )]
     Controller(String),
     /// A ClusterProperty has a conflicting value.
-    #[error("ClusterProperty {name} says {found:?}, and Sealane would say {wanted:?}: {ways}")]
+    #[error("ClusterProperty {name} is {found:?}, but Sealane expects {wanted:?}: {ways}")]
     Property {
         /// The property's name.
         name: &'static str,
@@ -247,7 +248,7 @@ pub(super) async fn properties(
 ) -> Result<(), GroundError> {
     let Some((api, version)) = properties_of(client).await? else {
         tracing::debug!(
-            "the API server has no ClusterProperties: this cluster's name is told by Sealane alone"
+            "the API server has no ClusterProperty CRD: this cluster's name is not published there"
         );
         return Ok(());
     };
@@ -326,8 +327,9 @@ mod tests {
         let refusal = judge(CLUSTER, "east", Some("west")).unwrap_err().to_string();
         assert_eq!(
             refusal,
-            "ClusterProperty cluster.clusterset.k8s.io says \"west\", and Sealane would say \"east\": delete the \
-             property if nothing needs it, or let this cluster join under that name (a member leaves first)"
+            "ClusterProperty cluster.clusterset.k8s.io is \"west\", but Sealane expects \"east\": delete \
+             the property if nothing needs it, or let this cluster join under that name (a member leaves \
+             first)"
         );
         let refusal = judge(CLUSTERSET, "f", Some("g")).unwrap_err().to_string();
         assert!(

@@ -286,7 +286,7 @@ impl Conductor {
                     if known.get(&key) != Some(&writers) {
                         tracing::warn!(
                             object = %key, ?writers,
-                            "cannot write this object: one of this name exists that Sealane did not make"
+                            "cannot write this object: an object with this name exists that Sealane does not manage"
                         );
                         known.insert(key, writers);
                     }
@@ -307,7 +307,7 @@ impl Conductor {
                     }
                 }
                 Outcome::Altered(target, content, altered) => {
-                    tracing::warn!(object = %target.0, what = altered.said, "the API server stored something else");
+                    tracing::warn!(object = %target.0, what = altered.said, "the API server stored a different object than was sent");
                     let why = altered.said.clone();
                     self.learnt.entry(service.clone()).or_default().altered.insert(target.clone(), altered);
                     self.paces.alter(&service, target, content, why, now);
@@ -329,7 +329,9 @@ impl Conductor {
                     self.paces.refuse(&service, target, error, wait, now);
                     self.dirty.insert(service.clone());
                 }
-                Outcome::Conflict => failure = Some(("it was changed meanwhile".to_owned(), Duration::ZERO)),
+                Outcome::Conflict => {
+                    failure = Some(("it was modified concurrently".to_owned(), Duration::ZERO))
+                }
                 Outcome::Lost => self.dirty.insert(service.clone()),
                 Outcome::Failed { key, error, reason, wait } => {
                     self.metrics.refuse(key.kind, reason);

@@ -37,8 +37,9 @@ impl Claim {
 fn theirs(key: &ObjectKey, who: &str) -> String {
     let (namespace, name) = (&key.namespace, &key.name);
     format!(
-        "{who} writes the status of {key}, and Sealane says nothing there; once nobody else does, clear it: kubectl patch \
-         serviceexport {name} --namespace {namespace} --subresource=status --type=merge --patch '{{\"status\": null}}'"
+        "{who} writes the status of {key}, so Sealane does not; once no other controller writes it, clear \
+         it: kubectl patch serviceexport {name} --namespace {namespace} --subresource=status --type=merge \
+         --patch '{{\"status\": null}}'"
     )
 }
 

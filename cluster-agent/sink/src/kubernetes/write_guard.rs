@@ -93,7 +93,7 @@ impl Footing {
             Err(error) => error,
         };
         if self.cleared && !error.is_somebody_else() {
-            tracing::debug!(error = %error, "cannot look whether somebody else federates the cluster");
+            tracing::debug!(error = %error, "cannot check whether another controller federates the cluster");
             self.again = Some(now + LOOK);
             return Verdict::Same;
         }

@@ -126,7 +126,7 @@ impl Followed {
                     tracing::warn!(
                         resource = kind.resource(),
                         reason,
-                        "cannot read these objects from the API server: the agent goes on with what it read last"
+                        "cannot read these objects from the API server: the agent keeps using their last known state"
                     );
                     self.failure = Some(reason);
                     out.failures = true;

@@ -332,7 +332,7 @@ impl<T: Thin> Follow<T> {
                 self.failed(At::Streaming, Trouble::of_status(&status), None)
             }
             Ok(None) => {
-                let trouble = Trouble::Away("the list broke off".to_owned());
+                let trouble = Trouble::Away("the list response was cut off".to_owned());
                 self.failed(At::Streaming, trouble, None)
             }
             Err(trouble) => self.failed(At::Streaming, trouble, None),
@@ -399,7 +399,7 @@ impl<T: Thin> Follow<T> {
         let Answer { next, pages, moved, told } = answer(at, &trouble);
         tracing::debug!(resource = T::KIND.resource(), ?at, ?trouble, "listing or watching failed");
         if trouble == Trouble::Expired {
-            tracing::info!(resource = T::KIND.resource(), "the watch expired, listing anew");
+            tracing::info!(resource = T::KIND.resource(), "the watch expired, relisting");
         }
         // Paginate the next list, and all later ones if the server does not support streaming.
         self.streams = !pages && (self.streams || !self.plain);
@@ -477,7 +477,7 @@ async fn next<T>(events: &mut Events<T>) -> Result<Option<WatchEvent<T>>, Troubl
 }
 
 fn silent(span: Duration) -> Trouble {
-    Trouble::Away(format!("the API server has not answered for {span:?}"))
+    Trouble::Away(format!("the API server has not responded for {span:?}"))
 }
 
 fn seen<T: Thin>(object: T) -> Told {

@@ -172,7 +172,7 @@ fn document(text: &str, is_json: bool) -> Document {
         return legible(text).unwrap_or_default().refused(FieldError::new("", reason));
     }
     if let Some(line) = comment(text) {
-        let reason = format!("line {line} has a comment, and JSON has none: remove it");
+        let reason = format!("line {line} has a comment, which JSON does not allow: remove it");
         let reason = template(text).unwrap_or_else(|| FieldError::new("", reason));
         return legible(text).unwrap_or_default().refused(reason);
     }

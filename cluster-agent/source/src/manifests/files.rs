@@ -278,7 +278,7 @@ impl Files {
             }
             Ok(_) => file::read(path, MAX_FILE).map_err(|e| e.to_string()),
             Err(error) if is_link => {
-                Err(format!("is a link to a file that cannot be read: {}", system(&error)))
+                Err(format!("is a symlink to a file that cannot be read: {}", system(&error)))
             }
             Err(error) => Err(format!("cannot be read: {}", system(&error))),
         };
@@ -419,9 +419,9 @@ impl Files {
             let (file, document, object, field, reason) =
                 (&p.file, p.document, &p.object, &p.field, &p.reason);
             let what = match p.outcome {
-                Outcome::Refused => "cannot use a manifest: the agent goes on with what it said before",
-                Outcome::Unused => "cannot use a manifest, and knows nothing else of its object",
-                Outcome::LeftOut => "the agent leaves out a part of a manifest",
+                Outcome::Refused => "invalid manifest: its last valid version stays in effect",
+                Outcome::Unused => "invalid manifest: its object has no earlier valid version",
+                Outcome::LeftOut => "an invalid part of a manifest is ignored",
             };
             tracing::warn!(file, document, object, field, reason, "{what}");
         }
@@ -436,7 +436,7 @@ impl Files {
             let others = owners.iter().filter(|&other| other != first && !self.is_missing(other));
             // Identical duplicates are fine: many files include their Namespace.
             for other in others.filter(|&other| part(other, key) != part(first, key)) {
-                let reason = format!("{first} describes it too, and the agent takes that one");
+                let reason = format!("it is also defined in {first}, which takes precedence");
                 let document = self.files.get(other).and_then(|file| file.documents.get(key));
                 problems.push(Problem {
                     document: document.copied().unwrap_or_default(),
@@ -450,8 +450,8 @@ impl Files {
         problems.extend(self.unlisted.iter().map(|(path, reason)| whole(path, reason.clone())));
         if let Some(name) = &self.unread {
             let reason = format!(
-                "is not read, nor is any other new file, because the directory holds more than {} files: put several \
-                 objects into one file",
+                "is ignored, like all other new files, because the directory holds more than {} files: put \
+                 several objects into one file",
                 self.most
             );
             problems.push(whole(name, reason));
@@ -509,7 +509,7 @@ fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part
                     Entry::Occupied(_) => {
                         let twice = FieldError::new(
                             "",
-                            "this file describes it twice, and the agent takes the first",
+                            "it is defined twice in this file; the agent uses the first definition",
                         );
                         file.problems.push(told(twice));
                     }
@@ -521,7 +521,7 @@ fn parsed(name: &str, mut documents: Vec<Placed>, before: BTreeMap<PartKey, Part
                 }
             }
             Document::Ignored { kind } => {
-                tracing::debug!(file = name, document = at, kind, "manifest of another kind ignored");
+                tracing::debug!(file = name, document = at, kind, "ignoring a manifest of an unused kind");
             }
             Document::Bad { about, service, field, reason } => {
                 keep.add(&about);

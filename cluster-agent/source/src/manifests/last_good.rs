@@ -51,7 +51,7 @@ impl Kept {
                 tracing::warn!(
                     file = name,
                     error = system(&error),
-                    "cannot save a copy of a manifest, which a restarted agent needs if the manifest gets a mistake"
+                    "cannot back up a manifest: a restarted agent needs the backup if the manifest becomes invalid"
                 );
                 // No backup is better than a stale one, which would revive deleted objects.
                 let _ = self.forget(name);

@@ -58,7 +58,7 @@ pub(super) fn refuse_unsafe_updates(documents: &mut [Placed], before: &BTreeMap<
             matches!(documents.get(at + 1), Some((_, _, Document::Bad { about: About::Unknown, .. })));
         let mistake = match before.get(&key) {
             _ if loses_policy && conflicts.contains(&key) => {
-                Some(FieldError::new("", "this file describes it twice"))
+                Some(FieldError::new("", "it is defined twice in this file"))
             }
             Some(previous) if previous == part => None,
             Some(_) if is_split => {

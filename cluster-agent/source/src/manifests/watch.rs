@@ -62,10 +62,10 @@ pub(super) fn why(error: &notify::Error) -> String {
     let is_full = |error: &io::Error| error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error());
     match &error.kind {
         notify::ErrorKind::MaxFilesWatch => {
-            "this user watches as many files as it may: raise fs.inotify.max_user_watches".to_owned()
+            "the inotify watch limit is reached: raise fs.inotify.max_user_watches".to_owned()
         }
         notify::ErrorKind::Io(error) if is_full(error) => {
-            "this user has as many watchers as it may, or this process as many open files: raise \
+            "the inotify instance limit or the open file limit is reached: raise \
              fs.inotify.max_user_instances, or the limit of open files (ulimit -n)"
                 .to_owned()
         }
@@ -133,7 +133,7 @@ impl Watch {
         if let Some((first, error, folders)) = unwatched {
             tracing::warn!(
                 folder = %first.display(), folders, error = why(&error),
-                "cannot watch some folders: there the agent looks for changes once a minute"
+                "cannot watch some folders: the agent rescans them once a minute"
             );
         }
         *folders = wanted;

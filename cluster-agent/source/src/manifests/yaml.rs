@@ -61,7 +61,7 @@ impl MessageFormatter for Words {
             Error::SerdeInvalidType { unexpected, expected, .. }
             | Error::SerdeInvalidValue { unexpected, expected, .. } => other_type(unexpected, expected),
             Error::SerdeMissingField { field, .. } => format!("lacks the field `{field}`"),
-            Error::DuplicateMappingKey { key: Some(key), .. } => format!("has `{key}` twice"),
+            Error::DuplicateMappingKey { key: Some(key), .. } => format!("has the duplicate key `{key}`"),
             Error::ExternalMessage { msg, .. } => format!("is not valid YAML: {msg}"),
             _ => return UserMessageFormatter.format_message(error),
         })

@@ -86,10 +86,10 @@ fn tell(told: &watch::Sender<Outside>, service: Option<&Service>, nodes: &BTreeS
         return;
     }
     if !shown.is_empty() {
-        tracing::info!(addresses = shown, "other clusters reach the gateways at these addresses");
+        tracing::info!(addresses = shown, "discovered the external addresses of the gateways");
     }
     for flaw in flaws {
-        tracing::warn!(reason = flaw, "an address in the annotation {ADDRESS} is left out");
+        tracing::warn!(reason = flaw, "ignoring an address in the annotation {ADDRESS}");
     }
 }
 

@@ -50,9 +50,9 @@ impl Home {
     pub fn of(namespace: &Namespace) -> Self {
         let workload = |account: &str| Workload {
             namespace: namespace.clone(),
-            account: ServiceAccount::parse(account).expect("it is a name as ServiceAccounts have it"),
+            account: ServiceAccount::parse(account).expect("a valid ServiceAccount name"),
         };
-        let name = ServiceName::parse(GATEWAY).expect("it is a name as Services have it");
+        let name = ServiceName::parse(GATEWAY).expect("a valid Service name");
         let service = ServiceKey { namespace: namespace.clone(), name };
         Home { service, gateway: workload(GATEWAY), agent: workload(AGENT) }
     }

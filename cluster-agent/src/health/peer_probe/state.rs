@@ -259,9 +259,9 @@ impl Witness {
             return Some(Word { result: Ok(time), rounds: 1 });
         }
         let (why, rounds) = match (any, found) {
-            _ if looked => ("no program answers", LOOK_COUNTS),
-            (None, _) if was_known => ("no endpoint answers", 1),
-            (Some(_), Some(Found::Silence)) => ("no program answered when it was last asked", 1),
+            _ if looked => ("no application responds", LOOK_COUNTS),
+            (None, _) if was_known => ("no endpoint responds", 1),
+            (Some(_), Some(Found::Silence)) => ("no application responded to the last probe", 1),
             _ => return None,
         };
         Some(Word { result: Err(format!("{why} ({})", list(answers))), rounds })

@@ -77,12 +77,12 @@ fn callers_that_are_kept_out_are_told_with_the_reason_before_the_policies() {
         judged(None, "10.0.0.8", "sealane-system/mtls", true),
     ];
     let expected = [
-        "refused 10.0.0.9: it did not encrypt (mtls: Strict in shop/cart)".to_owned(),
+        "refused 10.0.0.9: it sent plaintext (mtls: Strict in shop/cart)".to_owned(),
         format!("refused {WEB}: no rule of shop/cart named it"),
-        "let 10.0.0.8 in, though it did not encrypt (mtls: Audit in sealane-system/mtls)".to_owned(),
-        format!("let {WEB} in, though no rule of shop/next named it (mode: Audit)"),
-        "these AccessPolicies apply: sealane-system/mtls (only for callers that do not encrypt), shop/cart, shop/next (only \
-         tried), shop/odd (not understood, so it admits nobody)"
+        "allowed 10.0.0.8, although it sent plaintext (mtls: Audit in sealane-system/mtls)".to_owned(),
+        format!("allowed {WEB}, although no rule of shop/next named it (mode: Audit)"),
+        "these AccessPolicies apply: sealane-system/mtls (only for plaintext callers), shop/cart, \
+         shop/next (audit mode), shop/odd (invalid, so it admits nobody)"
             .to_owned(),
     ];
     assert_eq!(told(&index, &[proxy("sidecar", Some("shop/a"), sidecar)], NOW), expected);

@@ -86,7 +86,7 @@ pub(super) fn read(
                     |pod| ProxyStatus { uncaptured: Some(String::new()), ..proxy(false, Some(pod)) };
                 proxies.extend(said.uncaptured.into_iter().map(uncaptured));
             }
-            Err(error) => flaw = Some(format!("cannot read what the replica {replica} reports: {error}")),
+            Err(error) => flaw = Some(format!("cannot parse the report of the replica {replica}: {error}")),
         }
     }
     (proxies, flaw)

@@ -232,7 +232,7 @@ fn lanes_lead_to_other_members_and_a_stranger_spoils_none() {
         said,
         [(
             RefusalCode::NotFound,
-            "a lane leads to east, gone, which is not another member of this federation"
+            "a lane targets east, gone, which is not another member of this federation"
         )]
     );
     let (east, west) = (world.state.cluster_named(&name("east")).unwrap(), world.id("west"));

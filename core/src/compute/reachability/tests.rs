@@ -36,8 +36,8 @@ fn told(world: &World) -> Option<OutOfReach> {
 fn a_missing_gateway_and_a_missing_port_are_told_with_the_way_out() {
     assert_eq!(told(&world(http(), 1)), None, "the gateway leads there");
     let mut world = world(http(), 0);
-    let gateway = "west: in another network, and without a ready gateway; give it a gateway with an address that this \
-                   cluster reaches, or both clusters one network";
+    let gateway = "west: in another network, and without a ready gateway; give it a gateway with an address that \
+         this cluster can reach, or put both clusters in one network";
     let expected = OutOfReach {
         reason: "NoGateway".to_owned(),
         message: format!("no ready endpoint is reached from this cluster. {gateway}"),
@@ -46,9 +46,9 @@ fn a_missing_gateway_and_a_missing_port_are_told_with_the_way_out() {
 
     let other = export(spec(vec![port("http", 81)]));
     world.put("edge", vec![put("shop/cart", other), put_endpoints("shop/cart", vec![endpoint("edge", 1)])]);
-    let port = "edge: its endpoints serve none of the import's ports (http 80/TCP); let its Service have one of them, \
-                by protocol and number, and its pods the target port, which its EndpointSlices must call as the Service \
-                does";
+    let port = "edge: its endpoints serve none of the import's ports (http 80/TCP); add one of them (same \
+         protocol and number) to its Service, expose the target port on its pods, and use the same port \
+         name in the Service and its EndpointSlices";
     let expected = OutOfReach {
         reason: "NoGateway,NoPort".to_owned(),
         message: format!("no ready endpoint is reached from this cluster. {gateway}. {port}"),
@@ -212,11 +212,12 @@ fn what_some_clients_do_not_get_to_is_told() {
         report(&world).reach.unwrap().unwrap().sentences()
     };
     assert_eq!(said(true, true), [""; 0]);
-    let no_proxy = "clients with a sidecar do not get to west: its endpoints have no inbound proxy, and it has no gateway \
-                    that could stand in for one";
+    let no_proxy = "clients with a sidecar do not get to west: its endpoints have no inbound proxy, and it has no \
+         gateway that could terminate TLS for them";
     assert_eq!(said(true, false), [no_proxy]);
-    let no_sidecar = "clients without a sidecar do not get to west: in another network, reached through proxies only; run a \
-                      gateway in this cluster (gateway.enabled), give the client a sidecar, or both clusters one network";
+    let no_sidecar = "clients without a sidecar do not get to west: in another network, reached through proxies only; \
+         run a gateway in this cluster (gateway.enabled), give the client a sidecar, or put both clusters \
+         in one network";
     assert_eq!(said(false, true), [no_sidecar]);
 }
 
@@ -254,7 +255,7 @@ fn a_last_resort_is_not_promised() {
     assert_eq!(told(&world).unwrap().reason, "LaneDown");
     world.put("east", vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("east", 1)])]);
     let gaps = report(&world).reach.unwrap().unwrap();
-    assert_eq!(gaps.sentences(), ["no client gets to west: the probes of this cluster do not get there"]);
+    assert_eq!(gaps.sentences(), ["no client gets to west: probes from this cluster fail"]);
 }
 
 #[test]

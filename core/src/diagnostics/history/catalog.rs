@@ -139,7 +139,7 @@ fn importers(export: &Export) -> String {
 fn differences(then: &Export, now: &Export) -> Vec<String> {
     let mut all = match (&then.spec, &now.spec) {
         (Ok(then), Ok(now)) => specs(then, now),
-        (Err(_), Ok(now)) => vec![format!("it is valid now, with the ports {}", few(&now.ports))],
+        (Err(_), Ok(now)) => vec![format!("it is now valid, with the ports {}", few(&now.ports))],
         (then, Err(why)) if then.as_ref().err() != Some(why) => {
             vec![format!("it is not valid ({})", why.reason())]
         }
@@ -157,7 +157,7 @@ fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
         all.push(format!("its ports are {} now", few(&now.ports)));
     }
     if then.service_type != now.service_type {
-        all.push(format!("its type is {} now", now.service_type.as_str()));
+        all.push(format!("its type is now {}", now.service_type.as_str()));
     }
     let affinity = |spec: &ExportSpec| (spec.session_affinity, spec.session_affinity_timeout_s);
     // A Service without explicit IP families takes those of its endpoints. Families that appear or vanish with the endpoints

@@ -43,7 +43,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
                 Some((Kind::LeaseExpired, format!("the agent of {name} is silent, and its lease expired")))
             }
             (Lease::Lapsed { .. }, Lease::Live { .. }) => {
-                Some((Kind::LeaseRenewed, format!("the agent of {name} is heard again")))
+                Some((Kind::LeaseRenewed, format!("the agent of {name} sends heartbeats again")))
             }
             // The session entry covers the first connection.
             _ => None,
@@ -52,12 +52,12 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             Some((Kind::GatewaysChanged, gateways(name, &now.gateways)))
         }
         ClusterFact::Network if then.network != now.network => {
-            Some((Kind::PlaceChanged, format!("the network of {name} is {} now", now.network)))
+            Some((Kind::PlaceChanged, format!("the network of {name} is now {}", now.network)))
         }
         ClusterFact::Locality if then.locality != now.locality => {
             let [region, zone] = [&now.locality.region, &now.locality.zone]
                 .map(|place| place.as_ref().map_or("unknown", |place| place.as_str()));
-            Some((Kind::PlaceChanged, format!("{name} is in region {region} and zone {zone} now")))
+            Some((Kind::PlaceChanged, format!("{name} is now in region {region} and zone {zone}")))
         }
         ClusterFact::Bundle if then.bundle != now.bundle => {
             let roots = now.bundle.as_ref().map_or(0, |bundle| bundle.roots.len());
@@ -75,7 +75,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
 
 fn gateways(name: &ClusterName, gateways: &[Gateway]) -> String {
     if gateways.is_empty() {
-        return format!("{name} has no gateway any more");
+        return format!("{name} no longer has any gateways");
     }
     let ready = gateways.iter().filter(|gateway| gateway.ready).count();
     let each = gateways

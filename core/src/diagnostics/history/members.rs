@@ -27,7 +27,8 @@ pub(super) fn tell(told: &mut Told, before: &State, action: &Action, after: &Sta
             if let Some(cluster) = after.clusters.get(&former.cluster)
                 && generation(before) != generation(after)
             {
-                let what = format!("cluster {} was admitted again, and its former keys ended", cluster.name);
+                let what =
+                    format!("cluster {} was readmitted, and its previous keys were revoked", cluster.name);
                 told.of_cluster(Kind::ClusterReadmitted, &cluster.name, what);
             }
         }
@@ -47,8 +48,10 @@ fn server(told: &mut Told, before: &State, id: ServerId, after: &State) {
             told.say(Kind::ServerAdded, subject, format!("server {id} was added, at {}", now.address));
         }
         Some(then) if (&then.address, &then.status_address) != (&now.address, &now.status_address) => {
-            let what =
-                format!("server {id} moved to {}, its status API to {}", now.address, now.status_address);
+            let what = format!(
+                "the address of server {id} changed to {}, and its status address to {}",
+                now.address, now.status_address
+            );
             told.say(Kind::ServerMoved, subject, what);
         }
         Some(_) => {}
@@ -84,7 +87,7 @@ fn token_created(told: &mut Told, scope: &TokenScope, after: &State) {
             let Some(member) = after.clusters.get(id) else { return };
             (
                 Subject::Cluster(member.name.clone()),
-                format!("cluster {}, which is a member already", member.name),
+                format!("cluster {}, which is already a member", member.name),
             )
         }
     };
@@ -95,7 +98,7 @@ fn token_created(told: &mut Told, scope: &TokenScope, after: &State) {
 fn barred(told: &mut Told, before: &State, name: &ClusterName, after: &State) {
     let removed = before.by_name.contains_key(name) && !after.by_name.contains_key(name);
     if before.admissions.contains_key(name) && !after.admissions.contains_key(name) && !removed {
-        let what = format!("cluster {name} may no longer join by tokens of its issuer");
+        let what = format!("cluster {name} may no longer join with tokens of its issuer");
         told.of_cluster(Kind::ClusterNotAllowed, name, what);
     }
 }
@@ -109,7 +112,7 @@ fn session(told: &mut Told, before: &State, id: ClusterId, after: &State) {
     if then.is_none_or(|then| then.id != now.id) {
         let again = match then {
             None => " for the first time",
-            Some(then) if then.instance != now.instance => ", and is another process than before",
+            Some(then) if then.instance != now.instance => ", as a new process",
             Some(_) => " again",
         };
         told.of_cluster(Kind::AgentConnected, name, format!("the agent of {name} connected{again}"));

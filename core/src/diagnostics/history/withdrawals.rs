@@ -38,8 +38,8 @@ impl Withdrawn {
                 Standing::Withdrawn if self.0.insert(*id) => {
                     let verdict = liveness::verdict(state, *id);
                     let what = format!(
-                        "other clusters do not call {name} any more: its agent is silent, and {} of them do not reach it, \
-                         while {} do",
+                        "other clusters no longer call {name}: its agent is silent, and {} of them do not \
+                         reach it, while {} do",
                         verdict.down, verdict.up
                     );
                     (Kind::ClusterWithdrawn, what)

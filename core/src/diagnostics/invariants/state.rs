@@ -58,13 +58,17 @@ fn exports_are_weighed(state: &State) -> Vec<Note> {
 }
 
 fn same(holds: bool, index: &str) -> Vec<Note> {
-    if holds { Vec::new() } else { vec![error(format!("index {index}"), "it disagrees with the records")] }
+    if holds {
+        Vec::new()
+    } else {
+        vec![error(format!("index {index}"), "the index disagrees with the records")]
+    }
 }
 
 fn shards_belong_to_members(state: &State) -> Vec<Note> {
     let orphans = state.shards.keys().filter(|(_, id)| !state.clusters.contains_key(id));
     orphans
-        .map(|(service, id)| error(service, format!("exported by cluster {id}, which is no member")))
+        .map(|(service, id)| error(service, format!("exported by cluster {id}, which is not a member")))
         .collect()
 }
 
@@ -92,13 +96,13 @@ fn lanes_join_members(state: &State) -> Vec<Note> {
 fn ids_are_below_their_counters(state: &State) -> Vec<Note> {
     let mut notes = Vec::new();
     if state.clusters.keys().any(|id| id.0 >= state.meta.next_cluster) {
-        notes.push(error("next_cluster", "an id would be given twice"));
+        notes.push(error("next_cluster", "an id would be assigned twice"));
     }
     if state.servers.keys().any(|id| id.0 >= state.meta.next_server) {
-        notes.push(error("next_server", "an id would be given twice"));
+        notes.push(error("next_server", "an id would be assigned twice"));
     }
     if state.shards.values().any(|shard| shard.observed >= state.meta.next_observed) {
-        notes.push(error("next_observed", "a later export would be older than an earlier one"));
+        notes.push(error("next_observed", "a new export would sort as older than an existing one"));
     }
     notes
 }
@@ -107,7 +111,12 @@ fn observations_are_unique(state: &State) -> Vec<Note> {
     let mut seen = BTreeSet::new();
     let twice = state.shards.iter().filter(|(_, shard)| !seen.insert(shard.observed));
     twice
-        .map(|((service, id), _)| error(service, format!("its age in cluster {id} is another's too")))
+        .map(|((service, id), _)| {
+            error(
+                service,
+                format!("the export of cluster {id} shares its observation number with another export"),
+            )
+        })
         .collect()
 }
 
@@ -115,7 +124,11 @@ fn bundles_are_of_their_clusters(state: &State) -> Vec<Note> {
     let strange = state.clusters.values().filter(|cluster| {
         cluster.bundle.as_ref().is_some_and(|bundle| bundle.trust_domain != cluster.trust_domain)
     });
-    strange.map(|cluster| error(format!("cluster {}", cluster.name), "its bundle is another's")).collect()
+    strange
+        .map(|cluster| {
+            error(format!("cluster {}", cluster.name), "its bundle belongs to another trust domain")
+        })
+        .collect()
 }
 
 fn endpoints_are_of_their_clusters(state: &State) -> Vec<Note> {
@@ -125,7 +138,10 @@ fn endpoints_are_of_their_clusters(state: &State) -> Vec<Note> {
         for (key, endpoint) in &shard.endpoints {
             let own = endpoint.spiffe_id.as_ref().is_none_or(|id| *id.trust_domain() == cluster.trust_domain);
             if *key != endpoint.id || !own {
-                notes.push(error(service, format!("endpoint {key} is not cluster {}'s own", cluster.name)));
+                notes.push(error(
+                    service,
+                    format!("endpoint {key} does not belong to cluster {}", cluster.name),
+                ));
             }
         }
     }
@@ -136,7 +152,7 @@ fn tokens_point_to_members(state: &State) -> Vec<Note> {
     let joined = state.tokens.values().filter_map(|token| token.consumed.as_ref()?.cluster);
     let strange = joined.filter(|id| !state.clusters.contains_key(id));
     strange
-        .map(|id| error("tokens", format!("one was consumed by cluster {id}, which is no member")))
+        .map(|id| error("tokens", format!("a token was consumed by cluster {id}, which is no member")))
         .collect()
 }
 
@@ -146,14 +162,16 @@ fn admissions_are_of_their_clusters(state: &State) -> Vec<Note> {
         admission.cluster != **name || member.is_some_and(|m| m.trust_domain != admission.trust_domain)
     });
     strange
-        .map(|(name, _)| error(format!("admission of {name}"), "it is of another cluster or trust domain"))
+        .map(|(name, _)| {
+            error(format!("admission of {name}"), "it belongs to another cluster or trust domain")
+        })
         .collect()
 }
 
 fn results_are_bounded(state: &State) -> Vec<Note> {
     let keys: BTreeSet<_> = state.admin_results.values().map(|result| (&result.by, result.key)).collect();
     if state.admin_results.len() > ADMIN_RESULTS || keys.len() != state.admin_results.len() {
-        return vec![error("admin results", "there are too many, or two of one key")];
+        return vec![error("admin results", "there are too many, or an idempotency key occurs twice")];
     }
     Vec::new()
 }
@@ -166,12 +184,12 @@ fn limits_are_kept(state: &State) -> Vec<Note> {
             || cluster.gateways.len() > limits.gateways as usize
             || cluster.interest.len() > limits.namespaces as usize;
         if over {
-            notes.push(error(format!("cluster {}", cluster.name), "it is above a limit"));
+            notes.push(error(format!("cluster {}", cluster.name), "it exceeds a limit"));
         }
     }
     let big = state.shards.iter().filter(|(_, shard)| shard.endpoints.len() > limits.endpoints as usize);
-    notes.extend(
-        big.map(|((service, id), _)| error(service, format!("cluster {id} has too many endpoints of it"))),
-    );
+    notes.extend(big.map(|((service, id), _)| {
+        error(service, format!("cluster {id} has too many endpoints for this service"))
+    }));
     notes
 }

@@ -103,8 +103,10 @@ fn every_place_has_its_decision(seen: &Seen<'_>) -> Vec<Note> {
         let whole =
             endpoints.into_iter().eq(shard.endpoints.keys()) && gateways.into_iter().eq(expected.iter());
         if !whole {
-            notes
-                .push(error(service, format!("a place in cluster {} has no decision, or two", cluster.name)));
+            notes.push(error(
+                service,
+                format!("an endpoint or gateway in cluster {} has no decision, or two", cluster.name),
+            ));
         }
     }
     notes
@@ -130,7 +132,7 @@ fn candidates_belong_to_exporters(seen: &Seen<'_>) -> Vec<Note> {
 
 fn candidates_are_in_order(seen: &Seen<'_>) -> Vec<Note> {
     let unordered = seen.imports().filter(|import| !import.candidates.is_sorted_by(|a, b| a < b));
-    unordered.map(|import| error(&import.service, "its candidates are out of order or twice")).collect()
+    unordered.map(|import| error(&import.service, "its candidates are out of order or duplicated")).collect()
 }
 
 fn the_own_cluster_is_local(seen: &Seen<'_>) -> Vec<Note> {
@@ -154,7 +156,10 @@ fn local_places_are_never_withdrawn(seen: &Seen<'_>) -> Vec<Note> {
             )
         };
         if own.into_iter().any(|decision| barred(&decision.outcome)) {
-            notes.push(error(service, "a local place was withheld for a reason that only remote ones have"));
+            notes.push(error(
+                service,
+                "a local endpoint was rejected for a reason that applies only to remote ones",
+            ));
         }
     }
     notes
@@ -171,7 +176,7 @@ fn withdrawn_clusters_serve_nothing(seen: &Seen<'_>) -> Vec<Note> {
             notes.push(error(&import.service, format!("cluster {} is withdrawn", cluster.name)));
         }
         if (lane == Some(LaneVerdict::Down)) != (candidate.tier == Tier::Avoided) {
-            notes.push(error(&import.service, format!("the lane to {} is not heeded", cluster.name)));
+            notes.push(error(&import.service, format!("the tier ignores the lane to {}", cluster.name)));
         }
     }
     notes
@@ -209,7 +214,10 @@ fn shares_sum_to_ready_endpoints(seen: &Seen<'_>) -> Vec<Note> {
         .map(|((service, name, port, _), share)| {
             error(
                 service,
-                format!("the gateways of {name} share {share} for port {port:?}, which is not its endpoints"),
+                format!(
+                    "the gateways of {name} have a total share of {share} for port {port:?}, which differs \
+                     from its number of endpoints"
+                ),
             )
         })
         .collect()
@@ -221,7 +229,7 @@ fn no_share_is_zero(seen: &Seen<'_>) -> Vec<Note> {
         Path::Direct { ports, .. } => ports.is_empty() && import.service_type != ServiceType::Headless,
     };
     let idle = seen.candidates().filter(|(import, candidate)| empty(import, &candidate.path));
-    idle.map(|(import, c)| error(&import.service, format!("a candidate of {} serves nothing", c.cluster)))
+    idle.map(|(import, c)| error(&import.service, format!("a candidate of {} serves no port", c.cluster)))
         .collect()
 }
 
@@ -265,7 +273,7 @@ fn nothing_remote_is_unverifiable(seen: &Seen<'_>) -> Vec<Note> {
         c.tier != Tier::Local && !seen.peers().any(|peer| peer.name == c.cluster && peer.bundle.is_some())
     });
     blind
-        .map(|(import, c)| error(&import.service, format!("the view holds no bundle of {}", c.cluster)))
+        .map(|(import, c)| error(&import.service, format!("the view has no trust bundle of {}", c.cluster)))
         .collect()
 }
 
@@ -283,7 +291,7 @@ fn identities_are_the_exporters_own(seen: &Seen<'_>) -> Vec<Note> {
         if effective(locality, &cluster.locality) != *locality {
             notes.push(error(
                 &import.service,
-                format!("a place of cluster {} lost its locality", cluster.name),
+                format!("a candidate of cluster {} lost its locality", cluster.name),
             ));
         }
     }
@@ -298,8 +306,7 @@ fn peers_are_members(seen: &Seen<'_>) -> Vec<Note> {
     let strange = strange.map(|peer| error(format!("peer {}", peer.name), "it is not another member"));
     let told = |peer: &&Peer| peer.bundle.is_some() || !peer.gateways.is_empty() || !peer.probes.is_empty();
     let beyond = seen.peers().filter(|peer| !peer.is_partner()).filter(told);
-    let beyond =
-        beyond.map(|peer| error(format!("peer {}", peer.name), "it has nothing to do with this cluster"));
+    let beyond = beyond.map(|peer| error(format!("peer {}", peer.name), "it is unrelated to this cluster"));
     strange.chain(beyond).collect()
 }
 
@@ -322,12 +329,14 @@ fn partners_are_peers(seen: &Seen<'_>) -> Vec<Note> {
     if from != told(|peer| peer.exports_to_us) {
         notes.push(error(
             format!("cluster {}", seen.own.name),
-            "its peers are not those that it imports from",
+            "its peers do not match the clusters that it imports from",
         ));
     }
     if to != told(|peer| peer.imports_from_us) {
-        notes
-            .push(error(format!("cluster {}", seen.own.name), "its peers are not those that import from it"));
+        notes.push(error(
+            format!("cluster {}", seen.own.name),
+            "its peers do not match the clusters that import from it",
+        ));
     }
     notes
 }
@@ -341,7 +350,7 @@ fn importers_are_members(seen: &Seen<'_>) -> Vec<Note> {
         for name in export.importers.iter().filter(strange) {
             notes.push(error(
                 &export.service,
-                format!("{name} is listed as an importer and is not another member"),
+                format!("{name} is listed as an importer but is not another member"),
             ));
         }
     }

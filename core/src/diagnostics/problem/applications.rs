@@ -100,15 +100,13 @@ fn broken(
         Reason::ApplicationHangs => (
             Code::ApplicationHangs,
             format!("the application of {service} does not answer{at} in {cluster}"),
-            format!(
-                "look at the load and the log of the application in {cluster}, and restart it if it hangs"
-            ),
+            format!("check the load and the log of the application in {cluster}, and restart it if it hangs"),
         ),
         _ => (
             Code::ApplicationRefuses,
             format!("the application of {service} refused connections{at} in {cluster}"),
             format!(
-                "start the application in {cluster}. If it runs and listens at another port, correct the {port}"
+                "start the application in {cluster}. If it runs and listens on another port, correct the {port}"
             ),
         ),
     };
@@ -136,8 +134,8 @@ fn refused(service: &ServiceKey, cluster: &ClusterName, calls: &[Told<'_>], hit:
         affects: hit.sentence(),
         message: format!("{cluster} refuses callers of {service}{why}"),
         next_step: format!(
-            "run `sealane explain {service} --from {from}`: it names the callers and the AccessPolicies. If they may call the \
-             service, add them to a rule"
+            "run `sealane explain {service} --from {from}`: it lists the callers and the AccessPolicies. \
+             If the callers should have access, add them to a rule"
         ),
     }
 }

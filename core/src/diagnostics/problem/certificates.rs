@@ -120,8 +120,9 @@ fn expired<'a>(
             affects: joined([hit.sentence(), "new connections through this proxy fail".to_owned()]),
             message,
             next_step: format!(
-                "let the proxy reach the agent of {name}: for 30 days it then renews the certificate by itself. Its log says \
-                 why it does not. After that, give it a new token (`sealane agent workload-token`), or replace its pod"
+                "restore the proxy's connection to the agent of {name}: for 30 days after expiry, it \
+                 renews the certificate automatically. Its log shows why renewal fails. After 30 days, \
+                 give it a new token (`sealane agent workload-token`), or replace its pod"
             ),
         }
     };
@@ -144,7 +145,7 @@ fn outdated(scene: &Scene<'_>, cluster: &Cluster, proxies: &[&Proxy]) -> Vec<Pro
                 let what = if is_away(proxy) {
                     "is not connected to its agent"
                 } else if proxy.behind {
-                    "does not apply what its agent sends"
+                    "is not applying the configuration from its agent"
                 } else {
                     "reports an error"
                 };
@@ -154,16 +155,17 @@ fn outdated(scene: &Scene<'_>, cluster: &Cluster, proxies: &[&Proxy]) -> Vec<Pro
             }
             _ => {
                 let pods = list(proxies.iter().map(|proxy| told(&proxy.pod)));
-                format!("{} proxies in {name} do not follow their agent: {pods}", proxies.len())
+                format!("{} proxies in {name} are out of sync with their agent: {pods}", proxies.len())
             }
         };
-        let log = format!("look at the log of the proxy, and whether it reaches the agent of {name}");
+        let log = format!("check the proxy's log, and whether it can reach the agent of {name}");
         let (affects, next_step) = match proxies.iter().any(|proxy| is_away(proxy)) {
             true => (
-                "its pod: if the proxy has stopped, calls to and from the pod fail. If it runs, it learns of no change",
+                "its pod: if the proxy has stopped, calls to and from the pod fail. If it is running, it \
+                 gets no configuration updates",
                 format!("start the proxy if it has stopped. Otherwise {log}"),
             ),
-            false => ("the pods behind it: it sends calls to where services were before", log),
+            false => ("the pods behind it: it sends calls to outdated endpoints", log),
         };
         Problem {
             code: Code::ProxyOutdated,
@@ -186,9 +188,9 @@ fn agent(scene: &Scene<'_>, cluster: &Cluster) -> Option<Problem> {
         severity: severity(scene, end),
         subject: Subject::Cluster(name.clone()),
         since: None,
-        affects: format!("{name}: without a certificate its agent does not reach the servers"),
+        affects: format!("{name}: without a certificate, its agent cannot connect to the servers"),
         message: format!("the certificate of the agent of {name} {ends}, and the agent has not renewed it"),
-        next_step: format!("look at the log of the agent of {name}: it says why"),
+        next_step: format!("check the log of the agent of {name} for the cause"),
     })
 }
 
@@ -203,8 +205,10 @@ fn roots(scene: &Scene<'_>) -> Vec<Problem> {
             subject: Subject::Federation,
             since: None,
             affects: "all servers, agents and administrators".to_owned(),
-            message: format!("the root certificate of the federation {ends}, and all that it signed with it"),
-            next_step: "make a new federation before that, and let the clusters join it".to_owned(),
+            message: format!(
+                "the root certificate of the federation {ends}, along with all certificates that it signed"
+            ),
+            next_step: "create a new federation before then, and join the clusters to it".to_owned(),
         })
     });
     let cluster = |cluster: &Cluster| {
@@ -233,10 +237,10 @@ fn servers(scene: &Scene<'_>) -> Vec<Problem> {
         let Some(health) = &server.health else { continue };
         let own = ends(scene, health.certificate, facts.certificates.valid_ms / 4).map(|ends| {
             let message = format!("the certificate of server {id} {ends}, and the server has not renewed it");
-            (health.certificate, message, "look at the log of this server: it says why".to_owned())
+            (health.certificate, message, "check this server's log for the cause".to_owned())
         });
         let issuer = ends(scene, health.issuer, ISSUER_MS).map(|ends| {
-            let message = format!("the certificate with which server {id} signs others {ends}");
+            let message = format!("the intermediate CA certificate of server {id} {ends}");
             let next =
                 format!("run `sealane server remove {id}`, and let it join again with an empty directory");
             (health.issuer, message, next)
@@ -246,7 +250,7 @@ fn servers(scene: &Scene<'_>) -> Vec<Problem> {
             severity: severity(scene, end),
             subject: Subject::Server(*id),
             since: None,
-            affects: "whoever connects to this server".to_owned(),
+            affects: "clients of this server".to_owned(),
             message,
             next_step,
         }));
@@ -296,8 +300,8 @@ fn expired_token(scene: &Scene<'_>, subject: Subject, end: Millis) -> Problem {
         severity: Severity::Notice,
         since: Some(end),
         affects: format!("{subject}: it has not joined"),
-        message: format!("the join token for {subject} expired {age} ago, and nobody had used it"),
-        next_step: format!("run `sealane token create {option}`, and give the new token to who joins"),
+        message: format!("the join token for {subject} expired {age} ago without being used"),
+        next_step: format!("run `sealane token create {option}`, and join with the new token"),
         subject,
     }
 }
@@ -310,7 +314,7 @@ fn administrator(scene: &Scene<'_>) -> Option<Problem> {
         severity: severity(scene, *end),
         subject: Subject::Administrator(told(name)),
         since: None,
-        affects: "you: the servers then refuse your commands".to_owned(),
+        affects: "you: the servers will reject your commands".to_owned(),
         message: format!("your own certificate, as {}, {ends}", told(name)),
         next_step: "copy your context to the machine of a federation server, start that server with `--renew-admin DIR`, and copy \
                     the context back"

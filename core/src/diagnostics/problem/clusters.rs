@@ -61,8 +61,8 @@ pub(super) fn remaining(
     let state = scene.facts.state;
     let has_any = clusters.into_iter().any(|cluster| state.services_of(cluster).next().is_some());
     match only {
-        [] if !has_any => "nobody in other clusters: no service is exported there".to_owned(),
-        [] => "calls go to other clusters that have its services".to_owned(),
+        [] if !has_any => "no callers in other clusters: it exports no service".to_owned(),
+        [] => "calls go to other clusters that export the same services".to_owned(),
         _ => format!("no other cluster has {}", list(only)),
     }
 }
@@ -92,7 +92,7 @@ fn most_silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Option<Problem> 
     let affects = match scene.cut.len() {
         0 if is_failing => "no cluster is withdrawn".to_owned(),
         0 => {
-            "these clusters: no change arrives or leaves; calls go on, and no cluster is withdrawn".to_owned()
+            "these clusters: they neither send nor receive updates; calls continue, and no cluster is withdrawn".to_owned()
         }
         _ => joined([hit.sentence(), remaining(scene, scene.cut.iter().copied(), &only)]),
     };
@@ -102,7 +102,7 @@ fn most_silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>) -> Option<Problem> 
         subject: Subject::Federation,
         since: Some(since),
         affects,
-        message: format!("the servers stopped hearing {who} all at once, {evidence}"),
+        message: format!("the servers lost contact with {who} at the same time, {evidence}"),
         next_step: "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`"
             .to_owned(),
     })
@@ -118,7 +118,7 @@ fn waiting(scene: &Scene<'_>, cluster: &Cluster) -> Option<Problem> {
         affects: format!("{name}: it exports and imports nothing yet"),
         message: format!("{name} has joined, but its agent has never opened a session"),
         next_step: format!(
-            "start the agent of {name}. If it runs, `not_ready` in its /status says what it waits for"
+            "start the agent of {name}. If it runs, `not_ready` in its /status shows what it waits for"
         ),
     })
 }
@@ -139,11 +139,11 @@ fn gone<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster, verdict
         since: lapsed(cluster),
         affects: joined([hit.sentence(), remaining(scene, [cluster.id], &only)]),
         message: format!(
-            "{name} is gone: neither the servers nor {others} reach it, so the others no longer use it"
+            "{name} is gone: neither the servers nor {others} can reach it, so other clusters no longer use it"
         ),
         next_step: format!(
-            "start the machines, the network and the agent of {name}: then it comes back by itself. If it is gone for good, run \
-             `sealane cluster remove {name}`{}",
+            "start the machines, the network and the agent of {name}: the cluster then recovers \
+             automatically. If it is permanently gone, run `sealane cluster remove {name}`{}",
             expired(scene, cluster)
         ),
     }
@@ -155,14 +155,14 @@ fn silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster, verdi
     let [up, down] = [LaneVerdict::Up, LaneVerdict::Down].map(|says| witnesses(verdict, says));
     let (others, cut) = (list(&up), list(&down));
     let reached = match (up.len(), down.len()) {
-        (0, 0) => "no other cluster tells whether it reaches it".to_owned(),
+        (0, 0) => "no other cluster reports whether it is reachable".to_owned(),
         (_, 0) => format!("its gateways answer {others}"),
         _ => format!("its gateways answer {others}, and not {cut}"),
     };
-    let go_on = if calls.are_failing(name) || !down.is_empty() { "" } else { "calls go on, but " };
+    let go_on = if calls.are_failing(name) || !down.is_empty() { "" } else { "calls continue, but " };
     let lasting = format!(
-        "{go_on}its changes reach nobody, it learns of none, and after 12 hours the certificates of its proxies begin to \
-         expire"
+        "{go_on}its changes are not published, it receives no updates, and after 12 hours the certificates \
+         of its proxies begin to expire"
     );
     Problem {
         code: Code::AgentSilent,
@@ -170,9 +170,10 @@ fn silent<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, cluster: &Cluster, verdi
         subject: Subject::Cluster(name.clone()),
         since: lapsed(cluster),
         affects: joined([hit.sentence(), lasting]),
-        message: format!("the servers no longer hear the agent of {name}; {reached}"),
+        message: format!("the servers receive no heartbeats from the agent of {name}; {reached}"),
         next_step: format!(
-            "start the agent of {name}. If it runs, `session` in its /status says why it does not reach the servers{}",
+            "start the agent of {name}. If it runs, `session` in its /status shows why it does not reach \
+             the servers{}",
             expired(scene, cluster)
         ),
     }
@@ -193,8 +194,8 @@ fn expired(scene: &Scene<'_>, cluster: &Cluster) -> String {
         return String::new();
     }
     format!(
-        ". Its certificate expired {} ago: if the agent says that it cannot renew it, run `sealane token create --cluster {name}` \
-         and give it the token",
+        ". Its certificate expired {} ago: if the agent reports that it cannot renew it, run `sealane \
+         token create --cluster {name}` and give it the token",
         spoken(ended / 1_000)
     )
 }
@@ -208,7 +209,7 @@ fn clock(cluster: &Cluster, clock_ms: Option<i64>) -> Option<Problem> {
         since: None,
         affects: format!("{name}: other clusters may refuse the certificates that its agent signs"),
         message: format!("the clock of the agent of {name} is {off} the clocks of the servers"),
-        next_step: "set the clock of the agent's machine, and have it kept: `timedatectl set-ntp true`"
+        next_step: "set the clock of the agent's machine, and enable NTP: `timedatectl set-ntp true`"
             .to_owned(),
     })
 }
@@ -221,8 +222,8 @@ fn behind(scene: &Scene<'_>, cluster: &Cluster, seen: &Seen) -> Option<Problem> 
         severity: Severity::Warning,
         subject: Subject::Cluster(name.clone()),
         since: Some(scene.ago(late)),
-        affects: format!("{name}: it calls services where they were before"),
-        message: format!("the agent of {name} does not apply what the servers send it{applied}"),
-        next_step: format!("look at `view` in the /status of the agent of {name}, and at its log"),
+        affects: format!("{name}: it calls outdated endpoints"),
+        message: format!("the agent of {name} is not applying the view from the servers{applied}"),
+        next_step: format!("check `view` in the /status of the agent of {name}, and its log"),
     })
 }

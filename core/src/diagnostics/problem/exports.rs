@@ -123,7 +123,7 @@ fn refused(
     let (message, next_step) = match (reason, meant) {
         (Invalid::NoService, Some((other, _))) => (
             format!("{name} exports {service}, but it has no Service of that name"),
-            format!("if {other} is meant, give the ServiceExport in {name} that name"),
+            format!("if {other} is meant, rename the ServiceExport in {name}"),
         ),
         (Invalid::NoService, None) => (
             format!("{name} exports {service}, but it has no Service of that name"),
@@ -133,11 +133,11 @@ fn refused(
             format!(
                 "{name} exports {service}, but this Service has the type ExternalName, which cannot be exported"
             ),
-            format!("give the Service in {name} another type, or delete its ServiceExport"),
+            format!("change the type of the Service in {name}, or delete its ServiceExport"),
         ),
     };
     let is_felt = !hit.is_empty() || meant.is_some();
-    let nobody = if is_felt { String::new() } else { "nobody has asked for it lately".to_owned() };
+    let nobody = if is_felt { String::new() } else { "no client has requested it recently".to_owned() };
     Problem {
         code: Code::ExportRefused,
         severity: if is_felt { Severity::Error } else { Severity::Warning },
@@ -196,15 +196,14 @@ fn idle<'a>(
         ),
         (_, true) => (
             format!("{service} has {known} in {names}, and none is ready"),
-            format!("run `kubectl -n {namespace} get pods` there: it shows which are not ready"),
+            format!("run `kubectl -n {namespace} get pods` there to see which pods are not ready"),
         ),
         (_, false) => (
             format!("{service} has {known} in {names}, and none is ready"),
-            "start the application, and state `ready: true` in the conditions of its EndpointSlice"
-                .to_owned(),
+            "start the application, and set `ready: true` in the conditions of its EndpointSlice".to_owned(),
         ),
     };
-    let nobody = if hit.is_empty() { "nobody has called it in the last minute" } else { "" };
+    let nobody = if hit.is_empty() { "no client has called it in the last minute" } else { "" };
     Problem {
         code: Code::NoEndpoints,
         severity: if hit.is_empty() { Severity::Warning } else { Severity::Error },
@@ -235,13 +234,16 @@ fn conflict<'a>(scene: &Scene<'a>, calls: &mut Calls<'a>, service: &ServiceKey) 
         severity,
         subject: Subject::Service(service.clone(), None),
         since: hit.since,
-        affects: joined([hit.sentence(), format!("all importers: what {} exports counts", merged.oldest)]),
+        affects: joined([
+            hit.sentence(),
+            format!("all importers: the export of {} takes precedence", merged.oldest),
+        ]),
         message: format!(
             "{} export {service} differently. {}",
             list(&merged.clusters),
             one_line(messages.join(" ").trim_end_matches('.').to_owned())
         ),
-        next_step: format!("make the exports equal: `sealane services {service}` shows in what they differ"),
+        next_step: format!("make the exports match: `sealane services {service}` shows the differences"),
     })
 }
 

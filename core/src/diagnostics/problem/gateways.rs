@@ -105,9 +105,9 @@ fn parted<'a>(calls: &mut Calls<'a>, cluster: &Cluster, other: &Cluster, from: &
         since: began(from),
         affects: joined([
             hit.sentence(),
-            format!("{one} and {two}: each calls the other only if nobody else has a service"),
+            format!("{one} and {two}: each calls the other only for services that no other cluster exports"),
         ]),
-        message: format!("{one} and {two} do not reach each other's gateways"),
+        message: format!("{one} and {two} cannot reach each other's gateways"),
         next_step: format!("look for a firewall or a missing route between {one} and {two}"),
     }
 }
@@ -156,7 +156,7 @@ fn shut_in<'a>(
         cuts.retain(|_, cut| !cut.is_empty());
         // If the others cannot reach this cluster either, that has the same cause.
         let verb = if cuts.remove(&from.id).is_some() {
-            "and the other clusters do not reach each other"
+            "and the other clusters cannot reach each other"
         } else {
             "reaches no other cluster"
         };
@@ -165,10 +165,10 @@ fn shut_in<'a>(
             severity: Severity::Error,
             subject: Subject::Cluster(name.clone()),
             since,
-            affects: joined([hit.sentence(), format!("{name}: it reaches only its own services")]),
-            message: format!("{name} {verb}, though the gateways of {} answer others", list(&others)),
+            affects: joined([hit.sentence(), format!("{name}: it can reach only its own services")]),
+            message: format!("{name} {verb}, though the gateways of {} respond to other clusters", list(&others)),
             next_step: format!(
-                "look at what {name} may connect to: its firewall, its NetworkPolicies and its routes to other networks"
+                "check the egress of {name}: its firewall, its NetworkPolicies and its routes to other networks"
             ),
         });
     }
@@ -258,7 +258,7 @@ fn unreachable<'a>(
         (
             format!("no gateway of {name} works: {}", list(&gateways.down)),
             format!(
-                "start a gateway of {name}. If one runs, look at its log, and at the port in its agent's --gateway"
+                "start a gateway of {name}. If one is running, check its log and the port in its agent's --gateway"
             ),
         )
     } else {
@@ -287,7 +287,7 @@ fn all_draining<'a>(
     let mut problem = unreachable(scene, calls, cluster, gateways, from);
     if from.is_empty() && problem.severity == Severity::Warning {
         problem.affects =
-            format!("services that only {name} has: new calls fail once its gateways stop listening");
+            format!("services that only {name} exports: new calls fail once its gateways stop listening");
     }
     let verb = if gateways.draining.len() == 1 { "is" } else { "are" };
     Problem {
@@ -306,7 +306,8 @@ fn some_draining(cluster: &Cluster, gateways: &Gateways) -> Problem {
             gateways.all,
             list(&gateways.draining)
         ),
-        next_step: "nothing during a restart or an upgrade. Otherwise start the gateway again".to_owned(),
+        next_step: "no action is needed during a restart or an upgrade. Otherwise start the gateway again"
+            .to_owned(),
         ..one_down(cluster, gateways)
     }
 }
@@ -329,7 +330,8 @@ fn blocked(scene: &Scene<'_>, cluster: &Cluster, from: &Cut<'_>) -> (String, Str
     }
     if others.is_empty() {
         let check = format!(
-            "check that the gateways of {name} run at this address, and that the firewall before them lets other clusters in"
+            "check that the gateways of {name} run at this address, and that their firewall allows traffic \
+             from other clusters"
         );
         return (missed, check);
     }
@@ -353,6 +355,6 @@ fn one_down(cluster: &Cluster, gateways: &Gateways) -> Problem {
             gateways.all,
             list(&gateways.down)
         ),
-        next_step: "start what is down, or look at its log".to_owned(),
+        next_step: "start the gateways that are down, or check their logs".to_owned(),
     }
 }

@@ -83,8 +83,8 @@ fn bar(
                 importer.imports
             ),
             format!(
-                "if it may, run `sealane cluster remove {name}`, and let it join again with a grant that covers the namespace \
-                 (`--imports` of `sealane token create`)"
+                "to allow it, run `sealane cluster remove {name}`, and let it join again with a grant that \
+                 covers the namespace (`--imports` of `sealane token create`)"
             ),
         )
     } else {
@@ -97,7 +97,7 @@ fn bar(
                 "{name} does not import into the namespace {namespace}, because it has none or its labels exclude it"
             ),
             format!(
-                "{create}. If there is one, look at its label sealane.dev/import, and at the agent's --interest-selector"
+                "{create}. If it exists, check its label sealane.dev/import and the agent's --interest-selector"
             ),
         )
     };
@@ -108,7 +108,7 @@ fn bar(
         since: hit.since,
         affects: joined([
             hit.sentence(),
-            format!("programs in {name} ask for {services}, and do not get there"),
+            format!("programs in {name} request {services} and cannot reach it"),
         ]),
         message,
         next_step,
@@ -130,13 +130,14 @@ fn not_admitted(
         since: hit.since,
         affects: joined([
             hit.sentence(),
-            format!("programs in {callers} ask for {service}, and do not get there"),
+            format!("programs in {callers} request {service} and cannot reach it"),
         ]),
         message: format!(
             "{service} is exported by {exporters} only to certain clusters, and not to {callers}"
         ),
         next_step: format!(
-            "if they may call it, add {callers} to the annotation sealane.dev/importers of the ServiceExport in {exporters}"
+            "to allow these calls, add {callers} to the annotation sealane.dev/importers of the \
+             ServiceExport in {exporters}"
         ),
     }
 }

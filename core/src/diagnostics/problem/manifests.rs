@@ -60,7 +60,9 @@ fn no_directory(cluster: &Cluster, seen: &Seen) -> Option<Problem> {
         since: None,
         affects: format!("{name}: it ignores every change of its manifests until it can read them"),
         message: format!("the agent of {name} cannot read its manifest directory: {}", told(&unread.why)),
-        next_step: format!("let the agent of {name} read the directory: it then goes on by itself"),
+        next_step: format!(
+            "make the directory readable for the agent of {name}: it then resumes automatically"
+        ),
     })
 }
 
@@ -92,7 +94,7 @@ fn mistake(line: &str, summary: Option<&[Unread]>) -> Option<Mistake> {
         return is_told.then(|| Mistake {
             code: if summary.is_some() { Code::ViewOutdated } else { Code::ManifestInvalid },
             service: None,
-            said: format!("reports a mistake: {}", told(line)),
+            said: format!("reports an error: {}", told(line)),
         });
     };
     if let Some(why) = said.strip_prefix(REFUSED) {
@@ -100,7 +102,7 @@ fn mistake(line: &str, summary: Option<&[Unread]>) -> Option<Mistake> {
         return Some(Mistake { code: Code::ExportRefused, service: Some(service), said });
     }
     if let Some(why) = said.strip_prefix(NOT_READY) {
-        let said = format!("cannot make the import of {service}: {}", told(why));
+        let said = format!("cannot create the import of {service}: {}", told(why));
         return Some(Mistake { code: Code::ViewOutdated, service: Some(service), said });
     }
     let said = format!("cannot use an object of {service}: {}", told(said));
@@ -137,19 +139,18 @@ fn problem<'a>(
     let is_felt = is_lost || !felt.is_empty() || !without.is_empty();
     let (rest, next_step) = match code {
         Code::ExportRefused => (
-            "other clusters cannot call it there",
-            format!("do what the message says; `sealane clusters {name}` shows all of it"),
+            "other clusters cannot call the service in this cluster",
+            format!("follow the message; `sealane clusters {name}` shows it in full"),
         ),
         Code::ViewOutdated => (
-            "programs of this cluster do not get what is new",
-            format!(
-                "do what the message says; `output` in the /status of the agent of {name} shows all of it"
-            ),
+            "programs of this cluster do not get updates",
+            format!("follow the message; `output` in the /status of the agent of {name} shows it in full"),
         ),
         _ => (
-            "the object counts as it was before, or without this part",
+            "the invalid part is ignored, or the last valid version stays in effect",
             format!(
-                "correct it: the agent of {name} reads it again by itself. Its /status names each field under `source`"
+                "correct it: the agent of {name} reloads it automatically. Its /status lists each invalid \
+                 field under `source`"
             ),
         ),
     };
@@ -174,8 +175,10 @@ fn others(cluster: &Cluster, more: usize) -> Problem {
         severity: Severity::Warning,
         subject: Subject::Cluster(name.clone()),
         since: None,
-        affects: format!("{name}: these objects count as they were before, or without a part"),
-        message: format!("the agent of {name} reports more mistakes: {more}"),
-        next_step: format!("run `sealane clusters {name}`: it shows them"),
+        affects: format!(
+            "{name}: the invalid parts of these objects are ignored, or their last valid versions stay in effect"
+        ),
+        message: format!("the agent of {name} reports more errors: {more}"),
+        next_step: format!("run `sealane clusters {name}` to list them"),
     }
 }

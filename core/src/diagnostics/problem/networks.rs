@@ -113,7 +113,7 @@ fn problem<'a>(
         since: hit.since,
         affects: joined([
             hit.sentence(),
-            format!("calls from {name} to {names} and back: they end nowhere, or at a wrong pod"),
+            format!("calls from {name} to {names} and back: they fail or reach the wrong pod"),
         ]),
         message,
         next_step,

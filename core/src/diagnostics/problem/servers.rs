@@ -80,15 +80,15 @@ fn unreachable(scene: &Scene<'_>, id: ServerId, spare: bool) -> Problem {
     let since = heard.map(|ms| scene.ago(ms));
     let disconnected = disconnected_since(scene, since);
     let affects = match () {
-        () if !facts.has_leader => "nothing can be changed; calls go on".to_owned(),
+        () if !facts.has_leader => "no changes are possible; calls continue".to_owned(),
         () if !disconnected.is_empty() => {
             format!(
-                "{}: no agent is connected to another server, so no change arrives or leaves; calls go on",
+                "{}: no agent is connected to another server, so no updates are sent or received; calls continue",
                 list(disconnected)
             )
         }
-        () if spare => "nobody now: enough other servers run".to_owned(),
-        () => "nobody now; if one more server fails, nothing can be changed".to_owned(),
+        () if spare => "nobody now: enough other servers are running".to_owned(),
+        () => "nobody now; if one more server fails, no changes are possible".to_owned(),
     };
     Problem {
         code: Code::ServerUnreachable,
@@ -134,19 +134,19 @@ fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {
                 "there is no leader, because {} of {all} servers {verb} not answer: {names}",
                 silent.len()
             ),
-            "start servers until a majority runs. Only if the disks of a majority are lost for good, see `sealane federation \
-             recover --help`",
+            "start servers until a majority runs. Only if the disks of a majority are permanently lost, \
+             see `sealane federation recover --help`",
         )
     } else if answering <= all / 2 {
         (
             format!("there is no leader, and only {answering} of {all} servers answered just now"),
-            "start the servers that do not run. If all run, look at their logs",
+            "start the servers that are not running. If all are running, check their logs",
         )
     } else {
         (
             "there is no leader, though a majority of the servers answers".to_owned(),
-            "wait for a minute: the servers elect one. If they do not, look at their logs, and let each reach the addresses of \
-             the others",
+            "wait a minute for the servers to elect one. If they do not, check their logs, and that each \
+             can reach the addresses of the others",
         )
     };
     Problem {
@@ -154,7 +154,7 @@ fn no_majority(facts: &Facts<'_>, silent: &[ServerId], all: usize) -> Problem {
         severity: Severity::Error,
         subject: Subject::Federation,
         since: None,
-        affects: "all clusters: they learn nothing new of each other, and none can join; calls go on"
+        affects: "all clusters: they get no updates from each other, and none can join; calls continue"
             .to_owned(),
         message,
         next_step: next_step.to_owned(),
@@ -168,12 +168,12 @@ fn disk(facts: &Facts<'_>, id: ServerId, health: &Health) -> Option<Problem> {
         Some(why) => (
             Code::ServerDiskFull,
             format!("the disk of {name} is full: {}", told(why)),
-            "make room on it: the server goes on by itself",
+            "free up disk space: the server goes on by itself",
         ),
         None if health.stalled => (
             Code::ServerDiskLow,
             format!("{name} makes no progress: its disk may be too slow"),
-            "look for what else uses the disk, and at the server's log",
+            "check what else uses the disk, and the server's log",
         ),
         None if low => (
             Code::ServerDiskLow,
@@ -182,14 +182,14 @@ fn disk(facts: &Facts<'_>, id: ServerId, health: &Health) -> Option<Problem> {
                 health.disk_free >> 20,
                 health.disk_size >> 20
             ),
-            "make room on it, or give the server a larger disk",
+            "free up disk space, or give the server a larger disk",
         ),
         None => return None,
     };
     let affects = match (code, facts.has_leader) {
-        (Code::ServerDiskFull, false) => "all clusters: nothing can be changed; calls go on",
-        (Code::ServerDiskFull, true) => "nobody now: the other servers do without this one",
-        _ => "nobody now; once it is full, the server takes no part",
+        (Code::ServerDiskFull, false) => "all clusters: no changes are possible; calls continue",
+        (Code::ServerDiskFull, true) => "nobody now: the other servers continue without this one",
+        _ => "nobody now; once it is full, the server stops participating",
     };
     let severity = if code == Code::ServerDiskFull { severity(facts) } else { Severity::Warning };
     let (subject, affects, next_step) = (Subject::Server(id), affects.to_owned(), next_step.to_owned());
@@ -208,7 +208,7 @@ pub(super) fn off(clock_ms: Option<i64>) -> Option<String> {
     Some(format!("{} {side}", spoken(ms.unsigned_abs() / 1_000)))
 }
 
-const SET_CLOCK: &str = "set the clock of its machine, and have it kept: `timedatectl set-ntp true`";
+const SET_CLOCK: &str = "set the clock of its machine, and enable NTP: `timedatectl set-ntp true`";
 
 fn clock(facts: &Facts<'_>, id: ServerId, clock_ms: Option<i64>) -> Option<Problem> {
     let off = off(clock_ms)?;
@@ -217,7 +217,7 @@ fn clock(facts: &Facts<'_>, id: ServerId, clock_ms: Option<i64>) -> Option<Probl
         severity: severity(facts),
         subject: Subject::Server(id),
         since: None,
-        affects: "whoever connects to this server: it may refuse valid certificates".to_owned(),
+        affects: "clients of this server: it may refuse valid certificates".to_owned(),
         message: format!("the clock of {} is {off} the clocks of most servers", named(facts, id)),
         next_step: SET_CLOCK.to_owned(),
     })
@@ -229,15 +229,13 @@ fn pages(facts: &Facts<'_>, id: ServerId, why: &str) -> Problem {
         severity: Severity::Warning,
         subject: Subject::Server(id),
         since: None,
-        affects: "people who open the pages at this server; clusters and calls do not need them".to_owned(),
+        affects: "users of the web UI on this server; clusters and calls do not need it".to_owned(),
         message: format!(
             "{} does not serve its pages for people who sign in: {}",
             named(facts, id),
             told(why)
         ),
-        next_step:
-            "correct the files with the certificate and its key: the server looks at them every minute"
-                .to_owned(),
+        next_step: "correct the certificate and key files: the server reloads them every minute".to_owned(),
     }
 }
 
@@ -264,7 +262,7 @@ fn common_clock(scene: &Scene<'_>) -> Option<Problem> {
         severity: Severity::Warning,
         subject,
         since: None,
-        affects: "all clusters: certificates and join tokens may end too early or too late".to_owned(),
+        affects: "all clusters: certificates and join tokens may expire too early or too late".to_owned(),
         message: format!("the {name} {off} those of most agents"),
         next_step: SET_CLOCK.to_owned(),
     })

@@ -75,15 +75,15 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
     let (code, what, affects, next_step) = match fault.kind {
         SidecarFaultKind::Missing => (
             Code::SidecarMissing,
-            format!("pod {pod} in {cluster} asks for a sidecar and has none"),
-            "this pod: no sidecar encrypts its connections or checks its callers",
-            "remove the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/inject=disabled",
+            format!("pod {pod} in {cluster} requests a sidecar but has none"),
+            "this pod: no sidecar encrypts its connections or authorizes its callers",
+            "fix the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/inject=disabled",
         ),
         SidecarFaultKind::Bypassed => (
             Code::SidecarBypassed,
             format!("connections of pod {pod} in {cluster} bypass its sidecar"),
-            "this pod: its sidecar neither encrypts nor checks these connections",
-            "remove the cause, then replace the pod. If it needs no capture, annotate it sealane.dev/capture=explicit",
+            "this pod: its sidecar neither encrypts nor authorizes these connections",
+            "fix the cause, then replace the pod. If it needs no capture, annotate it sealane.dev/capture=explicit",
         ),
         SidecarFaultKind::Disconnected => (
             Code::SidecarDisconnected,

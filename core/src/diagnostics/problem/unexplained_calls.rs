@@ -75,9 +75,10 @@ fn problem(
     };
     let next_step = match from {
         Some(from) => format!(
-            "run `sealane explain {service} --from {from}`: it shows every place and why it is used or not"
+            "run `sealane explain {service} --from {from}`: it shows every endpoint and gateway, and why \
+             it is used or not"
         ),
-        None => format!("look at the log of the proxies before {service}{there}"),
+        None => format!("check the logs of the proxies of {service}{there}"),
     };
     Problem {
         code: Code::CallsFail,
@@ -97,7 +98,7 @@ fn expected(scene: &Scene<'_>, service: &ServiceKey, cluster: &ClusterName) -> S
     let stated: BTreeSet<_> = sidecars.filter_map(|endpoint| endpoint.spiffe_id.as_ref()).collect();
     match stated.is_empty() {
         true => String::new(),
-        false => format!("callers expect {}, by the serviceAccountName of the pods", list(stated)),
+        false => format!("callers expect {}, based on the serviceAccountName of the pods", list(stated)),
     }
 }
 
@@ -106,12 +107,12 @@ fn in_words(reason: Reason) -> &'static str {
     match reason {
         Reason::ApplicationRefused => "the application refuses connections",
         Reason::ApplicationHangs => "the application does not answer",
-        Reason::NowhereToGo => "the callers' clusters know no place for them",
-        Reason::PlaceUnreachable => "the called pods do not answer",
-        Reason::FarEnd => "the called side refuses them, and does not say why",
-        Reason::NotAllowed => "the callers may not call it",
-        Reason::Certificate => "a certificate has expired, or is not believed",
-        Reason::Broken => "connections break after they were made",
+        Reason::NowhereToGo => "the callers' clusters have no endpoint or gateway for them",
+        Reason::PlaceUnreachable => "the target pods are not responding",
+        Reason::FarEnd => "the target side refuses them without giving a reason",
+        Reason::NotAllowed => "the callers are not authorized",
+        Reason::Certificate => "a certificate has expired, or is not trusted",
+        Reason::Broken => "established connections break",
         Reason::OwnLimit => "a proxy lacks memory, ports or file descriptors",
     }
 }

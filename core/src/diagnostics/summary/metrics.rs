@@ -72,17 +72,17 @@ impl Totals {
             each().filter(|(_, t)| t.side == Side::Calling).flat_map(|(labels, t)| buckets(&labels, t));
         let name = |name: &str| format!("{prefix}_service_{name}");
         [
-            family(&name("connections"), COUNTER, "Connections that were made", made),
-            family(&name("connections_failed"), COUNTER, "Connections that failed", failed),
+            family(&name("connections"), COUNTER, "Established connections", made),
+            family(&name("connections_failed"), COUNTER, "Failed connections", failed),
             family(&name("bytes"), COUNTER, "Bytes to the application and back", each().flat_map(flows)),
             family(
                 &name("failures"),
                 COUNTER,
-                "Failures by reason: a connection can fail at several places",
+                "Failed connection attempts by reason. One connection can fail at several endpoints",
                 reasons,
             ),
             // No `_sum` series: counts from several proxies are aggregated by bucket only.
-            family(&name("wait_seconds"), HISTOGRAM, "How long callers waited to be connected", waited),
+            family(&name("wait_seconds"), HISTOGRAM, "Connect latency as seen by callers", waited),
         ]
         .concat()
     }

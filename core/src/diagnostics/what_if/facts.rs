@@ -129,7 +129,7 @@ fn assumed(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint
     let ports = export.spec.iter().flat_map(|spec| &spec.ports);
     let account = ServiceAccount::parse("default").ok();
     Endpoint {
-        id: EndpointId::parse("e-aaaaaaaaaaaaa").expect("it has the one form that ids have"),
+        id: EndpointId::parse("e-aaaaaaaaaaaaa").expect("the literal is a valid endpoint id"),
         address: Ipv4Addr::new(192, 0, 2, 1).into(),
         ports: ports.map(|port| (port.name.clone(), port.port)).collect(),
         ready: true,

@@ -100,7 +100,7 @@ fn what_is_not_there_can_not_fail() {
     let at = Which::At(["10.9.9.9".to_owned()].into());
     let refused =
         supposed.suppose(&name("east"), &Fact::EndpointsNotReady(key("shop/cart"), at)).unwrap_err();
-    let why = "cluster east has no endpoint at 10.9.9.9; those that it has are at: 10.0.0.1";
+    let why = "cluster east has no endpoint at 10.9.9.9; known addresses: 10.0.0.1";
     assert_eq!(refused.to_string(), why);
     let refused = supposed.suppose(&name("east"), &Fact::NotExported(key("shop/till"))).unwrap_err();
     assert!(refused.to_string().starts_with("cluster east does not export shop/till"), "{refused}");

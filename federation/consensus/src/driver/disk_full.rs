@@ -54,7 +54,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
             let why = self.node.waits_for_space().unwrap_or_default();
             tracing::error!(
                 why,
-                "this server takes no part until there is space on its disk; it still answers reads"
+                "the disk is full: this server pauses replication until space is freed; it still answers reads"
             );
             self.actor.make_room();
             node::make_room(&mut self.node)?;
@@ -71,7 +71,7 @@ impl<M: StateMachine, L: RaftLog> Driver<M, L> {
             let pause = (pause * 2).min(LATER);
             self.room.next = self.node.waits_for_space().map(|_| (now + pause, pause));
             if self.room.next.is_none() {
-                tracing::info!("there is space on the disk: this server goes on");
+                tracing::info!("disk space is available again: this server resumes replication");
             }
         }
         self.publish(true);

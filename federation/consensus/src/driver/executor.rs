@@ -97,7 +97,7 @@ impl<M: StateMachine> Actor<M> {
             Effect::Answer(token, outcome) => self.answer(token, outcome),
             Effect::BuildSnapshot(truncated) => self.build_snapshot(truncated),
             Effect::Persist(_) | Effect::Compact(_) => {
-                return Err(Fatal::new("a change of the log came to a part without a log"));
+                return Err(Fatal::new("a log effect reached the executor, which has no log"));
             }
         }
         Ok(())

@@ -39,7 +39,7 @@ pub fn load<M: StateMachine>(layout: &Layout, config: &Config) -> Result<Loaded<
     let log = Wal::open(&layout.log(), config.wal, || whole(&named))?;
     let files = usable(&named, &log);
     let state = layout.state();
-    image::remove_given_up(&state).map_err(io_error("remove what was given up of", &state))?;
+    image::remove_given_up(&state).map_err(io_error("remove the abandoned restart image of", &state))?;
     let (image, found) = match open_image::<M>(&state, &log, config.version) {
         Err(OpenError::State(error)) if error.lacks_space() => {
             tracing::warn!(%error, "{WITHOUT_IMAGE}");
@@ -107,7 +107,7 @@ fn latest(files: &[Named]) -> Option<SnapshotMetadata> {
     files.iter().rev().find_map(|file| match snapshot::verify(&file.path) {
         Ok(header) => Some(header.metadata),
         Err(error) => {
-            tracing::warn!(%error, "skipped a snapshot that is damaged");
+            tracing::warn!(%error, "skipped a snapshot that is corrupt");
             None
         }
     })
@@ -222,7 +222,7 @@ fn from_snapshots<M: StateMachine>(
                 tracing::info!(index = header.metadata.index, "rebuilt the state from a snapshot");
                 return Ok((machine, header.metadata));
             }
-            Err(error) => tracing::warn!(%error, "skipped a snapshot that is damaged"),
+            Err(error) => tracing::warn!(%error, "skipped a snapshot that is corrupt"),
         }
     }
     if log.truncated().index == 0 {

@@ -58,7 +58,7 @@ pub enum StateError {
     #[error("the restart image is damaged: {0}")]
     Panicked(String),
     /// The image has records but no applied index.
-    #[error("the restart image has records, but does not say up to which entry of the log")]
+    #[error("the restart image has records, but no applied log index")]
     Headless,
     /// A newer version of Sealane wrote the restart image.
     #[error("the restart image has the format {0}, which this version does not know: start a newer version")]
@@ -74,7 +74,7 @@ pub enum StateError {
         version: u32,
     },
     /// The image's header cannot be decoded.
-    #[error("the head of the restart image cannot be read")]
+    #[error("the header of the restart image cannot be read")]
     Head(#[from] WireError),
 }
 
@@ -274,7 +274,7 @@ pub(crate) fn delete(path: &Path) {
     });
     match deleted {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), error = system(&error), "cannot delete the restart image that was given up");
+            tracing::warn!(path = %path.display(), error = system(&error), "cannot delete the discarded restart image");
         }
         _ => {}
     }
@@ -283,7 +283,7 @@ pub(crate) fn delete(path: &Path) {
 /// Drops a value and catches the panic that sled raises if it cannot write its pending data.
 pub(crate) fn close<T>(of: T) {
     if catch_unwind(AssertUnwindSafe(|| drop(of))).is_err() {
-        tracing::warn!("the restart image could not be closed in order; the log has what it lacks");
+        tracing::warn!("the restart image could not be closed cleanly; the log has the missing entries");
     }
 }
 
@@ -298,7 +298,7 @@ pub(crate) fn remove_given_up(path: &Path) -> std::io::Result<()> {
 /// Moves a damaged image aside for inspection.
 pub(crate) fn move_aside(path: &Path) -> std::io::Result<PathBuf> {
     let aside = (1..).map(|n| path.with_extension(format!("damaged-{n}"))).find(|p| !p.exists());
-    let aside = aside.expect("the natural numbers do not end");
+    let aside = aside.expect("some number is unused");
     std::fs::rename(path, &aside)?;
     crate::store::durable::sync_dir(sealane_runtime::file::parent(path))?;
     Ok(aside)

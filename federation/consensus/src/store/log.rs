@@ -108,10 +108,10 @@ pub enum LogError {
     #[error("the log contains a record that this version does not know")]
     Record(#[from] WireError),
     /// An earlier write failed.
-    #[error("the log no longer works because of an earlier error")]
+    #[error("the log is unusable after an earlier error")]
     Stopped,
     /// The caller made an invalid request, which is a bug.
-    #[error("the log was asked to {0}: this is a defect in Sealane, please report it")]
+    #[error("the log was asked to {0}: this is a bug in Sealane, please report it")]
     Misuse(String),
 }
 

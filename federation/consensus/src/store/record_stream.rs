@@ -128,7 +128,7 @@ impl<R: Read> Decoder<R> {
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), Flaw> {
         match self.input.read_exact(bytes) {
             Ok(()) => Ok(()),
-            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Flaw::Damaged("it ends too early")),
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Err(Flaw::Damaged("it is truncated")),
             Err(e) => Err(Flaw::Io(e)),
         }
     }
@@ -148,12 +148,12 @@ impl<R: Read> Decoder<R> {
             return if count == self.count {
                 Ok(false)
             } else {
-                Err(Flaw::Damaged("its count of records is wrong"))
+                Err(Flaw::Damaged("its record count is wrong"))
             };
         }
         let sum = u32::from_le_bytes(self.array()?);
         if length as usize > MAX_CHUNK_BYTES {
-            return Err(Flaw::Damaged("a chunk is larger than any written"));
+            return Err(Flaw::Damaged("a chunk exceeds the maximum size"));
         }
         let mut chunk = std::mem::take(&mut self.chunk);
         chunk.resize(length as usize, 0);
@@ -188,7 +188,7 @@ impl<R: Read> Decoder<R> {
     pub fn more(&mut self) -> Result<&[u8], Flaw> {
         match self.next_chunk()? {
             true => Ok(&self.chunk),
-            false => Err(Flaw::Damaged("its records end twice")),
+            false => Err(Flaw::Damaged("it has two end-of-records markers")),
         }
     }
 

@@ -104,7 +104,7 @@ pub enum SnapshotError {
         found: u32,
     },
     /// The header cannot be decoded.
-    #[error("the head of a snapshot cannot be read")]
+    #[error("the header of a snapshot cannot be read")]
     Header(#[from] WireError),
 }
 

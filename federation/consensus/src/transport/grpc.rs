@@ -96,13 +96,13 @@ impl Transport for GrpcTransport {
             let index = message.snapshot.as_ref().map_or(0, |s| s.index);
             let sent = match dial(to) {
                 Some(channel) => send_snapshot(&link, channel, message, file).await,
-                None => Err(Status::unavailable("its address is not known")),
+                None => Err(Status::unavailable("the peer's address is unknown")),
             };
             match &sent {
                 Ok(()) => tracing::info!(peer = %to, index, "sent a snapshot"),
                 Err(status) => {
                     let reason = status.message();
-                    tracing::warn!(peer = %to, index, reason, "a snapshot did not arrive; sending it again");
+                    tracing::warn!(peer = %to, index, reason, "failed to send a snapshot; retrying");
                 }
             }
             link.snapshot_sent(to, sent.is_ok());
@@ -125,7 +125,7 @@ async fn keep_sending(to: ServerId, link: Link, dial: Dial, mut messages: mpsc::
             let reason = ended.map(|status| sealane_runtime::error_text::causes(&status));
             tracing::debug!(peer = %to, reason, "the stream to a peer ended");
             if let Some(reason) = reason.filter(|reason| told.is_news(reason, began, Instant::now())) {
-                tracing::warn!(peer = %to, reason, "no connection to another server: trying again");
+                tracing::warn!(peer = %to, reason, "cannot connect to another server; retrying");
             }
         }
         link.unreachable(to);
@@ -197,7 +197,7 @@ async fn send_snapshot(
         feed(chunks, begin, file).await?;
         // The receiver replies only after it has verified the whole snapshot.
         sleep(VERIFY_PATIENCE).await;
-        Err(Status::deadline_exceeded("the receiver did not check the snapshot in time"))
+        Err(Status::deadline_exceeded("the receiver did not verify the snapshot in time"))
     };
     let mut client = PeerClient::new(channel);
     tokio::select! {
@@ -253,7 +253,7 @@ pub async fn serve_raft(
 ) -> Result<RaftAck, Status> {
     while let Some(batch) = batches.message().await? {
         if let Err(error) = link.deliver(peer, &batch.federation, batch.messages) {
-            tracing::warn!(%peer, %error, "refused a message from another server");
+            tracing::warn!(%peer, %error, "rejected a message from another server");
             return Err(refusal(&error));
         }
     }
@@ -268,16 +268,17 @@ pub async fn serve_snapshot(
 ) -> Result<SnapshotAck, Status> {
     let begin = match next(&mut chunks).await? {
         Some(Kind::Begin(begin)) => begin,
-        _ => return Err(Status::invalid_argument("the snapshot did not start with its head")),
+        _ => return Err(Status::invalid_argument("the snapshot did not start with its header")),
     };
-    let message =
-        begin.message.ok_or_else(|| Status::invalid_argument("the snapshot came without its message"))?;
+    let message = begin
+        .message
+        .ok_or_else(|| Status::invalid_argument("the snapshot arrived without its raft message"))?;
     let receiving = link.receive(peer, &begin.federation, message, begin.size).map_err(|e| refusal(&e))?;
     let (pieces, taken) = mpsc::channel::<Bytes>(IN_FLIGHT);
     let writing = tokio::task::spawn_blocking(move || write(receiving, taken));
     while let Some(chunk) = next(&mut chunks).await? {
         let Kind::Data(bytes) = chunk else {
-            return Err(Status::invalid_argument("the snapshot came with a second head"));
+            return Err(Status::invalid_argument("the snapshot came with a second header"));
         };
         if pieces.send(bytes).await.is_err() {
             break;
@@ -288,7 +289,7 @@ pub async fn serve_snapshot(
     match writing.await {
         Ok(Ok(())) => Ok(SnapshotAck {}),
         Ok(Err(error)) => {
-            tracing::warn!(%peer, %error, "refused a snapshot from another server");
+            tracing::warn!(%peer, %error, "rejected a snapshot from another server");
             Err(refusal(&error))
         }
         Err(_) => Err(Status::internal("the receiver could not write the snapshot")),

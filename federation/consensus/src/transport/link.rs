@@ -55,7 +55,7 @@ pub enum ReceiveError {
         from: u64,
     },
     /// The message is for another server.
-    #[error("a message for server {to} came to server {here}")]
+    #[error("a message for server {to} was delivered to server {here}")]
     Misdirected {
         /// The addressee.
         to: u64,
@@ -66,7 +66,7 @@ pub enum ReceiveError {
     #[error("server {0} belongs to another federation")]
     Foreign(ServerId),
     /// The message is invalid.
-    #[error("server {peer} sent a message that is not valid: {source}")]
+    #[error("server {peer} sent an invalid message: {source}")]
     Malformed {
         /// The sender.
         peer: ServerId,
@@ -80,7 +80,7 @@ pub enum ReceiveError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The replica has stopped.
-    #[error("the replica is not taking messages")]
+    #[error("the replica is not accepting messages")]
     Stopped,
 }
 
@@ -212,7 +212,7 @@ impl Receiving {
                 path: path.clone(),
                 source,
             })?;
-            let why = "its head and its message contradict each other";
+            let why = "its header and its message contradict each other";
             return Err(SnapshotError::Damaged { path, why }.into());
         }
         if link.door.message(message) { Ok(()) } else { Err(ReceiveError::Stopped) }

@@ -8,6 +8,6 @@ pub(crate) fn check(bytes: &[u8]) {
     let Ok(message) = decode::<pb::RaftMessage>("message", bytes) else { return };
     let Ok(taken) = message_from_wire(message) else { return };
     let sent = message_to_wire(taken);
-    assert!(sent.is_some(), "it is of a kind that never leaves its server");
+    assert!(sent.is_some(), "an accepted message has a local-only type");
     assert_eq!(sent.clone().map(message_from_wire).and_then(Result::ok).and_then(message_to_wire), sent);
 }

@@ -330,6 +330,6 @@ async fn the_version_is_raised_when_every_server_understands_it() {
     stopped.stop().await;
     let refused = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
-    assert!(refused.message().starts_with("server 2 did not answer which command version"), "{refused}");
+    assert!(refused.message().starts_with("server 2 did not report which command version"), "{refused}");
     bench.stop().await;
 }

@@ -27,8 +27,8 @@ pub(super) enum FetchError {
     Proxy(ProxyError),
     /// The forward proxy uses TLS, and the issuer has its own CAs.
     #[error(
-        "{0} has certificates of its own (--oidc-ca), and is not asked through a proxy whose address begins with https://: \
-         name it in NO_PROXY, or use a proxy at http://"
+        "{0} has a custom CA (--oidc-ca), which cannot be used through an https:// proxy: add the issuer \
+         to NO_PROXY, or use a proxy at http://"
     )]
     SecuredProxy(String),
     /// The request failed or got a bad response.

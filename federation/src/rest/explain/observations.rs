@@ -28,7 +28,7 @@ pub(super) fn held(
         }
     };
     let Some(held) = applied else {
-        let why = silent.unwrap_or_else(|| "its agent has not said so yet".to_owned());
+        let why = silent.unwrap_or_else(|| "its agent has not reported it yet".to_owned());
         let message = format!("the servers do not know which revision cluster {name} holds: {why}");
         return HeldView { revision: None, current: None, message };
     };
@@ -36,7 +36,7 @@ pub(super) fn held(
     let (current, message) = match silent {
         // An agent gets every change at once, but revisions that do not affect it only occasionally.
         None if held < changed => {
-            (None, format!("{holds}, and has not said yet that it has all changes up to revision {changed}"))
+            (None, format!("{holds}, and has not yet confirmed all changes up to revision {changed}"))
         }
         None => (Some(true), format!("{holds}, which is up to date")),
         Some(why) if held < changed => {

@@ -101,11 +101,7 @@ impl Objects {
             "List" => match object.get_mut("items").map(Value::take) {
                 Some(Value::Array(items)) => items.into_iter().try_for_each(|item| {
                     let is_one = item.get("kind").and_then(Value::as_str).is_some_and(|kind| kind != "List");
-                    if is_one {
-                        self.add(item)
-                    } else {
-                        Err("an item of a List has no kind of its own".to_owned())
-                    }
+                    if is_one { self.add(item) } else { Err("an item of a List has no `kind`".to_owned()) }
                 }),
                 _ => Err("a List has no items".to_owned()),
             },

@@ -15,21 +15,21 @@ pub(super) fn wanted(text: &str, cluster: Option<&ClusterName>) -> Result<Wanted
     for document in documents {
         if document.get("clusters").is_some() {
             let supposition: Supposition =
-                serde_json::from_value(document).map_err(|error| format!("what is supposed: {error}"))?;
+                serde_json::from_value(document).map_err(|error| format!("invalid assumptions: {error}"))?;
             for (name, supposed) in supposition.clusters {
                 let name = ClusterName::parse(&name).map_err(|error| format!("clusters: {error}"))?;
                 suppose(&mut wanted, &name, supposed).map_err(|error| format!("clusters.{name}.{error}"))?;
             }
         } else if document.get("kind").is_some() {
             let cluster = cluster.ok_or(
-                "the body has objects of Kubernetes, and nobody says in which cluster they are supposed to be: name it by the \
-                 parameter `cluster`, which is the option `--cluster` of `sealane what-if`",
+                "the body has Kubernetes objects, but their cluster is not specified: set the parameter \
+                 `cluster` (`--cluster` in `sealane what-if`)",
             )?;
             wanted.objects.entry(cluster.clone()).or_default().add(document)?;
         } else {
-            return Err("a document has neither `clusters`, which says what is supposed, nor `kind`, as objects of Kubernetes \
-                        have"
-                .to_owned());
+            return Err(
+                "a document has neither `clusters` (assumptions) nor `kind` (a Kubernetes object)".to_owned()
+            );
         }
     }
     Ok(wanted)

@@ -82,7 +82,7 @@ fn what_can_not_be_supposed_is_refused_with_the_reason() {
         let said = refused(text);
         assert!(said.contains(why), "{text}: {said}");
     }
-    assert!(wanted(SHOP, None).unwrap_err().contains("nobody says in which cluster"));
+    assert!(wanted(SHOP, None).unwrap_err().contains("their cluster is not specified"));
     assert!(wanted("", None).unwrap().is_empty());
     let mut objects = Objects::default();
     objects.add(serde_json::json!({"kind": "ServiceExport", "metadata": {"name": "cart"}})).unwrap();

@@ -31,8 +31,8 @@ impl AdminService {
         let known = self.serving.replica.state().1.state.admissions.get(&name).cloned();
         let known = known.ok_or_else(|| {
             Status::unavailable(
-                "the cluster was added, but this server does not know it yet, or somebody has removed it since: look at \
-                 `sealane clusters`",
+                "the cluster was added, but this server has not applied the change yet, or the cluster has \
+                 since been removed: check `sealane clusters`",
             )
         })?;
         Ok(pb::AddClusterReply {
@@ -53,7 +53,7 @@ impl AdminService {
         let action = AdminAction::EndAdmission { name: name.clone() };
         match self.command(admin.clone(), &request.key, action).await?.1 {
             Reply::Done => {
-                tracing::info!(%admin, cluster = %name, "a cluster may not join any more, because its Admission is gone");
+                tracing::info!(%admin, cluster = %name, "a cluster may no longer join, because its Admission was deleted");
                 Ok(pb::EndAdmissionReply {})
             }
             Reply::Refused(refusal) => Err(refused(&refusal)),

@@ -27,8 +27,8 @@ impl Serving {
             let version = self.understood_by(server).await?;
             if version < VERSION {
                 return Err(Status::failed_precondition(format!(
-                    "server {server} understands only command version {version}, but this one understands {VERSION}: \
-                     upgrade server {server} first"
+                    "server {server} supports only command version {version}, but this one supports \
+                     {VERSION}: upgrade server {server} first"
                 )));
             }
         }
@@ -48,8 +48,8 @@ impl Serving {
             // Builds of version 1 do not implement this RPC.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(1),
             _ => Err(Status::unavailable(format!(
-                "server {server} did not answer which command version it understands: start it, or remove it with \
-                 `sealane server remove {server}`"
+                "server {server} did not report which command version it supports: start it, or remove it \
+                 with `sealane server remove {server}`"
             ))),
         }
     }

@@ -97,8 +97,9 @@ fn again(member: &Cluster, stated: &pb::ClusterScope) -> Result<TokenScope, Stat
         return Ok(TokenScope::Member { id: member.id });
     }
     Err(Status::already_exists(format!(
-        "cluster {} is already a member, with trust domain {}, exports {} and imports {}. A token for a member admits it again \
-         and cannot change these: leave them out, or first remove the cluster with `sealane cluster remove {}`",
+        "cluster {} is already a member, with trust domain {}, exports {} and imports {}. A token for a \
+         member readmits it and cannot change these: omit them, or first remove the cluster with `sealane \
+         cluster remove {}`",
         member.name, member.trust_domain, member.exports, member.imports, member.name
     )))
 }

@@ -25,7 +25,7 @@ impl EnrollService {
         let name: ClusterName = field::name(&shown.cluster, "projected.cluster").map_err(|e| invalid(&e))?;
         let uid = field::optional_name(shown.uid.as_deref(), "projected.uid").map_err(|e| invalid(&e))?;
         let refuse = |refusal: TokenRefusal| {
-            tracing::warn!(cluster = %name, source = %from, reason = %refusal, "refused a token of a cluster's issuer");
+            tracing::warn!(cluster = %name, source = %from, reason = %refusal, "rejected a token from a cluster's issuer");
             Status::permission_denied(refusal.to_string())
         };
         let token = Token::parse(&shown.token).map_err(refuse)?;

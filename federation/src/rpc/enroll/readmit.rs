@@ -41,12 +41,12 @@ impl EnrollService {
             Reply::Joined(Joined::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(
                     cluster = %name, %id, %source, generation,
-                    "admitted a cluster again with a join token: its former keys ended"
+                    "readmitted a cluster with a join token and revoked its previous keys"
                 );
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }
             Reply::Refused(refusal) => {
-                tracing::warn!(cluster = %name, %source, reason = %refusal, "refused to admit a cluster again");
+                tracing::warn!(cluster = %name, %source, reason = %refusal, "rejected a cluster's readmission");
                 Err(refused(&refusal))
             }
             _ => Err(unexpected()),
@@ -56,7 +56,7 @@ impl EnrollService {
     /// Verifies the signature, and returns the cluster and the previous key that made it.
     fn former(&self, signed: &Signed) -> Result<(ClusterName, FormerKey), Status> {
         let refuse = |why: &str| {
-            Status::permission_denied(format!("the identity that this agent has kept proves nothing: {why}"))
+            Status::permission_denied(format!("the agent's stored identity is not valid proof: {why}"))
         };
         let now = self.serving.writer.clock().now();
         let verified = signed.verify_expired(&self.serving.pki.bundle, READMIT, now);
@@ -65,7 +65,7 @@ impl EnrollService {
             (Some(Principal::Agent(name)), Some(cluster)) => {
                 Ok((name, FormerKey { cluster, generation: verified.generation }))
             }
-            _ => Err(refuse("it belongs to no cluster's agent")),
+            _ => Err(refuse("it does not belong to any cluster's agent")),
         }
     }
 }

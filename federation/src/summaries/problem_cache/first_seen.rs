@@ -52,12 +52,15 @@ impl Since {
         let ended: Vec<_> =
             ended.map(|(key, seen)| (key.clone(), seen.told, time_of(seen.last, at, now))).collect();
         let news = problems.iter_mut().filter_map(|problem| {
-            let cause = ended.iter().filter(|(key, _, last)| is_echo(problem, key, *last)).max_by_key(|(.., last)| *last);
+            let cause = ended
+                .iter()
+                .filter(|(key, _, last)| is_echo(problem, key, *last))
+                .max_by_key(|(.., last)| *last);
             let Some(((code, _), since, _)) = cause else { return Some(problem) };
             (problem.severity, problem.since) = (Severity::Notice, Some(*since));
             problem.next_step = format!(
-                "nothing: these calls probably failed because of the problem `{code}`, which is over. If calls still fail, this \
-                 becomes an error within {} seconds",
+                "no action needed: these calls probably failed because of the problem `{code}`, which is \
+                 resolved. If calls still fail, this becomes an error within {} seconds",
                 ECHO.as_secs()
             );
             None

@@ -43,12 +43,12 @@ pub(crate) fn render(answers: &Answers, now: Millis) -> Markup {
         p {
             (mark(overview::standing(it.standing), overview::word(it.standing)))
             @if let Some(since) = &it.lease.since {
-                @if it.lease.state == LeaseState::Lapsed { " its agent is silent since " } @else { " since " }
+                @if it.lease.state == LeaseState::Lapsed { " no agent heartbeat since " } @else { " since " }
                 (instant(since, now))
             }
         }
         section aria-labelledby="wrong" {
-            h2 #wrong { "What is wrong" }
+            h2 #wrong { "Problems" }
             (problems::of(&answers.problems, |subject| problems::is_in(subject, name), now))
         }
         (agent(it, now))
@@ -67,7 +67,7 @@ pub(crate) fn render(answers: &Answers, now: Millis) -> Markup {
             p {
                 a href={ "/ui/what-if" (query([("cluster_down", Some(name))])) } { "What if this cluster were down?" }
                 " · "
-                a href={ "/ui/history" (query([("cluster", Some(name))])) } { "What changed" }
+                a href={ "/ui/history" (query([("cluster", Some(name))])) } { "History" }
             }
         }
     }
@@ -85,26 +85,26 @@ fn agent(it: &Cluster, now: Millis) -> Markup {
         section aria-labelledby="agent" {
             h2 #agent { "Agent" }
             dl {
-                dt { "Heard" } dd { (ago(it.last_heard_ms)) }
-                dt { "Its certificate expires" }
+                dt { "Last heartbeat" } dd { (ago(it.last_heard_ms)) }
+                dt { "Certificate expires" }
                 dd {
                     (instant(&it.certificate_not_after, now))
                     @if it.certificate_expired { " " (mark(Health::Bad, "expired")) }
                 }
                 @if let Some(view) = &it.view {
-                    dt { "Holds revision" } dd { (view.revision) ", from server " (view.server) }
+                    dt { "View revision" } dd { (view.revision) ", from server " (view.server) }
                     @if let Some(version) = &view.version { dt { "Version" } dd { (version) } }
                     @if !view.error.is_empty() {
-                        dt { "Says" } dd { ul { @for line in view.error.lines() { li { (line) } } } }
+                        dt { "Errors" } dd { ul { @for line in view.error.lines() { li { (line) } } } }
                     }
                 }
                 @if let Some(refused) = it.session.as_ref().and_then(|session| session.refused.as_ref()) {
-                    dt { "Refused" }
+                    dt { "Rejected" }
                     dd { "a second agent with the same identity, " (refused.instance) ", " (instant(&refused.at, now)) }
                 }
                 dt { "Trust domain" } dd { (it.trust_domain) }
                 dt { "Network" } dd { (it.network) }
-                dt { "Place" }
+                dt { "Locality" }
                 dd { (it.locality.region.as_deref().unwrap_or("no region")) @if let Some(zone) = &it.locality.zone { ", " (zone) } }
                 dt { "Services" } dd { "exports " (it.exports) ", imports " (it.imports) }
             }
@@ -119,8 +119,8 @@ fn ways(it: &Cluster, now: Millis) -> Markup {
     let against: Vec<_> = it.witnesses.iter().filter(|witness| witness.says == WitnessSays::Down).collect();
     html! {
         section aria-labelledby="ways" {
-            h2 #ways { "Ways to and from other clusters" }
-            @if it.gateways.is_empty() { p { "It has no gateway." } } @else {
+            h2 #ways { "Connectivity with other clusters" }
+            @if it.gateways.is_empty() { p { "This cluster has no gateway." } } @else {
                 ul {
                     @for gateway in &it.gateways {
                         li {
@@ -132,19 +132,19 @@ fn ways(it: &Cluster, now: Millis) -> Markup {
             }
             @if !against.is_empty() {
                 p {
-                    (mark(Health::Bad, "not reached")) " by " (count(against.len(), "cluster")) ": "
+                    (mark(Health::Bad, "unreachable")) " from " (count(against.len(), "cluster")) ": "
                     (several(against.iter().map(|witness| cluster(&witness.cluster))))
                 }
             }
             @if !lanes.is_empty() {
                 table {
-                    caption { "Its tests of other clusters, those that fail first" }
+                    caption { "Probes to other clusters, failing ones first" }
                     thead {
                         tr {
                             th scope="col" { "To" }
                             th scope="col" { "State" }
                             th scope="col" { "Since" }
-                            th.number scope="col" { "Round trip" }
+                            th.number scope="col" { "RTT" }
                         }
                     }
                     tbody {

@@ -48,7 +48,7 @@ pub(crate) fn render(found: &Result<History, Refusal>, asked: &Asked, now: Milli
                 input type="text" name="service" value=(typed(asked.service.as_ref())) placeholder="namespace/name" spellcheck="false";
             }
             button { "Show" }
-            p #since { "A span such as " code { "30m" } " or " code { "2d" } ", or an instant such as " code { "2026-11-21T02:50:00Z" } "." }
+            p #since { "A duration such as " code { "30m" } " or " code { "2d" } ", or a timestamp such as " code { "2026-11-21T02:50:00Z" } "." }
         }
         @match found {
             Ok(found) => { (table(found, now)) }
@@ -63,13 +63,13 @@ fn table(found: &History, now: Millis) -> Markup {
     entries.truncate(MOST);
     html! {
         (unanswered(&found.unanswered))
-        @if let Some(since) = &found.complete_since { p { "The record is complete since " (instant(since, now)) "." } }
-        @if entries.is_empty() { p { "Nothing changed." } } @else {
+        @if let Some(since) = &found.complete_since { p { "The history is complete since " (instant(since, now)) "." } }
+        @if entries.is_empty() { p { "No changes." } } @else {
             .wide {
                 table {
-                    caption { "Changes, the newest first" @if more { "; older ones are left out" } }
+                    caption { "Changes, newest first" @if more { "; older ones are omitted" } }
                     thead {
-                        tr { @for head in ["When", "What", "Change", "By", "Revision"] { th scope="col" { (head) } } }
+                        tr { @for head in ["Time", "Subject", "Change", "By", "Revision"] { th scope="col" { (head) } } }
                     }
                     tbody {
                         @for entry in entries {

@@ -150,14 +150,14 @@ pub(crate) fn render(answers: &Answers, asked: &Asked, now: Millis) -> Markup {
     let rows: Vec<Row<'_>> = all.into_iter().filter(|row| row.holds(&text, region)).collect();
     html! {
         section aria-labelledby="wrong" {
-            h2 #wrong { "What is wrong" }
+            h2 #wrong { "Problems" }
             (first(&answers.problems, now))
         }
         section aria-labelledby="map" {
             h2 #map { "Map" }
             (filter(asked, &regions))
             @if total == 0 {
-                p { "No cluster has joined yet. Let one join: " code.command { "sealane token create --cluster NAME --out NAME.token" } }
+                p { "No cluster has joined yet. Create a join token: " code.command { "sealane token create --cluster NAME --out NAME.token" } }
             } @else if rows.is_empty() {
                 p { "No cluster matches. " a href="/ui/" { "Show all " (total) } }
             } @else {
@@ -213,14 +213,14 @@ fn table(rows: &[Row<'_>], total: usize) -> Markup {
         .wide {
             table {
                 caption {
-                    (count(rows.len(), "cluster")) @if rows.len() < total { " of " (total) } ", the worst first"
+                    (count(rows.len(), "cluster")) @if rows.len() < total { " of " (total) } ", worst first"
                 }
                 thead {
                     tr {
-                        @for head in ["Cluster", "State", "Problems", "Lanes down", "Region", "Agent heard"] {
+                        @for head in ["Cluster", "State", "Problems", "Lanes down", "Region", "Last heartbeat"] {
                             th scope="col" { (head) }
                         }
-                        @for head in ["Exports", "Imports", "Calls a minute", "Failed"] { th.number scope="col" { (head) } }
+                        @for head in ["Exports", "Imports", "Calls per minute", "Failed"] { th.number scope="col" { (head) } }
                     }
                 }
                 tbody { @for row in rows { (line(row)) } }
@@ -264,9 +264,9 @@ fn lanes(rows: &[Row<'_>], pairs: &[Pair]) -> Markup {
     html! {
         @if !down.is_empty() {
             section aria-labelledby="down" {
-                h2 #down { "Lanes that do not work" }
+                h2 #down { "Lanes down" }
                 table {
-                    caption { "Whose tests of another cluster fail" }
+                    caption { "Lanes with failing probes" }
                     thead { tr { th scope="col" { "From" } th scope="col" { "To" } th scope="col" { "Since" } } }
                     tbody {
                         @for (from, lane) in down {
@@ -288,13 +288,13 @@ pub(crate) fn traffic(title: &str, pairs: &[&Pair]) -> Markup {
             h2 #traffic { (title) }
             .wide {
                 table {
-                    caption { "Connections of the last minute, as the callers' proxies tell of them" }
+                    caption { "Connections in the last minute, as reported by the callers' proxies" }
                     thead {
                         tr {
                             th scope="col" { "From" }
                             th scope="col" { "To" }
                             @if by_service { th scope="col" { "Service" } }
-                            @for head in ["Calls", "Failed", "Half connected in", "99 % in", "Sent", "Received"] {
+                            @for head in ["Calls", "Failed", "Connect p50", "Connect p99", "Sent", "Received"] {
                                 th.number scope="col" { (head) }
                             }
                         }
@@ -336,9 +336,9 @@ fn servers(servers: &Result<Servers, Refusal>) -> Markup {
             h2 #servers { "Federation servers" }
             .wide {
                 table {
-                    caption { "The servers, as the one that answered knows them" }
+                    caption { "Servers, as seen by the responding server" }
                     thead {
-                        tr { @for head in ["Id", "Role", "Address", "Heard"] { th scope="col" { (head) } } }
+                        tr { @for head in ["ID", "Role", "Address", "Last seen"] { th scope="col" { (head) } } }
                     }
                     tbody { @for server in servers { (one(server)) } }
                 }

@@ -10,7 +10,7 @@ use sealane_core::diagnostics::problem::{Code, Part};
 
 /// Serves `/ui/problems/CODE`.
 pub(crate) async fn page(Path(name): Path<String>) -> Result<Page, Refusal> {
-    let missing = || Refusal::new(StatusCode::NOT_FOUND, "This server knows no problem of that name.");
+    let missing = || Refusal::new(StatusCode::NOT_FOUND, "This server does not know that problem code.");
     let code = Code::named(&name).ok_or_else(missing)?;
     let content = render(&code.explained());
     Ok(Page { title: code.to_string(), place: Place::Problems, freshness: None, content })
@@ -26,7 +26,7 @@ fn render(parts: &[Part]) -> Markup {
                 items => { ul { @for item in items { @if let Part::Item(text) = item { li { (prose(text)) } } } } }
             }
         }
-        p { a href="/ui/problems" { "What is wrong now" } }
+        p { a href="/ui/problems" { "Current problems" } }
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn render(found: &Problems, asked: &Asked, now: Millis) -> Markup {
         }
         p { (count(shown.len(), "problem")) @if shown.len() < found.problems.len() { " of " (found.problems.len()) } }
         (unanswered(&found.unanswered))
-        @if found.problems.is_empty() { p.well { "Nothing is wrong." } }
+        @if found.problems.is_empty() { p.well { "No problems." } }
         (list(&shown, now))
     }
 }
@@ -68,7 +68,7 @@ pub(crate) fn of(
     };
     let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_meant(&problem.subject)).collect();
     html! {
-        @if own.is_empty() { p.well { "No problem is known." } }
+        @if own.is_empty() { p.well { "No known problems." } }
         (unanswered(&found.unanswered))
         (list(&own, now))
     }
@@ -80,7 +80,7 @@ pub(crate) fn unanswered(servers: &[u64]) -> Markup {
     html! {
         @if !names.is_empty() {
             p.note {
-                "Server " (names.join(" and ")) " did not answer, so something may be missing that only this server knows."
+                "Server " (names.join(" and ")) " did not answer, so data known only to this server may be missing."
             }
         }
     }

@@ -69,7 +69,7 @@ pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
     html! {
         p { (mark(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
         section aria-labelledby="wrong" {
-            h2 #wrong { "What is wrong" }
+            h2 #wrong { "Problems" }
             (problems::of(&answers.problems, |it| it.kind == "service" && it.name == name, now))
             @if !it.conflicts.is_empty() {
                 ul { @for conflict in &it.conflicts { li { strong { (conflict.reason) } ": " (conflict.message) } } }
@@ -77,12 +77,12 @@ pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
         }
         (exports(it))
         @match &answers.traffic {
-            Ok(found) if found.pairs.is_empty() => { p { "Nobody called it in the last minute." } }
+            Ok(found) if found.pairs.is_empty() => { p { "No calls in the last minute." } }
             Ok(found) => { (overview::traffic("Callers", &found.pairs.iter().collect::<Vec<_>>())) }
             Err(refusal) => { (lacking("Traffic", refusal)) }
         }
         section aria-labelledby="why" {
-            h2 #why { "Where calls go" }
+            h2 #why { "Routing" }
             (choice(it, from))
             @match &answers.explanation {
                 None => {}
@@ -94,9 +94,9 @@ pub(crate) fn render(answers: &Answers, from: &str, now: Millis) -> Markup {
             h2 #commands { "Commands" }
             ul {
                 li { (command(&["sealane", "explain", &name, "--from", caller])) }
-                li { (command(&["sealane", "check", &name, "--from", caller])) " makes a real call" }
+                li { (command(&["sealane", "check", &name, "--from", caller])) " makes a test call" }
             }
-            p { a href={ "/ui/history" (query([("service", Some(name.as_str()))])) } { "What changed" } }
+            p { a href={ "/ui/history" (query([("service", Some(name.as_str()))])) } { "History" } }
         }
     }
 }
@@ -116,7 +116,7 @@ fn exports(it: &Service) -> Markup {
             h2 #exports { "Exports" }
             .wide {
                 table {
-                    caption { "The exporting clusters, the oldest export first" }
+                    caption { "Exporting clusters, oldest export first" }
                     thead {
                         tr {
                             th scope="col" { "Cluster" }
@@ -132,8 +132,8 @@ fn exports(it: &Service) -> Markup {
                                 th scope="row" { (cluster(&export.cluster)) }
                                 td {
                                     @match (export.valid, export.ready) {
-                                        (false, _) => { (mark(Health::Bad, export.reason.as_deref().unwrap_or("not valid"))) }
-                                        (true, 0) => { (mark(Health::Bad, "nothing is ready")) }
+                                        (false, _) => { (mark(Health::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
+                                        (true, 0) => { (mark(Health::Bad, "no endpoint is ready")) }
                                         (true, _) => { (mark(Health::Well, "serves")) }
                                     }
                                 }
@@ -173,9 +173,9 @@ fn explained(it: &Explanation) -> Markup {
         @if let Some(why) = &it.not_imported { p { (mark(Health::Bad, "not imported")) " " (why) } }
         @match it.ready {
             Some(true) if it.causes.is_empty() => { p { (mark(Health::Well, "reached")) " Clients of " (cluster(&it.from)) " can connect." } }
-            Some(true) if it.others_serve() => { p { (mark(Health::Warning, "partly reached")) " Some calls from " (cluster(&it.from)) " may fail." } }
-            Some(true) => { p { (mark(Health::Bad, "not reached")) " Calls from " (cluster(&it.from)) " fail." } }
-            Some(false) => { p { (mark(Health::Bad, "not reached")) " No client of " (cluster(&it.from)) " can connect." } }
+            Some(true) if it.others_serve() => { p { (mark(Health::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
+            Some(true) => { p { (mark(Health::Bad, "unreachable")) " Calls from " (cluster(&it.from)) " fail." } }
+            Some(false) => { p { (mark(Health::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
             None => {}
         }
         @for cause in &it.causes {
@@ -189,7 +189,7 @@ fn explained(it: &Explanation) -> Markup {
             table {
                 caption { "Every endpoint and gateway, used or not" }
                 thead {
-                    tr { @for head in ["Cluster", "Place", "Outcome", "Why"] { th scope="col" { (head) } } }
+                    tr { @for head in ["Cluster", "Target", "Outcome", "Reason"] { th scope="col" { (head) } } }
                 }
                 tbody { @for decision in &it.decisions { (decided(decision)) } }
             }
@@ -200,7 +200,7 @@ fn explained(it: &Explanation) -> Markup {
 fn decided(it: &Decision) -> Markup {
     let (health, word) = match (it.outcome, it.unreached) {
         (DecisionOutcome::Rejected, _) => (Health::Notice, "not used"),
-        (_, true) => (Health::Bad, "not reached"),
+        (_, true) => (Health::Bad, "unreachable"),
         (DecisionOutcome::Chosen, _) => (Health::Well, "used"),
         (DecisionOutcome::BehindGateway, _) => (Health::Well, "behind its gateway"),
     };

@@ -36,9 +36,7 @@ pub(crate) fn trouble(service: &Service) -> (Health, &'static str) {
         () if valid().next().is_none() => (Health::Bad, "no valid export"),
         () if valid().all(|export| export.ready == 0) => (Health::Bad, "no ready endpoint"),
         () if !service.conflicts.is_empty() => (Health::Warning, "exports disagree"),
-        () if service.exports.iter().any(|export| !export.valid) => {
-            (Health::Warning, "an export is not valid")
-        }
+        () if service.exports.iter().any(|export| !export.valid) => (Health::Warning, "an export is invalid"),
         () => (Health::Well, "serves"),
     }
 }
@@ -110,9 +108,9 @@ fn ways(asked: &Asked, page: usize, pages: usize) -> Markup {
         format!("/ui/services{}", query([("q", q), ("show", show), ("page", Some(page.as_str()))]))
     };
     html! {
-        nav.pages aria-label="Parts of the list" {
+        nav.pages aria-label="Pagination" {
             @if page > 1 { a href=(to(page - 1)) rel="prev" { "Previous" } }
-            span { "Part " (page) " of " (pages) }
+            span { "Page " (page) " of " (pages) }
             @if page < pages { a href=(to(page + 1)) rel="next" { "Next" } }
         }
     }

@@ -26,7 +26,7 @@ pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
             .wide {
                 table {
                     caption { "Certificates of the federation" }
-                    thead { tr { @for head in ["What", "Expires", "SHA-256"] { th scope="col" { (head) } } } }
+                    thead { tr { @for head in ["Certificate", "Expires", "SHA-256"] { th scope="col" { (head) } } } }
                     tbody {
                         @for it in &trust.roots { tr { th scope="row" { "root" } (root(it, now)) } }
                         @for server in &trust.servers {
@@ -36,7 +36,7 @@ pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
                                 td { "–" }
                             }
                             tr {
-                                th scope="row" { "server " (server.id) ", which renews it" }
+                                th scope="row" { "server " (server.id) ", renewed automatically" }
                                 td { (instant(&server.certificate_not_after, now)) }
                                 td { "–" }
                             }
@@ -49,10 +49,10 @@ pub(crate) fn render(trust: &Trust, now: Millis) -> Markup {
             h2 #clusters { "Clusters" }
             .wide {
                 table {
-                    caption { "The roots by which workloads are verified, those that end soon first" }
+                    caption { "Root certificates that verify workloads, those expiring soon first" }
                     thead {
                         tr {
-                            @for head in ["Cluster", "Trust domain", "Root expires", "SHA-256", "Agent's certificate expires"] {
+                            @for head in ["Cluster", "Trust domain", "Root expires", "SHA-256", "Agent certificate expires"] {
                                 th scope="col" { (head) }
                             }
                         }
@@ -91,7 +91,7 @@ fn root(it: &Root, now: Millis) -> Markup {
                 Some(end) => { (instant(end, now)) }
                 None => { "cannot be read" }
             }
-            @if it.ending { " " (mark(Health::Warning, "renew it")) }
+            @if it.ending { " " (mark(Health::Warning, "renewal due")) }
         }
         td { code.hash { (it.sha256) } }
     }

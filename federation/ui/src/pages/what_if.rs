@@ -41,13 +41,13 @@ pub(crate) fn render(found: Option<&Result<WhatIf, Refusal>>, down: &str, known:
     html! {
         form.filter method="get" action="/ui/what-if" {
             label {
-                "These clusters are down "
+                "Clusters assumed down "
                 input type="text" name="cluster_down" value=(down) list="known" autocomplete="off" spellcheck="false"
                     aria-describedby="several";
             }
             datalist #known { @for name in known { option value=(name) {} } }
-            button { "Show what would happen" }
-            p #several { "Write commas between several names. Nothing is changed." }
+            button { "Simulate" }
+            p #several { "Separate names with commas. This simulation changes nothing." }
         }
         @match found {
             None => {}
@@ -68,18 +68,18 @@ fn table(found: &WhatIf) -> Markup {
     changes.truncate(MOST);
     html! {
         @if found.left_out > 0 {
-            p.note { "Imports of services that most clusters still serve, which were not looked at: " (found.left_out) }
+            p.note { "Imports not evaluated because most clusters still serve the service: " (found.left_out) }
         }
-        @if changes.is_empty() { p.well { "No caller would notice." } } @else {
+        @if changes.is_empty() { p.well { "No caller would be affected." } } @else {
             p {
                 @if losses > 0 { (mark(Health::Bad, &count(losses, "time"))) " a caller would lose a service." }
-                @else { (mark(Health::Well, "nothing lost")) " Every caller would still reach its services, some of them elsewhere." }
+                @else { (mark(Health::Well, "no service lost")) " Every caller would still reach its services, some in other clusters." }
             }
             .wide {
                 table {
-                    caption { "What callers would notice, losses first" @if more > 0 { "; " (more) " changes are left out" } }
+                    caption { "Effects on callers, losses first" @if more > 0 { "; " (more) " changes are omitted" } }
                     thead {
-                        tr { @for head in ["Caller", "Service", "Calls go to", "Would go to"] { th scope="col" { (head) } } }
+                        tr { @for head in ["Caller", "Service", "Current target", "New target"] { th scope="col" { (head) } } }
                     }
                     tbody {
                         @for change in changes {

@@ -159,7 +159,7 @@ impl AppProbe {
                 How::Grpc(grpc) => grpc.ask(pod).await,
             }
         };
-        let silent = |_| format!("the application did not answer within {} s", self.timeout.as_secs());
+        let silent = |_| format!("the application did not respond within {} s", self.timeout.as_secs());
         timeout(self.timeout, asked).await.map_err(silent)?
     }
 }
@@ -197,7 +197,7 @@ impl HttpGet {
         };
         match status.as_u16() {
             200..400 => Ok(()),
-            _ => Err(format!("the application answered {status}")),
+            _ => Err(format!("the application responded with {status}")),
         }
     }
 }
@@ -229,13 +229,13 @@ impl Grpc {
         let answer = async {
             let response = sender.send_request(request).await.map_err(|error| causes(&error))?;
             let body = Limited::new(response.into_body(), MAX_HEALTH).collect().await;
-            let body = body.map_err(|error| format!("the health service's answer broke off: {error}"))?;
+            let body = body.map_err(|error| format!("cannot read the health service's response: {error}"))?;
             Ok::<_, String>(health(&body.to_bytes()))
         };
         match driven(answer, connection).await? {
             Some(SERVING) => Ok(()),
             Some(status) => {
-                Err(format!("the application's health service says that it is not serving ({status})"))
+                Err(format!("the application's health service reports that it is not serving ({status})"))
             }
             None => Err("the application has no health service for this probe".to_owned()),
         }

@@ -45,9 +45,11 @@ fn ok() -> (u16, String) {
 
 #[tokio::test]
 async fn an_application_is_as_well_as_it_answers_over_http() {
-    for (status, expected) in
-        [(204, ok()), (302, ok()), (500, (503, "the application answered 500 Internal Server Error".into()))]
-    {
+    for (status, expected) in [
+        (204, ok()),
+        (302, ok()),
+        (500, (503, "the application responded with 500 Internal Server Error".into())),
+    ] {
         let (application, address) = listener().await;
         let serving =
             tokio::spawn(async move { respond(application.accept().await.unwrap().0, status).await });
@@ -110,7 +112,7 @@ async fn a_health_service_says_whether_it_serves() {
         (&b"\0\0\0\0\x02\x08\x01"[..], ok()),
         (
             b"\0\0\0\0\x02\x08\x02",
-            (503, "the application's health service says that it is not serving (2)".into()),
+            (503, "the application's health service reports that it is not serving (2)".into()),
         ),
         (b"", (503, "the application has no health service for this probe".into())),
     ] {

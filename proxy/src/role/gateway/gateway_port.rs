@@ -60,8 +60,7 @@ impl Porter {
         self.context.connections.failed(Direction::Outbound, &door.service, failure);
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.is_due(from, Instant::now()) {
-            tracing::warn!(address = %from, why = %why, "turned away a call to an import, because nobody knows which pod \
-                                                         it comes from");
+            tracing::warn!(address = %from, why = %why, "rejected a call to an import, because its source address belongs to no known pod");
         }
     }
 
@@ -179,7 +178,7 @@ async fn lead(
         Ok(identity) => identity,
         Err(error) => {
             reset_on_drop(&client);
-            let why = format!("no certificate to call for {workload}: {error}");
+            let why = format!("no certificate to call on behalf of {workload}: {error}");
             porter.tell(door, format!("{source} ({workload})"), why.clone());
             let failure = Failure::new(Reason::Certificate, &why);
             return connection.fail(Verdict::Failed, why, &[failure]);

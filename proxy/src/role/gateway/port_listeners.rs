@@ -70,7 +70,7 @@ fn tell(porter: &Porter, trouble: String) {
         if !next.trouble.is_empty() {
             tracing::error!(
                 error = next.trouble,
-                "trying again every second to listen for pods without a proxy"
+                "cannot listen for pods without a proxy; retrying every second"
             );
         }
         *opened = next;

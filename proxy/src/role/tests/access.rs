@@ -29,7 +29,7 @@ async fn a_caller_that_no_policy_names_is_refused_in_its_handshake_and_told_to_t
     assert!(hear(chain.entry).await.is_err());
     let arrived = &chain.server.connections("inbound", 1).await[0];
     assert_eq!((&arrived["result"], &arrived["bytes_sent"]), (&"refused".into(), &0.into()), "{arrived}");
-    let why = format!("{WEB} is named by none of the pod's access policies (shop/only-pay)");
+    let why = format!("{WEB} is denied by AccessPolicy shop/only-pay");
     assert_eq!(arrived["reason"], why);
     let out = &chain.client.connections("outbound", 1).await[0];
     assert!(out["reason"].as_str().unwrap().contains("the peer refuses this side's certificate"), "{out}");

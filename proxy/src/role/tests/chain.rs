@@ -350,7 +350,7 @@ async fn a_gateway_answers_nobody_who_accepts_proxies_alone() {
     chain.gateway.tell(vec![inbound(vec![target(ENDPOINT, None, bare)], &["east"])]);
     assert!(hear(chain.entry).await.is_err());
     let turned = &chain.gateway.connections("gateway", 1).await[0];
-    let why = "no ready endpoint of shop/cart has a proxy of its own, and the caller accepts no other answer";
+    let why = "no ready endpoint of shop/cart has a proxy of its own, and the caller requires one";
     assert_eq!(turned["reason"], why);
     // After the last proxy has gone, callers configured with both kinds of endpoint are still served.
     let both = to_both(&chain);

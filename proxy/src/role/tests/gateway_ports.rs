@@ -104,7 +104,7 @@ async fn a_door_of_one_endpoint_leads_to_no_other() {
     assert!(hear(gone).await.is_err());
     let ended = gateway.connections("outbound", 2).await;
     assert_eq!(ended[0]["sni"], format!("{ENDPOINT}.p80.cart.shop.svc.clusterset.local"));
-    assert_eq!(ended[1]["reason"], "this cluster has no way to any endpoint of it");
+    assert_eq!(ended[1]["reason"], "this cluster has no route to any of its endpoints");
 }
 
 #[tokio::test]
@@ -158,7 +158,7 @@ async fn a_connection_ends_when_its_address_belongs_to_another_workload() {
     assert_eq!(gateway.context.connections.open().len(), 1, "the same one once more changes nothing");
     belongs(&gateway, workload("other"));
     assert_eq!(open.read(&mut hello).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-    let why = "the caller's address belongs to another workload, or to nobody";
+    let why = "the caller's address was released or now belongs to another workload";
     assert_eq!(gateway.connections("outbound", 1).await[0]["reason"], why);
 }
 

@@ -55,17 +55,17 @@ impl Failure {
         let (reason, said) = match (end, error.kind()) {
             _ if is_ours(error) => (Reason::OwnLimit, format!("this proxy cannot connect to {to}: {why}")),
             (End::Application, io::ErrorKind::ConnectionRefused) => {
-                (Reason::ApplicationRefused, format!("the application refused at {to}"))
+                (Reason::ApplicationRefused, format!("the application refused the connection at {to}"))
             }
             (End::Application, io::ErrorKind::TimedOut) => (
                 Reason::ApplicationHangs,
-                format!("the application did not take the connection at {to} in time"),
+                format!("the application did not accept the connection at {to} in time"),
             ),
             (End::Application, _) => {
-                (Reason::PlaceUnreachable, format!("the application's pod is not reached at {to}: {why}"))
+                (Reason::PlaceUnreachable, format!("the application's pod is unreachable at {to}: {why}"))
             }
             (End::Proxy, _) => {
-                (Reason::PlaceUnreachable, format!("the endpoint's proxy does not answer at {to}: {why}"))
+                (Reason::PlaceUnreachable, format!("the endpoint's proxy at {to} is not responding: {why}"))
             }
         };
         Failure::new(reason, said).at(to)
@@ -73,7 +73,7 @@ impl Failure {
 
     /// The application accepted a connection, but does not respond.
     pub(crate) fn unanswered(by: SocketAddr) -> Self {
-        let said = format!("the application took the connection at {by}, and does not answer");
+        let said = format!("the application accepted the connection at {by}, but does not respond");
         Failure::new(Reason::ApplicationHangs, said).at(by)
     }
 
@@ -154,7 +154,7 @@ mod tests {
         let refused = Failure::connecting(End::Application, to, &Errno::CONNREFUSED.into());
         assert_eq!(
             (refused.said.as_str(), refused.place.as_str()),
-            ("the application refused at 10.1.2.3:8080", TO)
+            ("the application refused the connection at 10.1.2.3:8080", TO)
         );
     }
 

@@ -6,7 +6,11 @@ use rustls::server::Acceptor;
 /// Panics if the parser waits beyond its size limit, depends on how the bytes are split, or disagrees with rustls.
 pub(crate) fn check(bytes: &[u8]) {
     let read = parse(bytes);
-    assert!(read != Ok(None) || bytes.len() < MAX_HELLO, "it waits after {} bytes", bytes.len());
+    assert!(
+        read != Ok(None) || bytes.len() < MAX_HELLO,
+        "the parser still waits for input after {} bytes",
+        bytes.len()
+    );
     for length in (0..bytes.len()).step_by(bytes.len() / 64 + 1) {
         let sooner = parse(&bytes[..length]);
         assert!(sooner == Ok(None) || sooner == read, "{sooner:?} after {length} bytes, then {read:?}");

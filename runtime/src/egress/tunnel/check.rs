@@ -22,11 +22,11 @@ pub(crate) fn check(answer: &[u8]) {
 
 /// Opens a tunnel through a proxy that sends its response in two parts and then closes.
 fn ask(proxy: &str, first: &[u8], rest: &[u8]) -> Result<(), String> {
-    let proxy = Proxy::parse("HTTPS_PROXY", proxy).expect("it is the URL of a proxy");
+    let proxy = Proxy::parse("HTTPS_PROXY", proxy).expect("the proxy URL is valid");
     let target = Target { host: "fed.example".to_owned(), port: 7443, tls: true };
     let mut stream = join(first.chain(rest), sink());
     match pin!(open(&mut stream, &proxy, &target)).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(opened) => opened.map_err(|error| error.to_string()),
-        Poll::Pending => panic!("everything is there, and something is waited for"),
+        Poll::Pending => panic!("all input is there, but the handshake is still pending"),
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn a_root_is_exchanged(environment: &Environment, cluster: &str
     let said = environment.kubectl(cluster, &rotate).await?;
     ensure!(said.starts_with("this cluster has a new root certificate"), "{cluster}: {said}");
     let said = environment.kubectl(cluster, &[&rotate[..], &["--status"]].concat()).await?;
-    ensure!(said.contains("is being exchanged"), "{cluster}: {said}");
+    ensure!(said.contains("is being rotated"), "{cluster}: {said}");
     Ok(())
 }
 

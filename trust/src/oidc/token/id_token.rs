@@ -29,7 +29,7 @@ pub enum PersonRefusal {
     #[error("the token comes from the issuer {0:?}, which is not the configured one")]
     Issuer(String),
     /// The `aud` claim lacks the configured audience.
-    #[error("the token's audience is {0:?}, and the configured one is not among them")]
+    #[error("the token's audience is {0:?}, which does not include the configured audience")]
     Audience(Vec<String>),
     /// The token has expired.
     #[error("the token expired {} ago: sign in again", spoken(*.0))]

@@ -74,7 +74,7 @@ async fn an_exchange_that_is_interrupted_goes_on_and_ends_when_everybody_has_the
     });
     assert!(
         said.unwrap()[0]
-            .starts_with("this cluster has a new root certificate. The former one stays trusted until")
+            .starts_with("this cluster has a new root certificate. The previous one stays trusted until")
     );
     let (root, published) = (agent.keeping.ca.root_pem(), agent.keeping.ca.record());
     assert_eq!(published.roots.len(), 2);
@@ -84,10 +84,10 @@ async fn an_exchange_that_is_interrupted_goes_on_and_ends_when_everybody_has_the
     let agent = Agent::start(directory.path(), false);
     assert_eq!((agent.keeping.ca.root_pem(), agent.keeping.ca.record()), (root, published));
     let again = rotate(directory.path(), false).await.unwrap();
-    assert!(again[0].starts_with("the root certificate is being exchanged already"), "{again:?}");
+    assert!(again[0].starts_with("the root certificate is being rotated already"), "{again:?}");
     tokio::time::sleep(LIFE + Duration::from_millis(100)).await;
     let waits = agent.look(&["west"]).await.waits.unwrap();
-    assert!(waits.ends_with("until these clusters have the present root: west"), "{waits}");
+    assert!(waits.ends_with("until these clusters have the current root: west"), "{waits}");
     assert_eq!(agent.published(), 2);
     agent.look(&[]).await;
     assert_eq!(agent.published(), 1);
@@ -101,21 +101,21 @@ async fn how_far_an_exchange_is_can_be_asked_without_another_one() {
     let agent = Agent::start(directory.path(), false);
     let first = agent.keeping.ca.root_pem();
     let said = async || progress(directory.path()).await.unwrap();
-    assert!(said().await.starts_with("the root certificate is not being exchanged. It is valid until "));
+    assert!(said().await.starts_with("the root certificate is not being rotated. It is valid until "));
     agent.look(&[]).await;
     assert_eq!(agent.keeping.ca.root_pem(), first, "who asks leaves no request");
 
     let request = Request { id: "1".to_owned(), now: false };
     agent.keeping.vault.request_root(&request).await.unwrap();
-    assert!(said().await.starts_with("the agent has not begun to exchange the root certificate yet"));
+    assert!(said().await.starts_with("the agent has not started to rotate the root certificate yet"));
     agent.look(&[]).await;
     let second = agent.keeping.ca.root_pem();
     assert_ne!(second, first);
-    let under_way = "the root certificate is being exchanged. The former one stays trusted until ";
+    let under_way = "the root certificate is being rotated. The previous one stays trusted until ";
     assert!(said().await.starts_with(under_way));
     tokio::time::sleep(LIFE + Duration::from_millis(100)).await;
     agent.look(&[]).await;
-    assert!(said().await.starts_with("the exchange of the root certificate ended at "));
+    assert!(said().await.starts_with("the rotation of the root certificate ended at "));
     agent.look(&[]).await;
     assert_eq!(agent.keeping.ca.root_pem(), second);
 }
@@ -144,7 +144,7 @@ async fn a_stolen_root_is_dropped_at_once_and_who_is_cut_off_is_named() {
     agent.keeping.turn().await.unwrap();
     assert!(agent.keeping.published.borrow().matters, "the servers are asked who has the new root");
     let waits = agent.look(&["west"]).await.waits.unwrap();
-    assert!(waits.ends_with("until they have its present root certificate: west"), "{waits}");
+    assert!(waits.ends_with("until they have its current root certificate: west"), "{waits}");
     assert_eq!(agent.look(&[]).await.waits, None);
     assert!(!agent.keeping.published.borrow().matters);
 }

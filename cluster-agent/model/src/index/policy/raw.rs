@@ -19,7 +19,7 @@ const MOST: usize = 64;
 const NOBODY: &str = "spiffe://nobody/nobody";
 
 /// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".
-pub(super) const NO_VALUE: &str = "has no value; give it one, or remove the field";
+pub(super) const NO_VALUE: &str = "has no value; set one, or remove the field";
 
 /// An AccessPolicy. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -172,7 +172,7 @@ impl Spec {
         let known = words.iter().find(|(word, _)| said.as_str() == Some(*word));
         if known.is_none() {
             let shown: String = said.to_string().chars().take(80).collect();
-            let reason = format!("{shown} is none of {}", words.map(|(word, _)| word).join(", "));
+            let reason = format!("{shown} is not one of {}", words.map(|(word, _)| word).join(", "));
             self.flaws.push(FieldError::new(format!("spec.{name}"), reason));
         }
         Some(known.map_or(strictest, |(_, value)| *value))
@@ -218,7 +218,7 @@ fn rule(place: &str, value: Value) -> Result<Rule, FieldError> {
     let WrittenRule { identities, clusters, namespaces, ports } =
         written.map_err(|error| FieldError::new(place, mistake(&error)))?;
     if identities.is_none() && clusters.is_none() && namespaces.is_none() && ports.is_none() {
-        let reason = "names nobody; a rule for every caller is `identities: [\"*\"]`";
+        let reason = "is empty; a rule for every caller is `identities: [\"*\"]`";
         return Err(FieldError::new(place, reason));
     }
     let field = |name: &str| format!("{place}.{name}");
@@ -241,7 +241,7 @@ fn items<T>(
 ) -> Result<Vec<T>, FieldError> {
     let Some(items) = given else { return Ok(Vec::new()) };
     if items.is_empty() || items.len() > MOST {
-        let reason = format!("has {} items; it must have 1 to {MOST}, or be left out", items.len());
+        let reason = format!("has {} items; it must have 1 to {MOST}, or be omitted", items.len());
         return Err(FieldError::new(field, reason));
     }
     match items.iter().enumerate().find_map(|(at, item)| Some((at, flaw(item)?))) {
@@ -258,8 +258,8 @@ fn flaw_of_identity(text: &str) -> Option<String> {
     let shown: String = text.chars().take(80).collect();
     (!is_one).then(|| {
         format!(
-            "{shown:?} is no SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * may stand for any run of \
-             characters"
+            "{shown:?} is not a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * matches \
+             any sequence of characters"
         )
     })
 }

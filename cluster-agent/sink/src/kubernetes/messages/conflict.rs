@@ -19,7 +19,7 @@ pub(crate) fn note(scene: &Scene, target: &Target) -> Option<Note> {
     }
     let who = if who.is_empty() { "somebody".to_owned() } else { who.join(", ") };
     let message = format!(
-        "{who} keeps changing or removing {}: Sealane puts it right, each time after a longer wait of up to a minute",
+        "{who} keeps changing or removing {}: Sealane restores it, with a backoff of up to a minute",
         shown(target)
     );
     Some(Note {

@@ -163,8 +163,8 @@ fn of_lists(path: &str, name: &str, wanted: &[Value], found: &[Value]) -> String
     match (missing, added.filter(|_| !OPEN.contains(&name))) {
         (Some(missing), Some(added)) => format!("{path} has {} instead of {}", show(added), show(missing)),
         (Some(missing), None) => format!("{path} lacks {}", show(missing)),
-        (None, Some(added)) => format!("{path} has {} as well", show(added)),
-        (None, None) => format!("{path} has an item twice"),
+        (None, Some(added)) => format!("{path} also has {}", show(added)),
+        (None, None) => format!("{path} has a duplicate item"),
     }
 }
 

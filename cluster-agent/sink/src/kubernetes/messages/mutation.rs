@@ -24,7 +24,7 @@ impl Altered {
             (shown(target), if target.0.kind == Kind::Slice { SLICE_MANAGER } else { MANAGED_BY });
         // A ServiceExport belongs to its owner and has no label of the agent.
         let way_out = match target.0.kind {
-            Kind::Export => format!("let it pass what the field manager {MANAGER} writes"),
+            Kind::Export => format!("exempt writes by the field manager {MANAGER} from it"),
             Kind::Import | Kind::Service | Kind::Slice => {
                 format!("exempt objects with the label {mark}={MANAGER} from it")
             }

@@ -175,8 +175,8 @@ pub fn wanted(import: &Import, has: impl Fn(&EndpointId) -> bool) -> BTreeSet<Do
 }
 
 /// The advice when ports or addresses are exhausted.
-const FEWER: &str = "let this cluster import fewer services, for example by the label sealane.dev/import: disabled of namespaces that \
-                     need none";
+const FEWER: &str = "import fewer services into this cluster, for example with the label sealane.dev/import: disabled on \
+     namespaces that need none";
 
 /// Describes what clients without a proxy cannot reach for lack of gateway ports or addresses, with advice. `address_budget`
 /// is the number of endpoints that may get a local address.

@@ -122,7 +122,7 @@ fn ready_message(import: &Import, gaps: &Gaps) -> String {
     let mut message = format!("exported by {}", clusters.join(", "));
     if import.internal_traffic_policy == InternalTrafficPolicy::Local {
         message.push_str(
-            "; internalTrafficPolicy Local: a client without a proxy reaches endpoints on its own node only",
+            "; internalTrafficPolicy Local: a client without a proxy reaches only endpoints on its own node",
         );
     }
     with_notes(message, &gaps.sentences())

@@ -102,7 +102,7 @@ fn gaps<'a>(index: &'a Index, uncaptured: &BTreeSet<String>) -> BTreeMap<&'a Pol
 
 fn accepted(policy: &Policy) -> Draft {
     if policy.flaws.is_empty() {
-        return Draft::new("Accepted", "True", "Accepted", "the policy is understood".to_owned());
+        return Draft::new("Accepted", "True", "Accepted", "the policy is valid".to_owned());
     }
     let flaws = policy.flaws.join("; ");
     let message = format!("until this is corrected the policy admits nobody: {flaws}");
@@ -113,41 +113,41 @@ fn accepted(policy: &Policy) -> Draft {
 fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
     let mut why = Vec::new();
     if policy.access.rules.is_empty() && policy.mtls.is_none() {
-        why.push(("NoRules", "it has neither rules nor mtls, and so keeps nobody out".to_owned()));
+        why.push(("NoRules", "it has neither rules nor mtls, so it denies no caller".to_owned()));
     } else if !gaps.selects {
         why.push(("NoPods", "it selects no pod that is there now".to_owned()));
     }
     if policy.access.mode == Mode::Audit && !policy.access.rules.is_empty() {
-        let message = "spec.mode is Audit: callers that no rule names are let through, and reported";
+        let message = "spec.mode is Audit: callers that match no rule are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
     if !gaps.bare.is_empty() {
         let message = format!(
-            "these pods have no sidecar, so whoever reaches their addresses calls them past every proxy and gateway: {}. \
-             Give them one, or keep callers out by a NetworkPolicy",
+            "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies \
+             and gateways: {}. Add a sidecar, or block callers with a NetworkPolicy",
             gaps.bare
         );
         why.push(("PodsWithoutProxy", message));
     }
     if !gaps.open.is_empty() {
         let message = format!(
-            "callers that do not encrypt reach these pods past their sidecars: {}. Set spec.mtls to Strict",
+            "plaintext callers bypass the sidecars of these pods: {}. Set spec.mtls to Strict",
             gaps.open
         );
         why.push(("Unencrypted", message));
     }
     if !gaps.uncaptured.is_empty() {
         let message = format!(
-            "callers that do not encrypt still reach these pods past their sidecars: {}. The pods' Events say why; replace \
-             pods that started before the policy",
+            "plaintext callers still bypass the sidecars of these pods: {}. The pods' Events say why; \
+             replace pods that started before the policy",
             gaps.uncaptured
         );
         why.push(("NotCaptured", message));
     }
     if !gaps.excluded.is_empty() {
         let message = format!(
-            "callers that do not encrypt reach some ports of these pods past their sidecars, because the annotation {OPEN_PORTS} \
-             names them: {}",
+            "plaintext callers bypass the sidecars on some ports of these pods, because the annotation \
+             {OPEN_PORTS} names them: {}",
             gaps.excluded
         );
         why.push(("ExcludedPorts", message));
@@ -157,7 +157,7 @@ fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
             "Enforced",
             "True",
             "Enforced",
-            "it holds for every caller of its pods".to_owned(),
+            "it applies to every caller of its pods".to_owned(),
         );
     }
     let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
@@ -167,11 +167,11 @@ fn enforced(policy: &Policy, gaps: &Gaps) -> Draft {
 /// The condition that lists the callers that a policy denies.
 pub(super) fn refused(callers: &Callers) -> Draft {
     let Callers { refused, passed } = callers;
-    let tried = "let through, because the policy is only tried";
+    let tried = "allowed, because the policy is in audit mode";
     let told = [("Refused", "refused", refused), ("WouldRefuse", tried, passed)];
     let told: Vec<_> = told.into_iter().filter(|(.., callers)| !callers.is_empty()).collect();
     if told.is_empty() {
-        let message = "no connected proxy reports a caller that the policy keeps out";
+        let message = "no connected proxy reports a caller that the policy denies";
         return Draft::new(REFUSED, "False", "NoCallers", message.to_owned());
     }
     let reasons: Vec<&str> = told.iter().map(|(reason, ..)| *reason).collect();
@@ -185,7 +185,7 @@ pub(super) fn refused(callers: &Callers) -> Draft {
         said.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
     }
     if !all().all(is_known) {
-        said.push("an address is a caller that does not encrypt: give its pod a sidecar".to_owned());
+        said.push("an address means a plaintext caller: give its pod a sidecar".to_owned());
     }
     Draft::new(REFUSED, "True", &reasons.join(","), shorten(said.join("; ")))
 }

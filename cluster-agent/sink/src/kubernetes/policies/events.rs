@@ -52,7 +52,7 @@ pub async fn keep_telling(client: Client, mut reports: Reports, stop: Cancellati
             if stop.is_cancelled() {
                 return;
             }
-            tracing::info!(policy = %key, callers = draft.message, "an AccessPolicy keeps callers out, or would");
+            tracing::info!(policy = %key, callers = draft.message, "an AccessPolicy denies callers, or would in enforce mode");
             told.insert(key.clone(), (now, draft.message.clone()));
             // A failed Event is dropped; the log has the same message.
             if let Err(error) = reports.tell(&client, &resource, &key, draft).await {

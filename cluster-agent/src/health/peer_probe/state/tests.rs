@@ -165,9 +165,9 @@ fn a_refusal_of_a_program_s_own_port_is_no_life_either() {
     };
     assert_eq!(refuse(&mut witness, Live), Ok(50));
     let said = refuse(&mut witness, Lapsed).unwrap_err();
-    assert_eq!(said, "no program answers (10.0.0.1, 10.0.0.1:3306)");
+    assert_eq!(said, "no application responds (10.0.0.1, 10.0.0.1:3306)");
     let said = refuse(&mut witness, Lapsed).unwrap_err();
-    assert_eq!(said, "no program answered when it was last asked (10.0.0.1)");
+    assert_eq!(said, "no application responded to the last probe (10.0.0.1)");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn two_clusters_that_miss_each_other_are_one_problem() {
     bench.world.put("east", vec![lanes(&[("west", Down)])]);
     bench.world.put("west", vec![lanes(&[("east", Down)])]);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
-    assert_eq!(found.message, "east and west do not reach each other's gateways");
+    assert_eq!(found.message, "east and west cannot reach each other's gateways");
 }
 
 #[test]

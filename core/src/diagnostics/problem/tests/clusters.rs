@@ -21,7 +21,7 @@ fn a_dead_gateway_is_named_with_what_nobody_else_has() {
         [
             "2 calls from east failed in the last minute; no other cluster has shop/cart",
             "no gateway of west works: sealane-system/gateway-0",
-            "start a gateway of west. If one runs, look at its log, and at the port in its agent's --gateway",
+            "start a gateway of west. If one is running, check its log and the port in its agent's --gateway",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -35,7 +35,7 @@ fn a_dead_gateway_of_a_cluster_without_exports_is_missed_by_no_other_cluster() {
     bench.summary("north").proxies.push(gateway);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::GatewayUnreachable, Warning));
-    assert_eq!(found.affects, "nobody in other clusters: no service is exported there");
+    assert_eq!(found.affects, "no callers in other clusters: it exports no service");
 }
 
 #[test]
@@ -73,9 +73,10 @@ fn a_cluster_that_is_gone_is_one_problem() {
         Some(since),
         [
             "3 calls from east failed in the last minute; no other cluster has shop/cart",
-            "west is gone: neither the servers nor east and north reach it, so the others no longer use it",
-            "start the machines, the network and the agent of west: then it comes back by itself. If it is gone for good, run \
-         `sealane cluster remove west`",
+            "west is unreachable: neither the servers nor east and north can reach it, so other clusters \
+             no longer use it",
+            "start the machines, the network and the agent of west: the cluster then recovers \
+             automatically. If it is permanently gone, run `sealane cluster remove west`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -97,8 +98,8 @@ fn two_clusters_of_three_that_are_gone_are_named_together() {
         Some(since),
         [
             "3 calls from east failed in the last minute; no other cluster has shop/cart",
-            "the servers stopped hearing 2 of 3 clusters (west and north) all at once, and other clusters do not reach west and \
-         north either",
+            "the servers lost contact with 2 of 3 clusters (west and north) at the same time, and other \
+             clusters do not reach west and north either",
             "check the network of the servers. If the clusters really are gone, run `sealane cluster expire-leases`",
         ],
     );
@@ -115,7 +116,7 @@ fn a_server_that_is_gone_is_named_with_its_address() {
         Subject::Server(ServerId(2)),
         since,
         [
-            "nobody now; if one more server fails, nothing can be changed",
+            "nobody now; if one more server fails, no changes are possible",
             "server 2 (10.0.0.2:7443) does not answer",
             "start it, or repair its network. If its disk is lost, run `sealane server remove 2` and let a new server join",
         ],
@@ -167,10 +168,10 @@ fn two_servers_of_three_that_are_gone_are_one_problem() {
         Subject::Federation,
         None,
         [
-            "all clusters: they learn nothing new of each other, and none can join; calls go on",
+            "all clusters: they get no updates from each other, and none can join; calls continue",
             "there is no leader, because 2 of 3 servers do not answer: server 2 (10.0.0.2:7443) and server 3 (10.0.0.3:7443)",
-            "start servers until a majority runs. Only if the disks of a majority are lost for good, see `sealane federation recover \
-         --help`",
+            "start servers until a majority runs. Only if the disks of a majority are permanently lost, \
+             see `sealane federation recover --help`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -201,7 +202,7 @@ fn a_silent_agent_does_not_claim_that_calls_go_on_while_a_lane_is_down() {
     bench.world.put("north", vec![lanes(&[("west", Up)])]);
     bench.world.lapse("west");
     let silent = bench.problems().into_iter().find(|problem| problem.code == Code::AgentSilent).unwrap();
-    assert!(silent.affects.starts_with("its changes reach nobody"), "{}", silent.affects);
+    assert!(silent.affects.starts_with("its changes are not published"), "{}", silent.affects);
 }
 
 #[test]
@@ -217,10 +218,10 @@ fn a_dead_agent_is_told_from_a_dead_cluster() {
         cluster("west"),
         Some(since),
         [
-            "calls go on, but its changes reach nobody, it learns of none, and after 12 hours the certificates of its proxies begin \
-         to expire",
-            "the servers no longer hear the agent of west; its gateways answer east and north",
-            "start the agent of west. If it runs, `session` in its /status says why it does not reach the servers",
+            "calls continue, but its changes are not published, it receives no updates, and after 12 hours \
+             the certificates of its proxies begin to expire",
+            "the servers receive no heartbeats from the agent of west; its gateways answer east and north",
+            "start the agent of west. If it runs, `session` in its /status shows why it does not reach the servers",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -241,8 +242,9 @@ fn a_sidecar_whose_certificate_has_ended_is_named_by_its_pod() {
         [
             "2 calls from east failed in the last minute; new connections through this proxy fail",
             "the certificate of the sidecar of shop/cart-1 in west expired 2 hours ago: the agent does not answer",
-            "let the proxy reach the agent of west: for 30 days it then renews the certificate by itself. Its log says why it does \
-         not. After that, give it a new token (`sealane agent workload-token`), or replace its pod",
+            "restore the proxy's connection to the agent of west: for 30 days after expiry, it renews the \
+             certificate automatically. Its log shows why renewal fails. After 30 days, give it a new \
+             token (`sealane agent workload-token`), or replace its pod",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -259,8 +261,8 @@ fn a_join_token_that_ended_unused_is_named_with_the_next_one() {
         Some(end),
         [
             "cluster south: it has not joined",
-            "the join token for cluster south expired 11 days ago, and nobody had used it",
-            "run `sealane token create --cluster south --out south.token`, and give the new token to who joins",
+            "the join token for cluster south expired 11 days ago without being used",
+            "run `sealane token create --cluster south --out south.token`, and join with the new token",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -275,9 +277,9 @@ fn a_servers_full_disk_is_named_with_what_waits() {
         Subject::Server(ServerId(2)),
         None,
         [
-            "nobody now: the other servers do without this one",
+            "nobody now: the other servers continue without this one",
             "the disk of server 2 (10.0.0.2:7443) is full: No space left on device",
-            "make room on it: the server goes on by itself",
+            "free up disk space: the server goes on by itself",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -294,7 +296,7 @@ fn an_agents_wrong_clock_is_named_with_how_far_it_is_off() {
         [
             "west: other clusters may refuse the certificates that its agent signs",
             "the clock of the agent of west is 2 hours behind the clocks of the servers",
-            "set the clock of the agent's machine, and have it kept: `timedatectl set-ntp true`",
+            "set the clock of the agent's machine, and enable NTP: `timedatectl set-ntp true`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -309,9 +311,9 @@ fn a_servers_wrong_clock_is_named_whichever_server_answers() {
         Subject::Server(ServerId(3)),
         None,
         [
-            "whoever connects to this server: it may refuse valid certificates",
+            "clients of this server: it may refuse valid certificates",
             "the clock of server 3 (10.0.0.3:7443) is 24 hours ahead of the clocks of most servers",
-            "set the clock of its machine, and have it kept: `timedatectl set-ntp true`",
+            "set the clock of its machine, and enable NTP: `timedatectl set-ntp true`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -327,7 +329,7 @@ fn administrators_hear_beforehand_that_their_context_ends() {
         subject,
         None,
         [
-            "you: the servers then refuse your commands",
+            "you: the servers will reject your commands",
             "your own certificate, as ada, expires in 3 days",
             "copy your context to the machine of a federation server, start that server with `--renew-admin DIR`, and copy the \
          context back",

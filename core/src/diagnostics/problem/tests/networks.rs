@@ -37,7 +37,7 @@ fn clusters_that_call_each_other_directly_may_not_have_the_same_pod_addresses() 
             ],
         )
     };
-    let calls = "calls from west to east and back: they end nowhere, or at a wrong pod";
+    let calls = "calls from west to east and back: they fail or reach the wrong pod";
     assert_eq!(bench.problems(), [expected(None, calls)]);
 
     // Calls that fail because of the overlap yield no separate problem.

@@ -31,7 +31,8 @@ fn a_dead_application_is_named_with_its_address_and_pod() {
         [
             "4 calls from east failed in the last minute",
             "the application of shop/cart refused connections at 10.0.0.1:8080 (pod shop/cart-1) in west",
-            "start the application in west. If it runs and listens at another port, correct the port in its EndpointSlice",
+            "start the application in west. If it runs and listens on another port, correct the port in \
+             its EndpointSlice",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -76,7 +77,7 @@ fn an_application_that_hangs_is_told_from_a_dead_one() {
         [
             "4 calls from east failed in the last minute",
             "the application of shop/cart does not answer at 10.0.0.1:8080 in west",
-            "look at the load and the log of the application in west, and restart it if it hangs",
+            "check the load and the log of the application in west, and restart it if it hangs",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -120,7 +121,8 @@ fn an_application_at_another_port_is_told_which_one_was_tried_and_where_to_corre
         [
             "4 calls from east failed in the last minute",
             "the application of shop/cart refused connections at 10.0.0.1:8080 in west",
-            "start the application in west. If it runs and listens at another port, correct the `targetPort` of its Service",
+            "start the application in west. If it runs and listens on another port, correct the \
+             `targetPort` of its Service",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -135,11 +137,11 @@ fn exports_with_different_ports_name_both_clusters() {
         service("shop/cart", None),
         None,
         [
-            "all importers: what west exports counts",
+            "all importers: the export of west takes precedence",
             "north and west export shop/cart differently. Conflicting ports. Using \"http 80/TCP\" merged from all service exports, \
          oldest first from the one in \"west\". 1/2 clusters disagree. \"http\" is 80/TCP in west and 81/TCP in north: 81/TCP is \
          left out",
-            "make the exports equal: `sealane services shop/cart` shows in what they differ",
+            "make the exports match: `sealane services shop/cart` shows the differences",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -158,9 +160,10 @@ fn a_bad_port_in_a_manifest_is_named_with_its_file() {
         subject,
         None,
         [
-            "the object counts as it was before, or without this part",
+            "the invalid part is ignored, or the last valid version stays in effect",
             "the agent of west cannot use Service shop/cart: spec.ports[1].port: must be 1 to 65535 (shop.yaml: this is left out)",
-            "correct it: the agent of west reads it again by itself. Its /status names each field under `source`",
+            "correct it: the agent of west reloads it automatically. Its /status lists each invalid field \
+             under `source`",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -180,7 +183,7 @@ fn a_manifest_directory_that_is_missing_is_named_with_what_it_costs() {
         [
             "west: it ignores every change of its manifests until it can read them",
             "the agent of west cannot read its manifest directory: /srv/west: there is no such file or directory",
-            "let the agent of west read the directory: it then goes on by itself",
+            "make the directory readable for the agent of west: it then resumes automatically",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -217,7 +220,7 @@ fn a_misspelt_export_is_told_with_the_name_that_programs_ask_for() {
         [
             "programs in east ask for shop/till, which nobody exports",
             "west exports shop/tlil, but it has no Service of that name",
-            "if shop/till is meant, give the ServiceExport in west that name",
+            "if shop/till is meant, rename the ServiceExport in west",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -415,7 +418,7 @@ fn a_sidecar_with_another_identity_is_told_with_the_one_that_callers_expect() {
     bench.miss(("east", Some("west")), "shop/cart", Reason::Certificate, 4);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert!(
-        found.message.contains("; callers expect spiffe://west.fed/ns/shop/sa/cart, by"),
+        found.message.contains("; callers expect spiffe://west.fed/ns/shop/sa/cart, based on"),
         "{}",
         found.message
     );
@@ -431,10 +434,10 @@ fn a_namespace_that_the_importer_lacks_is_named() {
         cluster("east"),
         None,
         [
-            "programs in east ask for shop/cart, and do not get there",
+            "programs in east request shop/cart and cannot reach it",
             "east does not import into the namespace shop, because it has none or its labels exclude it",
-            "add a Namespace shop to the manifests of east. If there is one, look at its label sealane.dev/import, and at the agent's \
-         --interest-selector",
+            "add a Namespace shop to the manifests of east. If it exists, check its label \
+             sealane.dev/import and the agent's --interest-selector",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
@@ -451,9 +454,9 @@ fn an_importer_that_is_not_allowed_is_named_with_who_forbids_it() {
         service("shop/cart", None),
         None,
         [
-            "programs in east ask for shop/cart, and do not get there",
+            "programs in east request shop/cart and cannot reach it",
             "shop/cart is exported by west only to certain clusters, and not to east",
-            "if they may call it, add east to the annotation sealane.dev/importers of the ServiceExport in west",
+            "to allow these calls, add east to the annotation sealane.dev/importers of the ServiceExport in west",
         ],
     );
     assert_eq!(bench.problems(), [expected]);

@@ -34,6 +34,6 @@ fn each_sidecar_fault_names_its_pod_once() {
         (Code::SidecarDisconnected, pod("shop/c")),
     ];
     assert_eq!(bench.codes(), expected);
-    let message = "pod shop/a in west asks for a sidecar and has none: quota\\nexceeded";
+    let message = "pod shop/a in west requests a sidecar but has none: quota\\nexceeded";
     assert_eq!(bench.problems()[1].message, message);
 }

@@ -79,7 +79,7 @@ impl<S: StateStore> Shared<S> {
             }
         }
         if lock(&self.noted).given_up {
-            self.discard("the log needs its space");
+            self.discard("the log needs the disk space");
         }
     }
 
@@ -103,7 +103,7 @@ impl<S: StateStore> Shared<S> {
         if let Some(store) = store {
             tracing::warn!(
                 why,
-                "gave up the restart image: the server goes on without it, and makes it anew at its next start"
+                "discarded the restart image: the server goes on without it, and rebuilds it at its next start"
             );
             store.discard();
         }

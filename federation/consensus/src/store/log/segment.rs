@@ -116,12 +116,12 @@ fn head(first: u64, salt: u32) -> [u8; HEAD] {
 
 fn parse_head(bytes: &[u8], path: &Path) -> Result<(u64, u32), LogError> {
     let damaged = |why: &str| LogError::Damaged { path: path.to_owned(), offset: 0, why: why.to_owned() };
-    let found = bytes.get(..HEAD).ok_or_else(|| damaged("the file is shorter than a segment's head"))?;
+    let found = bytes.get(..HEAD).ok_or_else(|| damaged("the file is shorter than a segment's header"))?;
     let number = |range: std::ops::Range<usize>| {
         found[range].iter().rev().fold(0u64, |sum, byte| sum << 8 | u64::from(*byte))
     };
     if u64::from(crc32c::crc32c(&found[..24])) != number(24..28) || &found[..8] != MAGIC {
-        return Err(damaged("the segment's head does not match its checksum"));
+        return Err(damaged("the segment's header does not match its checksum"));
     }
     let format = number(8..12) as u32;
     if format != FORMAT {

@@ -247,8 +247,7 @@ impl Wal {
         let bridge = wal.gap().map(|gap| wal.bridge(&covered()).ok_or(gap)).transpose()?;
         if std::mem::take(&mut wal.torn) {
             let current = wal.current()?;
-            tracing::warn!(path = %current.path().display(), at = wal.end, "removed the incomplete end of the log that \
-                                                                            a crash left");
+            tracing::warn!(path = %current.path().display(), at = wal.end, "truncated the incomplete end of the log left by a crash");
             current.cut(wal.end)?;
         }
         wal.settle()?;
@@ -260,7 +259,7 @@ impl Wal {
                 first,
                 truncated,
                 snapshot = to.index,
-                "the oldest log segments are missing; the log continues from a snapshot that contains what they had"
+                "the oldest log segments are missing; the log continues from a snapshot that covers their entries"
             );
             wal.cut_below(to)?;
         }
@@ -356,7 +355,7 @@ impl Wal {
             why,
         };
         if Segment::path_of(&self.dir, id) != path {
-            return Err(damaged(0, format!("its head says that it starts with frame {id}")));
+            return Err(damaged(0, format!("its header says that it starts with frame {id}")));
         }
         if self.sequence == 0 {
             self.sequence = id;
@@ -368,7 +367,7 @@ impl Wal {
             if found.sequence != self.sequence {
                 return Err(damaged(
                     at,
-                    format!("frame {} is where frame {} should be", found.sequence, self.sequence),
+                    format!("found frame {} where frame {} was expected", found.sequence, self.sequence),
                 ));
             }
             let base = (at + frame::HEAD) as u64;
@@ -470,7 +469,7 @@ impl Wal {
 
     fn write_batch(&mut self, batch: &Batch) -> Result<(), LogError> {
         let Written { base, places, bytes } = self.append(|checkpoint| Builder::new(batch, checkpoint))?;
-        let misuse = |why: String| LogError::Misuse(format!("write a batch that does not follow: {why}"));
+        let misuse = |why: String| LogError::Misuse(format!("write a non-contiguous batch: {why}"));
         if let Some(position) = batch.reset {
             self.index.reset(position);
         }
@@ -517,7 +516,7 @@ impl Wal {
         let segment = self.segments.get(&slot.segment).ok_or_else(gone)?;
         let bytes = segment.read(slot.at, slot.len as usize)?;
         if crc32c::crc32c(&bytes) != slot.sum {
-            let why = "an entry is different from what was written".to_owned();
+            let why = "an entry does not match its checksum".to_owned();
             return Err(LogError::Damaged { path: segment.path().to_owned(), offset: slot.at, why });
         }
         Ok(frame::read_entry(&bytes)?)

@@ -26,7 +26,7 @@ pub(crate) fn check(bytes: &[u8]) {
 
 /// Decodes all records of a complete stream.
 pub(super) fn read(bytes: &[u8]) -> Option<Vec<Record>> {
-    let mut stream = Decoder::begin(bytes, MAGIC, "it begins otherwise").ok()?;
+    let mut stream = Decoder::begin(bytes, MAGIC, "wrong magic bytes").ok()?;
     let mut found = Vec::new();
     while let Some(record) = stream.record().ok()? {
         found.push(record);
@@ -43,5 +43,5 @@ pub(super) fn write(records: &[Record]) -> Vec<u8> {
         stream.finish()?;
         Ok(stream.out().clone())
     });
-    written.expect("a Vec takes everything")
+    written.expect("writing to a Vec cannot fail")
 }

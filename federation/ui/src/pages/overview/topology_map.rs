@@ -74,8 +74,8 @@ impl Picture {
             "{}, {}",
             count(self.nodes.len(), "place"),
             match self.edges.values().filter(|edge| edge.down > 0).count() {
-                0 => "all lanes between them work".to_owned(),
-                broken => format!("{} with lanes that do not work", count(broken, "connection")),
+                0 => "all lanes between them are up".to_owned(),
+                broken => format!("{} with lanes down", count(broken, "connection")),
             }
         );
         html! {
@@ -100,9 +100,9 @@ impl Picture {
                     }
                 }
                 figcaption {
-                    (said) ". A dashed red line means: tests of this lane fail. A thicker line means more calls."
+                    (said) ". A dashed red line means that the lane's probes fail. A thicker line means more calls."
                     @if self.left_out > 0 {
-                        " " (count(self.left_out, "cluster")) " have no room here; the table has all."
+                        " " (count(self.left_out, "cluster")) " do not fit on the map; the table lists all."
                     }
                 }
             }
@@ -120,7 +120,7 @@ fn group(region: &str, rows: &[&Row<'_>]) -> Node {
     let health = rows.iter().map(|row| row.health).min().unwrap_or(Health::Well);
     let name = if region.is_empty() { "no region" } else { region }.to_owned();
     let url = format!("/ui/?region={}", encoded(if region.is_empty() { "-" } else { region }));
-    Node { name, url, health, note: format!("{}, {ill} not well", count(rows.len(), "cluster")) }
+    Node { name, url, health, note: format!("{}, {ill} unhealthy", count(rows.len(), "cluster")) }
 }
 
 fn edges(rows: &[Row<'_>], pairs: &[Pair], places: &BTreeMap<&str, usize>) -> BTreeMap<(usize, usize), Edge> {

@@ -50,8 +50,8 @@ fn who_keeps_changing_an_import_is_answered_ever_more_seldom_and_named() {
     assert!((1..=7).contains(&of_status), "{of_status}");
     let (mut api, mut conductor, start) = world;
     let told: BTreeSet<&str> = api.told.iter().map(|(_, what)| what.as_str()).collect();
-    let contended = "Contended: gitops keeps changing or removing ServiceImport shop/web: Sealane puts it right, each \
-                     time after a longer wait of up to a minute";
+    let contended = "Contended: gitops keeps changing or removing ServiceImport shop/web: Sealane restores it, with a \
+         backoff of up to a minute";
     let why = "gitops keeps changing ServiceImport shop/web: spec.internalTrafficPolicy is \"Local\" instead of \"Cluster\"";
     assert_eq!(told, [contended, format!("Failed: {why}").as_str()].into());
     let ready = |api: &Api| api.objects[&import]["status"]["conditions"][0].clone();

@@ -74,10 +74,10 @@ fn a_policy_names_some_of_the_pods_that_can_be_called_past_it() {
     }
     index.apply(pod("open", Some(15008)));
     let (_, wanted) = all(&index, &BTreeMap::new(), &BTreeSet::new()).pop_first().unwrap();
-    let message = "these pods have no sidecar, so whoever reaches their addresses calls them past every proxy and gateway: \
-                   shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Give them one, or keep \
-                   callers out by a NetworkPolicy; callers that do not encrypt reach these pods past their sidecars: \
-                   shop/open. Set spec.mtls to Strict";
+    let message = "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies and \
+         gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Add a \
+         sidecar, or block callers with a NetworkPolicy; plaintext callers bypass the sidecars of these \
+         pods:";
     let expected = Draft::new("Enforced", "False", "PodsWithoutProxy,Unencrypted", message.to_owned());
     assert_eq!(wanted.drafts[1], expected);
 }
@@ -125,8 +125,9 @@ fn a_policy_names_some_of_the_callers_that_it_keeps_out_and_the_way_in() {
     let draft = refused(&callers);
     let named = (0..5).map(identity).collect::<Vec<_>>().join(", ");
     let message = format!(
-        "refused: {named} and 2 more; let through, because the policy is only tried: 10.0.0.9; to let a SPIFFE ID call, name \
-         it in spec.rules; an address is a caller that does not encrypt: give its pod a sidecar"
+        "refused: {named} and 2 more; allowed, because the policy is in audit mode: 10.0.0.9; to let a \
+         SPIFFE ID call, name it in spec.rules; an address means a plaintext caller: give its pod a \
+         sidecar"
     );
     assert_eq!(draft, Draft::new(REFUSED, "True", "Refused,WouldRefuse", message));
 }

@@ -26,7 +26,7 @@ pub(crate) fn check(bytes: &[u8]) {
     assert_eq!(gathered(records(frame.payload).map_while(Result::ok)), batch);
     let whole = HEAD + frame.payload.len();
     for length in (0..whole).step_by(whole / 64 + 1) {
-        assert!(parse(&written[..length], 0, SALT).is_none(), "{length} of {whole} bytes pass for a frame");
+        assert!(parse(&written[..length], 0, SALT).is_none(), "{length} of {whole} bytes parse as a frame");
     }
 }
 
